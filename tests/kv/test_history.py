@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from quorate.kv.change_log import VERSION_BYTES
 from quorate.kv.commands import Compact
-from quorate.kv.history import VERSION_BYTES
 from quorate.kv.machine import KeyValueMachine
 from quorate.store import Delete, Get, KeyValue, Put
 

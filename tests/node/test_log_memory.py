@@ -1,9 +1,10 @@
-"""Log and history are in memory. Both stay small while the store is small."""
+"""Log and history take little memory, however much is written."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import tracemalloc
 from pathlib import Path
 
 from quorate import AsyncClient
@@ -26,6 +27,28 @@ def test_a_small_store_keeps_little_of_its_log(tmp_path: Path) -> None:
             assert written < 32 * MEBIBYTE
 
     asyncio.run(body())
+
+
+def test_old_versions_are_readable_without_taking_memory(tmp_path: Path) -> None:
+    async def body(writes: range) -> None:
+        async with (
+            serving(tmp_path) as node,
+            AsyncClient(f"quorate://{node.config.address}") as client,
+        ):
+            for number in writes:
+                await client.kv.put("one", bytes([number]) * MEBIBYTE)
+            for number in range(0, 120, 17):
+                found = await client.kv.get("one", revision=number + 2)
+                assert found is not None
+                assert found.value == bytes([number]) * MEBIBYTE
+            assert tracemalloc.get_traced_memory()[0] < 48 * MEBIBYTE
+
+    for writes in (range(120), range(0)):  # the second time after a restart
+        tracemalloc.start()
+        try:
+            asyncio.run(body(writes))
+        finally:
+            tracemalloc.stop()
 
 
 def test_compacted_history_leaves_the_memory_while_nobody_writes(tmp_path: Path) -> None:

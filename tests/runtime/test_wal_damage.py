@@ -307,3 +307,12 @@ def test_the_encoded_entry_is_the_entry() -> None:
     assert (decoded.group, decoded.truncate_from, decoded.snapshot) == (3, 1, (4, 5))
     assert decoded.hard_state == HardState(1, 2, 3)
     assert list(decoded.entries) == [entry(1, data=b"\0\xff")]
+
+
+@pytest.mark.parametrize("offset", [10, records.HEADER_BYTES + 20], ids=["header", "body"])
+def test_an_entry_that_was_damaged_after_the_start_is_not_read(offset: int) -> None:
+    files, places = written()
+    wal, _ = open_wal(files, SEGMENT)
+    files.open(places[1].path).write(places[1].start + offset, b"rot")
+    with pytest.raises(LogDamaged, match=places[1].path):
+        wal.read(1, 1, BATCHES)

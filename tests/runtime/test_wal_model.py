@@ -141,6 +141,15 @@ class Trial:
         assert agreeing
         self.models = agreeing[-1]
 
+    def read(self, data: st.DataObject) -> None:
+        for group, model in self.models.items():
+            if kept := [model.entries[i] for i in sorted(model.entries) if i >= model.released]:
+                some = kept[data.draw(st.integers(0, len(kept) - 1)) :]
+                some = some[: data.draw(st.integers(1, len(some)))]
+                assert self.wal.read(group, kept[0].index, model.last) == kept
+                assert self.wal.read(group, some[0].index, some[-1].index) == some
+            assert self.wal.read(group, model.last, model.last + 1) == []
+
     def draw_batch(self, data: st.DataObject) -> tuple[list[GroupWrite], dict[int, Model]]:
         batch = []
         after = {group: model.copy() for group, model in self.models.items()}
@@ -164,4 +173,6 @@ def test_the_log_holds_the_same_entries_as_a_dict_despite_crashes(
     trial.batch(data)
     for step in data.draw(st.lists(st.sampled_from(STEPS), max_size=25)):
         step(trial, data)
+    trial.read(data)
     trial.crash(data)
+    trial.read(data)

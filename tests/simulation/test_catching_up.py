@@ -6,6 +6,7 @@ import asyncio
 from random import Random
 
 import msgspec
+import pytest
 
 from quorate.client import AsyncClient
 from quorate.node.config import Tuning
@@ -27,12 +28,25 @@ async def write(context: WorkloadContext, client: AsyncClient, name: str, _: Ran
         await asyncio.sleep(0.01)
 
 
-def test_a_follower_gets_a_whole_snapshot_although_the_leader_makes_new_ones() -> None:
-    # The snapshot has many chunks, and the leader makes the next one before all are sent.
+@pytest.mark.parametrize(
+    ("tuning", "snapshot_entries"),
+    [
+        # The snapshot has many chunks, and the leader makes the next one before all are sent.
+        pytest.param(Tuning(raft=RaftConfig(chunk_bytes=500), gossip=None), 10, id="snapshot"),
+        pytest.param(
+            Tuning(raft=RaftConfig(append_bytes_max=500), log_bytes=1000, gossip=None),
+            100_000,
+            id="log on disk",
+        ),
+    ],
+)
+def test_a_follower_gets_what_has_left_the_memory_of_the_leader(
+    tuning: Tuning, snapshot_entries: int
+) -> None:
     plan = msgspec.structs.replace(
         draw_plan(1, nodes=3, seconds=END_SECONDS, kinds=()),
-        tuning=Tuning(raft=RaftConfig(chunk_bytes=500), gossip=None),
-        snapshot_entries=10,
+        tuning=tuning,
+        snapshot_entries=snapshot_entries,
         drift=(1.0,),
         preemption=0,
     )

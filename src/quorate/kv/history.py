@@ -13,47 +13,30 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from operator import attrgetter
 from typing import Final
 from weakref import WeakSet
 
 from sortedcontainers import SortedList
 
+from quorate.kv.change_log import BLOCK_BYTES, READ_BYTES, ChangeLog, counted_bytes
 from quorate.kv.compaction import Pin
 from quorate.store.types import KeyValue
 
-# An ordered set of keys whose writes are cheap and whose order is made when it is asked for.
-#
-# Law: the answer never depends on when the pending keys were merged.
-
 _PENDING_MAX: Final = 4096
 """Merging this many keys into a large list takes a few milliseconds."""
-
-
-VERSION_BYTES: Final = 192
-"""The size that one version counts in addition to its key and value, for its objects."""
-
-_SWEPT: Final = KeyValue(b"", b"", 0, 0, 0)
-"""Replaces a deleted change in the log."""
-
-_SWEPT_MAX: Final = 8192
-"""When this many places at the front of the log are swept, they are removed at once."""
-
-_revision_of = attrgetter("mod_revision")
 
 
 class History:
     """All versions of all keys. A deletion is a version with number 0 and an empty value."""
 
     __slots__ = (
+        "_base",
         "_freed",
         "_keys",
         "_log",
         "_past",
         "_past_keys",
         "_pins",
-        "_replaced",
-        "_swept",
         "_to_sweep",
         "compact_revision",
         "live",
@@ -63,7 +46,7 @@ class History:
         "size_bytes",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, log: ChangeLog | None = None) -> None:
         self.revision = 1
         """The revision of the last commit that changed something."""
         self.compact_revision = 0
@@ -72,17 +55,17 @@ class History:
         """The current version of every key that is not deleted."""
         self.puts = 0
         """How many versions were written, for monitoring: it differs between nodes."""
-        # A single older version is stored without a list: a million lists would slow down the
-        # cyclic garbage collector.
-        self._past: dict[bytes, KeyValue | list[KeyValue]] = {}
+        self._log = log or ChangeLog()
+        self._past: dict[bytes, int | array[int]] = {}
+        """The marks of each key's older versions (see `_mark`), by which the log finds them.
+
+        A single one has no array: a million arrays would slow down the garbage collector."""
+        self._base: dict[bytes, KeyValue] = {}
+        """The oldest version of keys in `_past`, if a compaction removes it from the log."""
         self._keys = KeyIndex()
         self._past_keys = KeyIndex()
-        # One entry per change, in order. `_replaced` has the value of `replaced_bytes` after each
-        # change, so that a compaction knows at once how much it frees.
-        self._log: list[KeyValue] = []
-        self._replaced = array("q")
-        self._swept = 0
         self._to_sweep = 0
+        """The position in the log after the last compacted change."""
         self._freed = 0
         self.size_bytes = 0
         """The counted size of all readable versions."""
@@ -98,8 +81,12 @@ class History:
     @property
     def newest_revision(self) -> int:
         """The revision of the newest version. It is above `revision` while a commit runs."""
-        log = self._log
-        return max(self.revision, log[-1].mod_revision) if log else self.revision
+        return max(self.revision, self._log.last_revision)
+
+    @property
+    def archived_revision(self) -> int:
+        """No change after this revision is archived."""
+        return self._log.archived_revision
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int) -> KeyValue | None:
         """Add a version and return the one that it replaces. The caller sets `self.revision`."""
@@ -109,18 +96,25 @@ class History:
             return None
         # All versions of a key share one copy of the key.
         key = previous.key
-        past = self._past.get(key)
-        if past is None:
-            self._past[key] = previous
-        elif isinstance(past, list):
-            past.append(previous)
-        else:
-            self._past[key] = [past, previous]
-        self.replaced_bytes += VERSION_BYTES + len(key) + len(previous.value)
+        self._retire(previous)
         self._write(
             KeyValue(key, value, previous.create_revision, revision, previous.version + 1, lease)
         )
         return previous
+
+    def _retire(self, version: KeyValue) -> None:
+        """Add a version that was replaced, or a deletion, to the older ones of its key."""
+        key, mark = version.key, _mark(version)
+        past = self._past.get(key)
+        if past is None:
+            self._past[key] = mark
+            if version.mod_revision <= self.compact_revision:
+                self._base[key] = version
+        elif isinstance(past, int):
+            self._past[key] = array("Q", (past, mark))
+        else:
+            past.append(mark)
+        self.replaced_bytes += counted_bytes(version)
 
     def _create(self, first: KeyValue) -> None:
         """Add the first version of a key that does not exist."""
@@ -132,9 +126,8 @@ class History:
     def _write(self, version: KeyValue) -> None:
         self.puts += 1
         self.live[version.key] = version
-        self._log.append(version)
-        self._replaced.append(self.replaced_bytes)
-        self.size_bytes += VERSION_BYTES + len(version.key) + len(version.value)
+        self._log.append(version, self.replaced_bytes)
+        self.size_bytes += counted_bytes(version)
 
     def delete(self, key: bytes, revision: int) -> KeyValue | None:
         """Delete a key and return its last version, if any. The caller sets `self.revision`."""
@@ -143,22 +136,13 @@ class History:
             return None
         key = previous.key
         tombstone = KeyValue(key, b"", 0, revision, 0)
-        past = self._past.get(key)
-        if past is None:
-            self._past[key] = [previous, tombstone]
-        elif isinstance(past, list):
-            past.append(previous)
-            past.append(tombstone)
-        else:
-            self._past[key] = [past, previous, tombstone]
+        self._retire(previous)
+        # A compaction that deletes the old version deletes its tombstone too.
+        self._retire(tombstone)
         self._keys.remove(key)
         self._past_keys.add(key)
-        # A compaction that deletes the old version deletes its tombstone too.
-        tombstone_bytes = VERSION_BYTES + len(key)
-        self.replaced_bytes += 2 * tombstone_bytes + len(previous.value)
-        self._log.append(tombstone)
-        self._replaced.append(self.replaced_bytes)
-        self.size_bytes += tombstone_bytes
+        self._log.append(tombstone, self.replaced_bytes)
+        self.size_bytes += counted_bytes(tombstone)
         return previous
 
     def load(self, versions: Iterable[KeyValue]) -> None:
@@ -166,7 +150,7 @@ class History:
         for version in versions:
             self.live[version.key] = version
             self._keys.add(version.key)
-            self.size_bytes += VERSION_BYTES + len(version.key) + len(version.value)
+            self.size_bytes += counted_bytes(version)
 
     def repeat(self, changes: Iterable[KeyValue]) -> None:
         """Make changes again that another history has made."""
@@ -177,6 +161,7 @@ class History:
                 self.put(change.key, change.value, change.lease, change.mod_revision)
             else:
                 self.delete(change.key, change.mod_revision)
+        self.archive(self.log_length())
 
     def delay_sorting(self) -> None:
         """Sort the keys only for the next query in order, or when `sort` is called.
@@ -196,19 +181,29 @@ class History:
         live = self.live.get(key)
         if live is not None and live.mod_revision <= revision:
             return live
+        mark = self._past_at(key, revision)
+        return self._version(key, mark) if mark & 1 else None
+
+    def _marks(self, key: bytes) -> Sequence[int]:
         past = self._past.get(key)
         if past is None:
-            return None
-        if isinstance(past, list):
-            place = bisect_right(past, revision, key=_revision_of)
-            if not place:
-                return None
-            found = past[place - 1]
-        else:
-            found = past
-            if found.mod_revision > revision:
-                return None
-        return found if found.version else None
+            return ()
+        return (past,) if isinstance(past, int) else past
+
+    def _past_at(self, key: bytes, revision: int) -> int:
+        """Return the mark of a key's last older version up to `revision`, or 0."""
+        marks = self._marks(key)
+        place = bisect_right(marks, 2 * revision + 1)
+        return marks[place - 1] if place else 0
+
+    def _version(self, key: bytes, mark: int) -> KeyValue:
+        revision = mark >> 1
+        if not mark & 1:
+            return KeyValue(key, b"", 0, revision, 0)
+        base = self._base.get(key)
+        if base is not None and base.mod_revision == revision:
+            return base
+        return self._log.find(key, revision)
 
     def count(self, start: bytes, end: bytes) -> int:
         """Return how many keys exist in [start, end) now."""
@@ -224,7 +219,18 @@ class History:
 
     def versions_at(self, start: bytes, end: bytes, revision: int) -> Iterator[KeyValue]:
         """Iterate over the versions in [start, end) that were current at `revision`, upwards."""
-        keys = merge(self._keys.ascending(start, end), self._past_keys.ascending(start, end))
+        return self.versions_of(self.keys_at(start, end, revision), revision)
+
+    def keys_at(self, start: bytes, end: bytes, revision: int) -> Iterator[bytes]:
+        """Iterate over the keys in [start, end) at `revision`, upwards. It reads no archive."""
+        for key in merge(self._keys.ascending(start, end), self._past_keys.ascending(start, end)):
+            live = self.live.get(key)
+            unchanged = live is not None and live.mod_revision <= revision
+            if unchanged or self._past_at(key, revision) & 1:
+                yield key
+
+    def versions_of(self, keys: Iterable[bytes], revision: int) -> Iterator[KeyValue]:
+        """Iterate over the versions of those keys that existed at `revision`."""
         for key in keys:
             version = self.at(key, revision)
             if version is not None:
@@ -240,25 +246,23 @@ class History:
     def changes(self, from_revision: int, limit: int) -> list[KeyValue]:
         """Return at least `limit` changes since `from_revision`, up to the end of a revision.
 
-        Returns fewer only if there are no more. `from_revision` must be above the compact revision.
+        Returns fewer only if there are no more, or if the last one is archived. `from_revision`
+        must be above the compact revision.
         """
-        log = self._log
-        low = bisect_left(log, from_revision, self._swept, key=_revision_of)
-        high = low + limit
-        if high < len(log):
-            last = log[high - 1].mod_revision
-            high = bisect_right(log, last, high, key=_revision_of)
-        return log[low:high]
+        return self._log.read(self._log.position_of(from_revision), limit)
 
     def changes_of(self, key: bytes, from_revision: int, limit: int) -> list[KeyValue]:
-        """Return up to `limit` changes of one key since `from_revision`."""
-        past = self._past.get(key)
+        """Return `limit` changes of one key since `from_revision`, or fewer as `changes` does."""
+        marks = self._marks(key)
+        low = bisect_left(marks, 2 * from_revision)
         changes: list[KeyValue] = []
-        if isinstance(past, list):
-            low = bisect_left(past, from_revision, key=_revision_of)
-            changes = past[low : low + limit]
-        elif past is not None and past.mod_revision >= from_revision:
-            changes.append(past)
+        size = 0
+        for mark in marks[low : low + limit]:
+            change = self._version(key, mark)
+            changes.append(change)
+            size += BLOCK_BYTES + len(change.value)
+            if size >= READ_BYTES and change.mod_revision <= self.archived_revision:
+                return changes
         live = self.live.get(key)
         if live is not None and live.mod_revision >= from_revision and len(changes) < limit:
             changes.append(live)
@@ -266,19 +270,19 @@ class History:
 
     def last_changes(self, count: int) -> Sequence[KeyValue]:
         """Return the last `count` changes, oldest first."""
-        return self._log[-count:]
+        return self._log.last(count)
 
     def log_length(self) -> int:
         """Return the length of the log. The difference of two lengths counts changes."""
-        return len(self._log)
+        return self._log.end - self._log.start
 
     def compact(self, revision: int) -> None:
         """Make all versions replaced at or before `revision` unreadable, and stop counting them."""
         self.compact_revision = revision
-        end = bisect_right(self._log, revision, self._swept, key=_revision_of)
+        end = self._log.position_of(revision + 1)
         if end > self._to_sweep:
             self._to_sweep = end
-            freed = self._replaced[end - 1]
+            freed = self._log.replaced_bytes(end - 1)
             self.size_bytes -= freed - self._freed
             self._freed = freed
 
@@ -290,50 +294,47 @@ class History:
 
     def sweep(self, limit: int) -> bool:
         """Free the memory of up to `limit` compacted changes. Return whether there are more."""
-        if self._swept == self._to_sweep or len(self._pins):
-            return self._swept != self._to_sweep
         log = self._log
-        stop = min(self._to_sweep, self._swept + limit)
-        for place in range(self._swept, stop):
-            self._forget(log[place].key)
-            log[place] = _SWEPT
-        self._swept = stop
-        if stop >= _SWEPT_MAX or stop == self._to_sweep:
-            del log[:stop]
-            del self._replaced[:stop]
-            self._to_sweep -= stop
-            self._swept = 0
-        return self._swept != self._to_sweep
+        stop = min(self._to_sweep, log.start + limit)
+        while log.start < stop and not len(self._pins):
+            for change in log.remove(stop - log.start):
+                self._forget(change)
+        return log.start < self._to_sweep
 
-    def _forget(self, key: bytes) -> None:
-        """Delete the versions of one key that were replaced at or before the compact revision."""
+    def archive(self, limit: int) -> None:
+        """Move about `limit` old changes out of memory, if there are too many."""
+        self._log.archive(limit)
+
+    def _forget(self, change: KeyValue) -> None:
+        """Delete the compacted versions of a key, after one of its changes has left the log."""
+        key = change.key
         past = self._past.get(key)
         if past is None:
             return
         live = self.live.get(key)
         if live is not None and live.mod_revision <= self.compact_revision:
             del self._past[key]
+            self._base.pop(key, None)
             return
-        if not isinstance(past, list):
-            # There is one older version, and its successor is newer than the compaction. So it is
-            # still readable at the compact revision, unless it is a tombstone.
-            if not past.version and past.mod_revision <= self.compact_revision:
+        marks = self._marks(key)
+        compacted = bisect_right(marks, 2 * self.compact_revision + 1)
+        if compacted and marks[compacted - 1] & 1:
+            compacted -= 1  # the version at the compact revision stays readable
+        if compacted:
+            self._base.pop(key, None)
+            if isinstance(past, int) or compacted == len(marks):
                 del self._past[key]
-            return
-        first = past[0]
-        if first.mod_revision > self.compact_revision or (
-            first.version and len(past) > 1 and past[1].mod_revision > self.compact_revision
-        ):
-            return  # Nothing to delete: usual for a key that changes often.
-        place = bisect_right(past, self.compact_revision, key=_revision_of) - 1
-        if not past[place].version:
-            place += 1
-        if place == len(past):
-            del self._past[key]
-            if live is None:
-                self._past_keys.remove(key)
-        elif place:
-            del past[:place]
+                if live is None:
+                    self._past_keys.remove(key)
+                return
+            del past[:compacted]
+        if marks[0] == _mark(change):
+            self._base[key] = change
+
+
+def _mark(version: KeyValue) -> int:
+    """Return twice the revision of a version, plus 1 unless it is a deletion."""
+    return 2 * version.mod_revision + (1 if version.version else 0)
 
 
 class KeyIndex:

@@ -18,6 +18,7 @@ from quorate.errors import LogDamaged
 from quorate.kv import reads, snapshot
 from quorate.kv.accounts import Accounts, Rights
 from quorate.kv.authorization import check_alarms, check_rights
+from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import (
     ACCOUNT_COMMANDS,
     BATCH_FORMAT,
@@ -116,11 +117,14 @@ class KeyValueMachine:
     """The replicated key-value state, and the commands that change it.
 
     `limits` must be the same on all nodes of a cluster, because refusals are part of the outcome.
+    `new_log` returns an empty log for the history, and so decides where old versions are kept.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, new_log: Callable[[], ChangeLog] = ChangeLog) -> None:
         self._limits = self._given_limits = limits
-        self._state = State(limits.session_window)
+        self._new_log = new_log
+        self._state = State(limits.session_window, new_log())
+        self._last_changes = 0
         self._observer: Observer | None = None
         self._index = 0
         self._replay_end = 0
@@ -232,12 +236,15 @@ class KeyValueMachine:
         batch = read_batch(index, data)
         self._index = index
         history = state.history
-        before = history.revision
+        # Before the entry, so that its own changes are in memory for those who follow them.
+        history.archive(_SWEEP_PER_ENTRY + 2 * self._last_changes)
+        before = history.log_length()
         state.time_ms = max(state.time_ms, batch.time_ms)
         answers = [(envelope, self._apply_envelope(envelope)) for envelope in batch.envelopes]
         state.applied_index = index
+        self._last_changes = history.log_length() - before
         # This frees more changes than the entry made, so that they can't pile up.
-        history.sweep(_SWEEP_PER_ENTRY + 2 * (history.revision - before))
+        history.sweep(_SWEEP_PER_ENTRY + 2 * self._last_changes)
         if self._replay_end:
             self._end_replay()
         return answers
@@ -329,7 +336,7 @@ class KeyValueMachine:
 
         Raises `SnapshotDamaged`, and then nothing was replaced.
         """
-        self._state = snapshot.rebuild(chunks, self._limits.session_window)
+        self._state = snapshot.rebuild(chunks, State(self._limits.session_window, self._new_log()))
         self._end_replay()
         self._read_quota()
         if self._observer is not None:

@@ -86,14 +86,10 @@ def read_range(history: History, query: Range, limits: Limits, page_bytes: int) 
     filtered = _filtered(query)
     if not past and not filtered and query.end == query.start + b"\0":
         return _single_key(history.live.get(query.start), revision, query.content)
-    if not past and not filtered and query.order is RangeOrder.KEY:
-        count = history.count(query.start, query.end)
+    if not filtered and query.order is RangeOrder.KEY:
+        count, versions = _by_key(history, query, past=past)
         if query.content is Content.COUNT:
             return RangeResult((), count, revision)
-        if query.direction is Direction.DESCENDING:
-            versions = history.live_descending(query.start, query.end)
-        else:
-            versions = history.live_ascending(query.start, query.end)
         return _page(versions, count, revision, query, _page_limits(query, limits, page_bytes))
     if past:
         versions = history.versions_at(query.start, query.end, revision)
@@ -106,6 +102,18 @@ def read_range(history: History, query: Range, limits: Limits, page_bytes: int) 
         return RangeResult((), len(found), revision)
     _sort(found, query)
     return _page(iter(found), len(found), revision, query, _page_limits(query, limits, page_bytes))
+
+
+def _by_key(history: History, query: Range, *, past: bool) -> tuple[int, Iterator[KeyValue]]:
+    """Return the number of keys in a range, and an iterator that reads their versions."""
+    descending = query.direction is Direction.DESCENDING
+    if past:
+        keys = list(history.keys_at(query.start, query.end, query.revision))
+        return len(keys), history.versions_of(keys[::-1] if descending else keys, query.revision)
+    count = history.count(query.start, query.end)
+    if descending:
+        return count, history.live_descending(query.start, query.end)
+    return count, history.live_ascending(query.start, query.end)
 
 
 def _single_key(version: KeyValue | None, revision: int, content: Content) -> RangeResult:

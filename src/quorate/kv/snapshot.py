@@ -180,10 +180,7 @@ def _versions_at(history: History, compact_revision: int) -> Iterator[KeyValue]:
         return
     last: bytes | None = None
     while keys := history.keys_after(last, _KEYS_PER_LOOK):
-        for key in keys:
-            version = history.at(key, compact_revision)
-            if version is not None:
-                yield version
+        yield from history.versions_of(keys, compact_revision)
         last = keys[-1]
 
 
@@ -232,9 +229,8 @@ def _framed(frame: Frame) -> bytes:
     return len(encoded).to_bytes(4) + encoded
 
 
-def rebuild(chunks: Iterable[bytes], session_window: int) -> State:
-    """Build the state from a capture. Its keys are not sorted yet. Raises `SnapshotDamaged`."""
-    state = State(session_window)
+def rebuild(chunks: Iterable[bytes], state: State) -> State:
+    """Fill an empty state from a capture. Its keys are not sorted yet. Raises `SnapshotDamaged`."""
     state.history.delay_sorting()
     digester = _new_digest()
     header: Header | None = None

@@ -6,6 +6,7 @@ Law: a key is attached to the lease that its current version names, and to no ot
 from __future__ import annotations
 
 from quorate.kv.accounts import Accounts
+from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import Alarm
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
@@ -27,8 +28,8 @@ class State:
         "time_ms",
     )
 
-    def __init__(self, session_window: int) -> None:
-        self.history = History()
+    def __init__(self, session_window: int, log: ChangeLog | None = None) -> None:
+        self.history = History(log)
         self.leases = LeaseTable()
         self.sessions = SessionTable(session_window)
         self.accounts = Accounts()

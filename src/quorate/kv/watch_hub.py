@@ -284,7 +284,9 @@ class WatchHub:
             changes = machine.history.changes_of(request.key, watch.behind, limit)
         else:
             changes = machine.history.changes(watch.behind, limit)
-        reached = machine.revision if len(changes) < limit else changes[-1].mod_revision
+        reached = changes[-1].mod_revision if changes else machine.revision
+        if len(changes) < limit and reached > machine.history.archived_revision:
+            reached = machine.revision
         for group in _by_revision(changes, request):
             sized = _SizedBatch(self._batch(group, request.detail))
             watch.queue.append(sized)

@@ -12,10 +12,12 @@ import msgspec
 
 from quorate.dht.server.service import MapTuning
 from quorate.errors import ConfigurationError
+from quorate.kv.change_log import RECENT_BYTES
 from quorate.kv.watch_hub import REPLAY_CHANGES
 from quorate.protocol.gossip import GossipConfig
 from quorate.protocol.raft import RaftConfig
 from quorate.protocol.raft.membership import Member
+from quorate.runtime.host.snapshots import CATCH_UP_BYTES
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.runtime.wal import DEFAULT_SEGMENT_BYTES
@@ -150,6 +152,10 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     raft: RaftConfig = RaftConfig()
     segment_bytes: int = DEFAULT_SEGMENT_BYTES
     replay_changes: int = REPLAY_CHANGES
+    history_bytes: int = RECENT_BYTES
+    """How much of the store's old versions stays in memory."""
+    log_bytes: int = CATCH_UP_BYTES
+    """How much of the store's applied log entries stays in memory."""
     maps: MapTuning = MapTuning()
     gossip: GossipConfig | None = GossipConfig()
     """None: no gossip."""

@@ -34,6 +34,8 @@ SNAPSHOTS: Final = "snapshots"
 MAPS: Final = "maps"
 DATABASES: Final = "databases"
 FILES: Final = "files"
+HISTORY: Final = "history.tmp"
+"""The name of a file with old versions, for the moment until it is open."""
 PIECES: Final = (WAL, SNAPSHOTS, FILE)
 """What a new directory replaces."""
 BUILDING: Final = "building"

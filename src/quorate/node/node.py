@@ -31,6 +31,7 @@ from quorate.files.requests import (
     encode_blocks,
 )
 from quorate.files.server.repair import Cluster
+from quorate.kv.change_log import ChangeLog
 from quorate.kv.compaction import CompactionPolicy
 from quorate.kv.lessor import Lessor
 from quorate.kv.machine import KeyValueMachine
@@ -99,6 +100,7 @@ from quorate.runtime.ports import Ports
 from quorate.runtime.prometheus import Metric
 from quorate.runtime.real_ports import real_ports
 from quorate.runtime.snapshots import SnapshotStore
+from quorate.runtime.spill import WRITE_BYTES, Spill
 from quorate.runtime.tasks import TaskScope, result_of
 from quorate.runtime.throttled_log import ThrottledLog
 from quorate.runtime.transport.address import split_address
@@ -165,7 +167,15 @@ class Node:
         self._bulk_disk = ports.background("quorate-snapshot")
         self._scope = TaskScope(lambda _, error: self._fail(error))
         self._request_metrics = RequestMetrics(self._clock.monotonic)
-        self._machine = KeyValueMachine(self._limits)
+        self._spill = Spill(
+            ports.files,
+            f"{config.data_dir}/{data_directory.HISTORY}",
+            on_unwritten=lambda error: self._log.warning(f"old versions stay in memory: {error}"),
+            on_lost=self._fail,
+            write_bytes=min(WRITE_BYTES, self._tuning.history_bytes),
+        )
+        new_log = partial(ChangeLog, self._spill.store, self._tuning.history_bytes)
+        self._machine = KeyValueMachine(self._limits, new_log)
         self._identity: Identity
         self._group: RaftGroup
         self._service: Service
@@ -260,6 +270,7 @@ class Node:
         self._disk.close()
         self._bulk_disk.close()
         self._close_log()
+        self._spill.close()
         self._unlock()
 
     @property
@@ -355,7 +366,7 @@ class Node:
             groups.pop(GROUP, None),
             store,
             self._wal,
-            config=self._tuning.raft,
+            config=msgspec.structs.replace(self._tuning.raft, cache_bytes=self._tuning.log_bytes),
             at=self._clock.monotonic(),
             jitter=partial(self._randomness.uniform, 0.0, 1.0),
         )

@@ -174,7 +174,7 @@ def draw_plan(
         nodes=nodes,
         duration=duration,
         faults=_draw_all_faults(rng, seed, kinds, max(SETTLE_NS, duration - QUIET_NS)),
-        tuning=_tuning(rng),
+        tuning=_with_memory(_tuning(rng), Scheduler(seed).stream("plan/memory")),
         limits=_limits(rng),
         snapshot_entries=rng.choice((20, 100, 1000)),
         drift=tuple(1.0 + rng.uniform(-DRIFT_MAX, DRIFT_MAX) for _ in range(16)),
@@ -213,6 +213,15 @@ def _tuning(rng: Random) -> Tuning:
         replay_changes=rng.choice((2, 4096)),
         gossip=None,
         maps=MAPS,
+    )
+
+
+def _with_memory(tuning: Tuning, rng: Random) -> Tuning:
+    """Give the nodes of some worlds so little memory that they read log and history from disk."""
+    return msgspec.structs.replace(
+        tuning,
+        history_bytes=rng.choice((1000, tuning.history_bytes)),
+        log_bytes=rng.choice((1000, tuning.log_bytes, tuning.log_bytes)),
     )
 
 

@@ -128,7 +128,7 @@ def missing_configurations(core: Core) -> Iterator[str]:
     for index, _ in core.configurations[1:]:
         if index > log.last_index:
             yield f"the configuration of entry {index} is in force, and the log ends before it"
-        elif index > log.base_index:
+        elif index > log.evicted_index:
             (entry,) = log.between(index, index)
             if entry.kind is not EntryKind.CONFIGURATION:
                 yield f"the configuration of entry {index} is in force, and is not in the log"

@@ -10,6 +10,7 @@ import heapq
 import random
 from collections.abc import Callable
 
+from msgspec.structs import replace
 from tests.protocol.raft.safety import Safety
 
 from quorate.protocol.raft import Configuration, Entry, HardState, Raft, RaftConfig, Role
@@ -172,6 +173,11 @@ class Network:
 
     def absorb(self, node: Node, output: Output) -> None:
         life = node.life
+        for each in output.evicted:
+            wanted = range(each.request.previous_index + 1, each.last_index + 1)
+            entries = tuple(entry for entry in node.disk.entries if entry.index in wanted)
+            assert len(entries) == len(wanted), "only what is on disk is evicted"
+            self.transmit(node.id, each.node, replace(each.request, entries=entries))
         for target, message in output.send:
             self.transmit(node.id, target, message)
         if output.persist is not None:

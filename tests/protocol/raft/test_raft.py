@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.protocol.raft.network import MILLISECOND, Network, Node, member
+from msgspec.structs import replace
+from tests.protocol.raft.network import CONFIG, MILLISECOND, Network, Node, member
 
 from quorate.protocol.raft import Role
 from quorate.protocol.raft.membership import AddLearner, Promote, Remove
@@ -20,6 +21,18 @@ def test_a_cluster_elects_one_leader_and_commits(size: int) -> None:
     network.run_until(
         lambda: all(len(network.values(node)) == 20 for node in network.nodes.values())
     )
+
+
+def test_a_follower_gets_evicted_entries_from_the_disk_of_the_leader() -> None:
+    network = Network(seed=1, config=replace(CONFIG, cache_bytes=500))
+    leader = network.elect()
+    away = next(node for node in network.nodes.values() if node is not leader)
+    away.crash()
+    for ticket in range(1, 201):
+        network.propose(leader, ticket)
+    network.run_until(lambda: leader.raft.core.log.memory_bytes <= 500)
+    network.heal()
+    network.run_until(lambda: network.values(away) == [b"%d" % n for n in range(1, 201)])
 
 
 def test_a_node_that_hears_its_leader_refuses_to_vote() -> None:

@@ -105,7 +105,7 @@ class Garbage:
         machine = self._machine()
         history = machine.history
         pin = history.pin()
-        begun = machine.revision
+        seen = machine.revision
         needed: set[bytes] = set()
         async for entries in all_entries(history):
             for each in entries:
@@ -116,8 +116,10 @@ class Garbage:
             await self._sweep()
             return
         # What was renamed meanwhile may have been missed at its old and its new place.
-        for change in history.changes(begun + 1, history.log_length()):
-            needed.update(self._extents_of(change))
+        while changes := history.changes(seen + 1, SLICE):
+            for change in changes:
+                needed.update(self._extents_of(change))
+            seen = changes[-1].mod_revision
         del pin
         self._seen = machine.revision
         copied, self._copied = self._copied, {}

@@ -9,7 +9,6 @@ in Moraru et al., "There Is More Consensus in Egalitarian Parliaments", 2013.)
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from quorate.protocol.quorum import has_quorum
@@ -17,12 +16,13 @@ from quorate.protocol.raft.core import PROBE, REPLICATE, UNKNOWN, Core, Progress
 from quorate.protocol.raft.messages import (
     AppendRequest,
     CommitAdvanced,
-    Entry,
     Heartbeat,
     SnapshotChunk,
 )
+from quorate.protocol.raft.step import SendEvicted
 
-ENTRY_OVERHEAD_BYTES = 16
+ENTRY_OVERHEAD_BYTES: Final = 16
+"""What an entry takes in a message in addition to its data."""
 ANSWER_DIVISOR: Final = 4
 """The preferred followers must answer within the commit delay divided by this number."""
 
@@ -96,11 +96,6 @@ def window_open(core: Core, progress: Progress) -> bool:
     )
 
 
-def size_of(entries: Sequence[Entry]) -> int:
-    """Return the approximate size of a message with these entries, in bytes."""
-    return sum(len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries)
-
-
 def _send_entries(core: Core, node: int, progress: Progress) -> bool:
     """Send one message with entries. Return False if a snapshot is needed instead."""
     previous_index = progress.next - 1
@@ -108,17 +103,21 @@ def _send_entries(core: Core, node: int, progress: Progress) -> bool:
     if previous_term is None:
         _begin_snapshot(core, node, progress)
         return False
-    entries: tuple[Entry, ...] = ()
-    if progress.next <= core.log.last_index:
-        entries = core.log.slice(progress.next, core.config.append_bytes_max)
-    core.send(
-        node,
-        AppendRequest(core.term, previous_index, previous_term, core.commit, core.round, entries),
+    first = progress.next
+    last = core.log.head_of(first, core.config.append_bytes_max)
+    evicted = first <= core.log.evicted_index
+    entries = () if evicted else tuple(core.log.between(first, last))
+    request = AppendRequest(
+        core.term, previous_index, previous_term, core.commit, core.round, entries
     )
+    if evicted:
+        core.output.evicted += (SendEvicted(node, request, last),)
+    else:
+        core.send(node, request)
     progress.sent_commit = core.commit
     progress.sent_at = core.now
-    if entries and progress.state is REPLICATE:
-        progress.sent(entries[-1].index, size_of(entries))
+    if progress.state is REPLICATE:
+        progress.sent(last, core.log.size_of(first, last, ENTRY_OVERHEAD_BYTES))
     return True
 
 

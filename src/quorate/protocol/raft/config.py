@@ -32,6 +32,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     window_bytes: int = 16 * 1024 * 1024
     uncommitted_bytes_max: int = 64 * 1024 * 1024
     chunk_bytes: int = 1024 * 1024
+    cache_bytes: int = 0
+    """How much of the log stays in memory once it is committed and on disk; 0: all of it."""
 
     def __post_init__(self) -> None:
         if self.heartbeat_ns <= 0 or self.election_ns < 3 * self.heartbeat_ns:

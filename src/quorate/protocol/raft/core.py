@@ -335,6 +335,10 @@ class Core:
         if self.commit > self.delivered:
             output.committed = self.log.between(self.delivered + 1, self.commit)
             self.delivered = self.commit
+        cache = self.config.cache_bytes
+        if 0 < cache < self.log.memory_bytes:
+            # A sixteenth at once, since all other entries have to move in their list.
+            self.log.evict(min(self.delivered, self.durable), cache - cache // 16)
         announced = (self.role, self.term, self.leader)
         if announced != self._reported_role:
             self._reported_role = announced

@@ -9,7 +9,7 @@ is verified, on disk and loaded into the state machine.
 
 from __future__ import annotations
 
-from quorate.protocol.raft.broadcast import offer_snapshot, send_append, size_of
+from quorate.protocol.raft.broadcast import ENTRY_OVERHEAD_BYTES, offer_snapshot, send_append
 from quorate.protocol.raft.core import Core, Progress, ProgressState
 from quorate.protocol.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
 from quorate.protocol.raft.step import (
@@ -63,7 +63,7 @@ def _log_is_cheaper(core: Core, index: int) -> bool:
     assert core.snapshot is not None
     if index < core.log.first_index:
         return False
-    return size_of(core.log.between(index, core.snapshot.index)) < core.snapshot.size
+    return core.log.size_of(index, core.snapshot.index, ENTRY_OVERHEAD_BYTES) < core.snapshot.size
 
 
 def handle_chunk_loaded(core: Core, event: ChunkLoaded) -> None:

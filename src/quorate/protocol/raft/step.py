@@ -2,7 +2,7 @@
 
 Every event has its time in monotonic nanoseconds. The host must handle an output in this order:
 
-1. `send` may be sent at once.
+1. `evicted` and `send` may be sent at once, in this order.
 2. `persist` must be on disk before its own messages are sent and before `Persisted` is reported;
    the host keeps the order of tickets.
 3. `committed` must be applied in order.
@@ -21,7 +21,13 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.protocol.raft.membership import Change
-from quorate.protocol.raft.messages import Entry, HardState, Message, SnapshotIdentity
+from quorate.protocol.raft.messages import (
+    AppendRequest,
+    Entry,
+    HardState,
+    Message,
+    SnapshotIdentity,
+)
 
 
 class Receive(msgspec.Struct, frozen=True, gc=False):
@@ -203,6 +209,17 @@ class RoleChange(msgspec.Struct, frozen=True, gc=False):
     leader: int
 
 
+class SendEvicted(msgspec.Struct, frozen=True, gc=False):
+    """Send `request` to `node`, with the entries up to `last_index` from the log on disk.
+
+    They are committed, so they can't change. If they were deleted meanwhile, send nothing.
+    """
+
+    node: int
+    request: AppendRequest
+    last_index: int
+
+
 class LoadChunk(msgspec.Struct, frozen=True, gc=False):
     """Read part of a snapshot file for `node` and report `ChunkLoaded`."""
 
@@ -229,6 +246,7 @@ class StoreChunk(msgspec.Struct, frozen=True, gc=False):
 class Output(msgspec.Struct, gc=False):
     """What the host has to do after one step, in the order that the module's docstring says."""
 
+    evicted: tuple[SendEvicted, ...] = ()
     send: list[tuple[int, Message]] = []
     persist: Persist | None = None
     committed: list[Entry] = []

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from quorate.errors import DiskFull, StorageError
 from quorate.protocol.raft import Entry
@@ -132,6 +133,18 @@ class Journal:
 
         self._run_in_background(done, self._release, group, below_index)
         return released
+
+    def read(self, group: int, first: int, last: int, done: Callable[[list[Entry]], None]) -> None:
+        """Pass the entries from `first` to `last` to `done`; none if some of them are deleted."""
+        self._run_in_background(partial(self._was_read, done), self._wal.read, group, first, last)
+
+    def _was_read(
+        self, done: Callable[[list[Entry]], None], entries: Any, error: BaseException | None
+    ) -> None:
+        if error is not None:
+            self._on_fatal(error)
+        elif not self._closed:
+            done(entries)
 
     def append_again(self, group: int, entries: Sequence[Entry]) -> None:
         """Append all entries that a group needs once more, so that old segments can be deleted."""

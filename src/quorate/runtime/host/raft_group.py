@@ -10,6 +10,7 @@ import asyncio
 import enum
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from quorate.protocol.raft import Entry, EntryKind, Message, Raft, Role
@@ -30,6 +31,7 @@ from quorate.protocol.raft.step import (
     Transfer,
 )
 from quorate.runtime.durations import Durations
+from quorate.runtime.host.catch_up import CatchUp
 from quorate.runtime.host.journal import Journal
 from quorate.runtime.ports import Clock, ReplicatedMachine
 from quorate.runtime.wal import GroupWrite
@@ -118,6 +120,10 @@ class RaftGroup:
         """How many proposals Raft has refused."""
         self._journal = journal
         self._mailbox = mailbox
+        self._catch_up = CatchUp(
+            partial(journal.read, self.log_number),
+            lambda node, message: mailbox.post(node, number, message),
+        )
         self._clock = clock
         self._now = clock.monotonic
         self._loop = asyncio.get_running_loop()
@@ -200,9 +206,15 @@ class RaftGroup:
         except Exception as error:  # noqa: BLE001  a broken invariant stops the node, loudly
             self.on_fatal(error)
 
-    def _absorb(self, output: Output) -> None:
+    def _send(self, output: Output) -> None:
+        for evicted in output.evicted:
+            self._catch_up.send(evicted)
         for node, message in output.send:
-            self._mailbox.post(node, self.number, message)
+            if not self._catch_up.holds_back(node, message):
+                self._mailbox.post(node, self.number, message)
+
+    def _absorb(self, output: Output) -> None:
+        self._send(output)
         if output.persist is not None:
             # Before the write, so that all disks work at the same time.
             self._mailbox.flush()

@@ -34,7 +34,7 @@ from quorate.runtime.throttled_log import ThrottledLog
 
 SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
 """A snapshot is taken when the log has grown by this much, or by the last snapshot's size if more.
-Until then the log is in memory, and the next start has to repeat it."""
+Until then the next start has to repeat the log."""
 SNAPSHOT_AFTER_BYTES_MAX = 256 * 1024 * 1024
 """The upper limit for large states, because the next start must read the whole log."""
 SNAPSHOT_AFTER_ENTRIES = 500_000
@@ -103,7 +103,7 @@ class GroupSnapshots:
         if self._taking:
             return
         log = self._group.raft.core.log
-        if self._grown_bytes > CATCH_UP_BYTES:
+        if self._grown_bytes > CATCH_UP_BYTES or log.evicted_index > log.base_index:
             self._taking = True
             self._scope.spawn(self._take(), name="snapshot-take")
         elif entries := log.between(log.first_index, log.last_index):
@@ -155,7 +155,7 @@ class GroupSnapshots:
         """Remove the log's entries that a snapshot replaces, but some for slow followers."""
         group, log = self._group, self._group.raft.core.log
         tail = log.tail_of(taken.index, CATCH_UP_BYTES)
-        keep_from = max(taken.index + 1 - self._catch_up, tail, 1)
+        keep_from = max(taken.index + 1 - self._catch_up, tail, log.evicted_index + 1)
         group.step(SnapshotTaken(group.now, identity_of(taken), keep_from))
         await self._journal.mark(group.log_number, taken.index, taken.term)
         await self._journal.release(group.log_number, group.raft.core.log.first_index)

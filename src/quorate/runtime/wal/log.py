@@ -14,6 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from quorate.errors import DiskFull, LogDamaged, StorageFailed
+from quorate.protocol.raft.messages import Entry
+from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import NO_SPACE, File, Files
 from quorate.runtime.wal import records
 from quorate.runtime.wal.records import GroupWrite, RecordKind
@@ -174,7 +176,7 @@ class Wal:
             self._current = segment
         self._chain = chain
         self._batch += 1
-        self._marks.apply(writes, segment.sequence)
+        self._marks.apply(writes, segment.sequence, segment.end - len(record))
         return segment.file
 
     def synced(self, error: BaseException | None) -> None:
@@ -183,6 +185,28 @@ class Wal:
             raise self._failed(error) from error
         self._synced_batch = self._batch
         self._sync_count += 1
+
+    def read(self, group: int, first: int, last: int) -> list[Entry]:
+        """Return a group's entries from `first` to `last`; none if some of them are deleted.
+
+        Raises LogDamaged and StorageFailed.
+        """
+        self._refuse_when_unusable()
+        entries: list[Entry] = []
+        reader: _BatchReader | None = None
+        while first <= last:
+            place = self._marks.locate(group, first)
+            if place is None:
+                return []
+            segment = self._segments[place.sequence - self._segments[0].sequence]
+            if reader is None or reader.segment is not segment:
+                reader = _BatchReader(segment, self._salt)
+            # Of two writes in one batch, the later one counts.
+            own = [write for write in reader.batch_at(place.offset) if write.group == group]
+            found = {entry.index: entry for write in own for entry in write.entries}
+            entries += [found[index] for index in range(first, min(last, place.last) + 1)]
+            first = place.last + 1
+        return entries
 
     def release(self, group: int, below_index: int) -> None:
         """Note that a group needs no entry below this index, and delete unneeded segments.
@@ -294,6 +318,33 @@ class Wal:
             )
         if self._closed:
             raise ValueError(f"the log in {self._directory} is closed")
+
+
+class _BatchReader:
+    """Reads batches of one segment in their order, many small ones with one system call."""
+
+    def __init__(self, segment: Segment, salt: int) -> None:
+        self.segment = segment
+        self._salt = salt
+        self._image = b""
+        self._start = 0
+
+    def batch_at(self, offset: int) -> list[GroupWrite]:
+        """Return the batch of a record. Raises LogDamaged and StorageFailed."""
+        self._load(offset, records.HEADER_BYTES)
+        header = records.read_header(self._image, offset - self._start, self._salt)
+        if header is not None:
+            self._load(offset, records.HEADER_BYTES + header.length)
+            body = records.read_body(self._image, offset - self._start, header)
+            if body is not None:
+                return records.decode_batch(body)
+        raise damaged(self.segment.path, offset, "a batch is damaged")
+
+    def _load(self, offset: int, size: int) -> None:
+        if offset + size > self._start + len(self._image):
+            with disk_errors(self.segment.path):
+                self._image = self.segment.file.read(offset, max(size, BRIEF_BYTES))
+            self._start = offset
 
 
 def _create(files: Files, directory: str, spares: SpareSegments, salt: int) -> Recovered:

@@ -196,7 +196,7 @@ class _Replay:
                 mark = self.marks.groups.get(write.group)
                 tail = self.tails.setdefault(write.group, _Tail(1))
                 tail.apply(write, mark if mark is not None else GroupMark(write.group))
-                self.marks.apply((write,), segment.sequence)
+                self.marks.apply((write,), segment.sequence, offset)
         except (msgspec.DecodeError, ValueError) as error:
             raise damaged(segment.path, offset, f"the batch has no meaning: {error}") from None
         self.chain = header.chain

@@ -6,6 +6,8 @@ effect of a write.
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -58,12 +60,31 @@ def measure(write: GroupWrite, last: int, snapshot: int) -> Effect:
     return Effect(replaced, kept, end, snapshot)
 
 
+class _Span:
+    """The valid entries of one group in one segment."""
+
+    def __init__(self) -> None:
+        self.last = 0
+        self.firsts = array("Q")
+        """The first index of each write."""
+        self.offsets = array("Q")
+        """Where the record of each write begins."""
+
+
+class Location(NamedTuple):
+    """The record that has an entry, and its last entry of this group that is still valid."""
+
+    sequence: int
+    offset: int
+    last: int
+
+
 class SegmentRetention:
     """The marks of all groups, and the needed entries of each group in each segment."""
 
     def __init__(self, marks: Iterable[GroupMark] = ()) -> None:
         self.groups: dict[int, GroupMark] = {mark.group: mark for mark in marks}
-        self._live: dict[int, dict[int, tuple[int, int]]] = {}
+        self._live: dict[int, dict[int, _Span]] = {}
 
     def check(self, writes: Sequence[GroupWrite]) -> None:
         """Raise ValueError if the batch is invalid. Changes nothing."""
@@ -78,15 +99,17 @@ class SegmentRetention:
                 effect = measure(write, 0, 0)
             ahead[write.group] = effect
 
-    def apply(self, writes: Sequence[GroupWrite], sequence: int) -> None:
-        """Note a batch in segment `sequence`. Raises ValueError like `check`."""
+    def apply(self, writes: Sequence[GroupWrite], sequence: int, offset: int) -> None:
+        """Note a batch at `offset` in segment `sequence`. Raises ValueError like `check`."""
         for write in writes:
             mark = self.groups.get(write.group)
             if mark is None:
                 mark = self.groups[write.group] = GroupMark(write.group)
-            self._apply(write, mark, self._live.setdefault(sequence, {}))
+            self._apply(write, mark, self._live.setdefault(sequence, {}), offset)
 
-    def _apply(self, write: GroupWrite, mark: GroupMark, live: dict[int, tuple[int, int]]) -> None:
+    def _apply(
+        self, write: GroupWrite, mark: GroupMark, live: dict[int, _Span], offset: int
+    ) -> None:
         effect = measure(write, mark.last, mark.snapshot[0])
         if write.hard_state is not None:
             mark.hard_state = write.hard_state
@@ -102,18 +125,33 @@ class SegmentRetention:
             start = write.entries[0].index
             # Entries that are written again may start below the released index.
             mark.low_water = min(mark.low_water, start)
-            low, _ = live.get(write.group, (start, 0))
-            live[write.group] = (low, effect.last)
+            span = live.get(write.group)
+            if span is None:
+                span = live[write.group] = _Span()
+            span.last = effect.last
+            span.firsts.append(start)
+            span.offsets.append(offset)
 
     def _forget(self, group: int, kept: int) -> None:
         """Note that the group's written entries above `kept` are no longer valid."""
         for live in self._live.values():
             if group in live:
-                low, high = live[group]
-                if kept < low:
+                span = live[group]
+                writes = bisect_right(span.firsts, kept)
+                del span.firsts[writes:], span.offsets[writes:]
+                span.last = min(span.last, kept)
+                if not writes:
                     del live[group]
-                else:
-                    live[group] = (low, min(high, kept))
+
+    def locate(self, group: int, index: int) -> Location | None:
+        """Return where an entry is, or None if no segment has it."""
+        for sequence, live in self._live.items():
+            span = live.get(group)
+            if span is not None and span.firsts[0] <= index <= span.last:
+                after = bisect_right(span.firsts, index)
+                last = span.firsts[after] - 1 if after < len(span.firsts) else span.last
+                return Location(sequence, span.offsets[after - 1], last)
+        return None
 
     def release(self, group: int, below_index: int) -> None:
         """Note that a group needs no entries below this index.
@@ -131,7 +169,7 @@ class SegmentRetention:
     def needs(self, sequence: int) -> bool:
         """Return whether any group still needs an entry in this segment."""
         live = self._live.get(sequence, {})
-        return any(high >= self.groups[group].low_water for group, (_, high) in live.items())
+        return any(span.last >= self.groups[group].low_water for group, span in live.items())
 
     def forget_segment(self, sequence: int) -> None:
         """Note that a segment was deleted."""
@@ -141,8 +179,8 @@ class SegmentRetention:
         """Return how many segments, up to `newest`, each group protects from deletion."""
         pinned = dict.fromkeys(sorted(self.groups), 0)
         for sequence in sorted(self._live, reverse=True):
-            for group, (_, high) in self._live[sequence].items():
-                if high >= self.groups[group].low_water:
+            for group, span in self._live[sequence].items():
+                if span.last >= self.groups[group].low_water:
                     pinned[group] = newest - sequence + 1
         return pinned
 
