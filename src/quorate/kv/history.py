@@ -391,30 +391,26 @@ class KeyIndex:
 
     def count(self, start: bytes, end: bytes) -> int:
         """Return the number of keys in [start, end); an empty `end` means no upper bound."""
-        low, high = self._bounds(start, end)
-        return high - low
+        self._merge_pending()
+        low: int = self._sorted.bisect_left(start) if start else 0
+        high: int = self._sorted.bisect_left(end) if end else len(self._sorted)
+        return max(0, high - low)
 
     def ascending(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Iterate over the keys in [start, end) upwards. The index must not change meanwhile."""
-        low, high = self._bounds(start, end)
-        return iter(self._sorted.islice(low, high))
+        self._merge_pending()
+        return iter(self._sorted.irange(start, end or None, (True, False)))
 
     def descending(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Iterate over the keys in [start, end) downwards. The index must not change meanwhile."""
-        low, high = self._bounds(start, end)
-        return iter(self._sorted.islice(low, high, reverse=True))
+        self._merge_pending()
+        return iter(self._sorted.irange(start, end or None, (True, False), reverse=True))
 
     def next_keys(self, after: bytes | None, limit: int) -> list[bytes]:
         """Return up to `limit` keys above `after` (None: from the first)."""
         self._merge_pending()
         low = 0 if after is None else self._sorted.bisect_right(after)
         return list(islice(self._sorted.islice(low), limit))
-
-    def _bounds(self, start: bytes, end: bytes) -> tuple[int, int]:
-        self._merge_pending()
-        low: int = self._sorted.bisect_left(start) if start else 0
-        high: int = self._sorted.bisect_left(end) if end else len(self._sorted)
-        return low, max(low, high)
 
     def _merge_pending(self) -> None:
         if self._all is not None:
@@ -428,6 +424,9 @@ class KeyIndex:
     def _merge(self) -> None:
         for key in self._removed:
             self._sorted.remove(key)
-        self._sorted.update(self._added)
+        if len(self._added) == 1:  # usual for locks; `update` would sort a short list anew
+            self._sorted.add(*self._added)
+        elif self._added:
+            self._sorted.update(self._added)
         self._added = {}
         self._removed = {}

@@ -19,6 +19,8 @@ from types import TracebackType
 from typing import ClassVar, Final, NamedTuple, TypeAlias, TypeVar
 from weakref import ref
 
+import msgspec
+
 from quorate.errors import (
     CLIENT_CLOSED,
     InvalidRequest,
@@ -96,7 +98,7 @@ class Claimant(NamedTuple):
     key: bytes
 
 
-class Place(NamedTuple):
+class Place(msgspec.Struct, frozen=True, gc=False):
     """A waiter's position in the queue: its token, and the keys before it that matter."""
 
     token: int
@@ -105,7 +107,7 @@ class Place(NamedTuple):
     """The revision of this position."""
 
 
-class Queued(NamedTuple):
+class Queued(msgspec.Struct, frozen=True, gc=False):
     """A new key in the queue. `found` is the queue at this moment, or None if it must be read."""
 
     token: int
@@ -232,12 +234,11 @@ class Claim(abc.ABC):
         if ttl <= 0:
             raise InvalidRequest(f"a ttl is a positive number of seconds, not {ttl}")
         self._context = workshop
-        self._store, self._keeper, self._turns, self._scope, *_ = workshop
+        self._store, self._keeper, self._turns, self._scope, _, self._value = workshop
         self._name = name
         self._prefix = name.encode() + b"/"
-        self._start, self._end = (self._prefix + each for each in self.span)
+        self._start, self._end = self._prefix + self.span[0], self._prefix + self.span[1]
         self._ttl = ttl
-        self._value = workshop.client
         self._holds: list[tuple[Owner, HeldLock]] = []
         """What tasks and threads hold through this object."""
         self._bodies: list[_Body] = []
@@ -269,9 +270,10 @@ class Claim(abc.ABC):
     @property
     def held(self) -> HeldLock | None:
         """The lock that the caller holds, else one that another task holds, or None."""
-        owner = current_owner()
-        own = next((held for by, held in self._holds if by() is owner), None)
-        return own or (self._holds[-1][1] if self._holds else None)
+        for by, held in self._holds[:-1]:
+            if by() is current_owner():
+                return held
+        return self._holds[-1][1] if self._holds else None
 
     async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  a deadline of the claim, with an error of its own
         """Wait for the lock and return it.
@@ -342,9 +344,7 @@ class Claim(abc.ABC):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        task = asyncio.current_task()
-        # Some frameworks leave a context manager in another task than they entered it in.
-        body = next((each for each in self._bodies if each.task is task), self._bodies[-1])
+        body = self._own_body()
         self._bodies.remove(body)
         lost, held = body.end(), body.held
         if not held.released:
@@ -359,6 +359,13 @@ class Claim(abc.ABC):
                 f"the {self.kind} {self._name!r} (token {held.token}) was lost while it was held: "
                 "its body was cancelled, because another may hold it"
             ) from error
+
+    def _own_body(self) -> _Body:
+        """Return the caller's body, else the last: some frameworks leave it in another task."""
+        for body in self._bodies[:-1]:
+            if body.task is asyncio.current_task():
+                return body
+        return self._bodies[-1]
 
     def _check_free(self) -> None:
         """Raise LockError if the caller would wait for itself."""
@@ -399,7 +406,8 @@ class Claim(abc.ABC):
         Returns None if the lease ended meanwhile: then start again.
         """
         try:
-            place = await self._answer_of(self._join(key, lease), until)
+            joining = self._join(key, lease)
+            place = await (joining if until is None else self._answer_of(joining, until))
         except LeaseNotFound:
             lease.lost.set()
             return None
@@ -488,13 +496,8 @@ class Claim(abc.ABC):
 
     async def _queue_and_look(self, put: Put, look: Range) -> Queued | None:
         """Create the key, and read the queue only if it is not empty."""
-        # The key may exist already, from an attempt whose outcome was unknown.
-        behind = Commit((create_revision(put.key) == 0,), (put,))
-        result = await self._store.commit(
-            when=[_nobody(self._start, self._end)],
-            then=[put],
-            otherwise=[behind, Get(put.key), look],
-        )
+        join = _joining(put, look)
+        result = await self._store.commit(when=join.when, then=join.then, otherwise=join.otherwise)
         if result.succeeded:
             return Queued(result.revision, result.revision, None, alone=True)
         queued, own, found = result.results
@@ -513,7 +516,8 @@ class Claim(abc.ABC):
 
     async def _withdraw(self, key: bytes, revision: int) -> None:
         """Delete this claim's key, but not a newer key with the same name."""
-        await self._store.commit(when=[create_revision(key) == revision], then=[Delete(key)])
+        same = Compare(key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, revision)
+        await self._store.commit(when=(same,), then=(Delete(key),))
 
     def _give_up(self, key: bytes, lease: SharedLease) -> None:
         """Remove this claim's key in the background, while the caller's cancellation continues.
@@ -583,6 +587,10 @@ def claimant_of(item: KeyValue) -> Claimant:
     return Claimant(item.value.decode(errors="replace"), item.create_revision, item.key)
 
 
-def _nobody(start: bytes, end: bytes) -> Compare:
-    """Return the condition that no client has a key in a range. Other keys have no lease."""
-    return Compare(start, CompareTarget.LEASE, CompareOperator.EQUAL, 0, end=end)
+def _joining(put: Put, look: Range) -> Commit:
+    """Return the commit that creates a key, and reads the queue only if it is not empty."""
+    # Other keys than those of clients have no lease.
+    nobody = Compare(look.start, CompareTarget.LEASE, CompareOperator.EQUAL, 0, look.end)
+    # The key may exist already, from an attempt whose outcome was unknown.
+    absent = Compare(put.key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, 0)
+    return Commit((nobody,), (put,), (Commit((absent,), (put,)), Get(put.key), look))

@@ -53,8 +53,8 @@ def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:
         try:
             if named or len(arguments) > 1:
                 checks.check(arguments, named)
-            if waits:
-                _check_home(arguments[0])
+            if waits and (home := getattr(getattr(arguments[0], "_store", None), "home", None)):
+                home.check()
         except InvalidRequest as error:
             if waits:
                 # As always with async functions: other calls beside this one are not hindered.
@@ -63,13 +63,6 @@ def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:
         return function(*arguments, **named)
 
     return call
-
-
-def _check_home(instance: object) -> None:
-    """Raise InvalidRequest if the client was made in another event loop or process."""
-    home = getattr(getattr(instance, "_store", None), "home", None)
-    if home is not None:
-        home.check()
 
 
 async def _refuse(error: InvalidRequest) -> None:
@@ -89,7 +82,7 @@ class _Checks:
 
     def check(self, arguments: tuple[object, ...], named: Mapping[str, object]) -> None:
         """Raise InvalidRequest if an argument does not fit."""
-        form: tuple[object, ...] = tuple(map(type, arguments))
+        form: tuple[object, ...] = (*map(type, arguments),)
         if named:
             form = (*form, *named, *map(type, named.values()))
         if form in self._fitting:
@@ -159,7 +152,9 @@ def _wanted(name: str, annotation: Any) -> Wanted | None:
     words, kinds = zip(*(_KINDS.get(each, _FUNCTION) for each in names), strict=True)
     text = " or ".join((*words, "None") if optional else words)
     fits = kinds[0] if len(kinds) == 1 and not optional else _any_of(kinds, optional=optional)
-    return Wanted(name, text, fits, frozenset(each for each in _ALWAYS_FIT if each in wanted))
+    # Whole numbers are finite.
+    exact = _ALWAYS_FIT.intersection(int if each is float else each for each in wanted)
+    return Wanted(name, text, fits, exact)
 
 
 def _any_of(kinds: Iterable[Check], *, optional: bool) -> Check:

@@ -101,7 +101,6 @@ class Writer:
         unanswered = self._sequence - self._acked_upto
         if len(self._commands) >= EARLY_COMMANDS and unanswered < EARLY_BATCHES:
             self._flush()
-            self._link.flush()
         elif not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._flush)
@@ -123,6 +122,7 @@ class Writer:
             body = encode_commands(commands)
         if futures:
             self._submit(Envelope(body, futures))
+            self._link.flush()
 
     def _submit(self, envelope: Envelope) -> None:
         now = self._clock.monotonic()
