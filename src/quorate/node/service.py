@@ -231,13 +231,16 @@ class Service:
         self, connection: Connection, request: MapRequest | SqlRequest
     ) -> Callable[[MapResponse | SqlResponse], None]:
         """Return what sends the answer to a request that has just come."""
-        answered = self._request_metrics.begin(type(request))
+        return partial(self._reply, connection, self._request_metrics.begin(type(request)))
 
-        def tell(response: MapResponse | SqlResponse) -> None:
-            answered()
-            self.send(connection, response)
-
-        return tell
+    def _reply(
+        self,
+        connection: Connection,
+        answered: Callable[[], None],
+        response: MapResponse | SqlResponse,
+    ) -> None:
+        answered()
+        self.send(connection, response)
 
     @property
     def traffic(self) -> tuple[int, int]:
@@ -332,8 +335,6 @@ class Service:
             request.body,
         )
         answered = self._request_metrics.begin(Write)
-        # Not a nested function: in a compiled module it would be part of a cycle, so that each
-        # request stays in memory until the garbage collector comes.
         self._group.propose(envelope, partial(self._answer_write, connection, request, answered))
 
     def _answer_write(

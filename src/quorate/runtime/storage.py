@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
@@ -216,21 +217,21 @@ class LoggedStorage(Storage):
         for key, _ in changes:
             self._unsynced[key] = index
         entry = Entry(_TERM, index, EntryKind.NORMAL, _encode(changes))
-
-        def synced() -> None:
-            self._durable = index
-            for key, _ in changes:
-                if self._unsynced.get(key) == index:
-                    del self._unsynced[key]
-            done()
-            for waiting in self._waiting.pop(index, ()):
-                waiting()
-
+        synced = partial(self._synced, index, changes, done)
         self._journal.submit(GroupWrite(self._group, entries=(entry,)), synced)
         if self._bytes >= self._recent_bytes:
             self._begin_move()
         elif self._timer is None:
             self._schedule_move()
+
+    def _synced(self, index: int, changes: Sequence[Change], done: Callable[[], None]) -> None:
+        self._durable = index
+        for key, _ in changes:
+            if self._unsynced.get(key) == index:
+                del self._unsynced[key]
+        done()
+        for waiting in self._waiting.pop(index, ()):
+            waiting()
 
     def settled(self, keys: Sequence[bytes], done: Callable[[], None]) -> None:
         """Call `done` when the current values of these keys are durable; usually at once."""

@@ -203,12 +203,11 @@ class _Run:
 
     def _answer(self, ask: Ask) -> None:
         self._asked = ask
+        self._decide(self._serial.value_of(ask.current), partial(self._decided, ask))
 
-        def decided(decision: Write | Keep | Abandon) -> None:
-            if self._asked is ask and not self._ended:
-                self._take(self._proposer.step(decision))
-
-        self._decide(self._serial.value_of(ask.current), decided)
+    def _decided(self, ask: Ask, decision: Write | Keep | Abandon) -> None:
+        if self._asked is ask and not self._ended:
+            self._take(self._proposer.step(decision))
 
     def _finish(self, ending: Ending) -> None:
         if ending.result is not Result.MOVED:

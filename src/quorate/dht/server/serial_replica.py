@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -104,11 +105,7 @@ class SerialReplica:
     def _write_accepted(self) -> None:
         accepted, self._accepted = self._accepted, {}
         waiting, self._waiting = self._waiting, []
-
-        def written() -> None:
-            for done in waiting:
-                done()
-
+        written = partial(_call_all, waiting)
         if accepted:
             self._write([(key, _encode(each)) for key, each in accepted.items()], written)
 
@@ -141,6 +138,11 @@ class SerialReplica:
         if register.promised < self._first.promised:
             return msgspec.structs.replace(register, promised=self._first.promised)
         return register
+
+
+def _call_all(callbacks: list[Callable[[], None]]) -> None:
+    for callback in callbacks:
+        callback()
 
 
 def _nothing() -> None:

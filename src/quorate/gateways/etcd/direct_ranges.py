@@ -5,6 +5,7 @@ Only the leader does so, for callers without a login. `KvService.range` answers 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from quorate.codecs.etcd.messages import MESSAGES
@@ -23,7 +24,7 @@ from quorate.gateways.etcd.translation import (
 )
 from quorate.gateways.grpc.methods import Code, DirectCall
 from quorate.kv.commands import Refusal
-from quorate.store.types import RangeResult
+from quorate.store.types import Range, RangeResult
 
 PATH: Final = "/etcdserverpb.KV/Range"
 _RangeResponse: Final = MESSAGES["RangeResponse"]
@@ -51,22 +52,21 @@ class DirectRanges:
         ):
             return False
         query = range_of(request)
-
-        def answer(result: RangeResult | Refusal | None) -> None:
-            if call.closed:
-                self._count(Code.CANCELLED)
-                return
-            if type(result) is not RangeResult or is_page(query, result):
-                call.start()
-                return
-            response = _RangeResponse()
-            self._headers.write(response.header, result.revision)
-            write_range(response, result, result.count)
-            self._count(Code.OK)
-            call.reply(response)
-
-        self._node.read(query, answer)
+        self._node.read(query, partial(self._answer, call, query))
         return True
+
+    def _answer(self, call: DirectCall, query: Range, result: RangeResult | Refusal | None) -> None:
+        if call.closed:
+            self._count(Code.CANCELLED)
+            return
+        if type(result) is not RangeResult or is_page(query, result):
+            call.start()
+            return
+        response = _RangeResponse()
+        self._headers.write(response.header, result.revision)
+        write_range(response, result, result.count)
+        self._count(Code.OK)
+        call.reply(response)
 
     def _count(self, code: Code) -> None:
         self._counts.started[PATH] += 1

@@ -214,13 +214,12 @@ class Journal:
         if self._syncing:
             self._delayed_calls.append((done, function, arguments))
             return
-
-        def returned(result: object, error: BaseException | None) -> None:
-            self._background_calls -= 1
-            done(result, error)
-
         self._background_calls += 1
-        self._background.start(returned, function, *arguments)
+        self._background.start(partial(self._returned, done), function, *arguments)
+
+    def _returned(self, done: Done, result: object, error: BaseException | None) -> None:
+        self._background_calls -= 1
+        done(result, error)
 
     def _synced(self, _: object, error: BaseException | None) -> None:
         self._syncing = False

@@ -263,15 +263,14 @@ class RaftGroup:
             truncate_from=persist.truncate_from,
             snapshot=persist.snapshot,
         )
+        self._journal.submit(write, partial(self._persisted, persist))
 
-        def done() -> None:
-            for node, message in persist.messages:
-                self._mailbox.post(node, self.number, message)
-            # The leader waits for these messages.
-            self._mailbox.flush()
-            self.step(Persisted(self._now(), persist.ticket))
-
-        self._journal.submit(write, done)
+    def _persisted(self, persist: Persist) -> None:
+        for node, message in persist.messages:
+            self._mailbox.post(node, self.number, message)
+        # The leader waits for these messages.
+        self._mailbox.flush()
+        self.step(Persisted(self._now(), persist.ticket))
 
     def _role_changed(self, change: RoleChange) -> None:
         if change.role is not Role.LEADER:
