@@ -29,6 +29,23 @@ def test_a_small_store_keeps_little_of_its_log(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
+def test_a_snapshot_waits_until_it_is_more_than_a_copy_of_the_log(tmp_path: Path) -> None:
+    async def body() -> None:
+        async with (
+            serving(tmp_path) as node,
+            AsyncClient(f"quorate://{node.config.address}") as client,
+        ):
+            for _ in range(50):
+                await asyncio.gather(*(client.kv.put("one", bytes(4000)) for _ in range(100)))
+            await client.kv.compact(node.machine.revision)
+            async with asyncio.timeout(60):
+                while not (taken := list((tmp_path / "snapshots" / "1").glob("snap-*.snap"))):  # noqa: ASYNC110  a snapshot tells no event
+                    await asyncio.sleep(0)
+            assert all(each.stat().st_size < MEBIBYTE for each in taken)
+
+    asyncio.run(body())
+
+
 def test_old_versions_are_readable_without_taking_memory(tmp_path: Path) -> None:
     async def body(writes: range) -> None:
         async with (

@@ -60,12 +60,12 @@ class ChangeLog:
         self._recent: list[KeyValue] = []
         self._gone = 0
         """How many places at the front of `_recent` are empty."""
-        self._replaced = array("q")
+        self._replaced = array("Q")
         """For each change, the size of all versions that were replaced up to it."""
         # For each block: how to read it, the position after it, and its last revision. All changes
         # of a revision are in the same block.
         self._blocks: list[Callable[[], bytes]] = []
-        self._block_ends = array("q")
+        self._block_ends = array("Q")
         self._block_revisions = array("Q")
         self._decoded: list[KeyValue] = []
         self._decoded_end = 0

@@ -32,7 +32,7 @@ class CompactionPolicy:
 
     History is kept for `limits.history_seconds`. If it takes more than the data, and more than
     `HISTORY_BYTES`, only the last 30 seconds are kept, so that a few keys that change all the time
-    don't fill the memory. It may take at most a quarter of the quota: above that, the older half is
+    don't fill the store. It may take at most a quarter of the quota: above that, the older half is
     dropped. A full store keeps none.
     """
 

@@ -317,6 +317,8 @@ class History:
             self._base.pop(key, None)
             return
         marks = self._marks(key)
+        if marks[0] > _mark(change):
+            return  # usual for a key that changes often: its first change has deleted them all
         compacted = bisect_right(marks, 2 * self.compact_revision + 1)
         if compacted and marks[compacted - 1] & 1:
             compacted -= 1  # the version at the compact revision stays readable

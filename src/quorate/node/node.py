@@ -136,8 +136,8 @@ FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 
 HEAR_SECONDS: Final = 0.02
 """How often a node with an empty disk looks whether the others answered or can't be reached."""
-SWEEP_SECONDS: Final = 0.02
-SWEPT_AT_ONCE: Final = 2_000
+SWEEP_SECONDS: Final = 0.01
+SWEPT_AT_ONCE: Final = 1_000
 """Freeing so many old versions takes a millisecond."""
 
 logger = logging.getLogger("quorate.node")
@@ -389,6 +389,7 @@ class Node:
             scope=self._scope,
             after_entries=self.config.snapshot_entries,
         )
+        self._snapshots.history_bytes = lambda: self._machine.history.history_bytes
         group.snapshots = self._snapshots
         self.gossip = NodeGossip(
             self.config, self._tuning.gossip, self._ports, self.timeline, status=self.status

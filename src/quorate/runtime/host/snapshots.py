@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from quorate.errors import DiskFull, QuorateError, SnapshotDamaged
 from quorate.protocol.raft import Entry, SnapshotIdentity
@@ -77,6 +77,8 @@ class GroupSnapshots:
         self._receiving: SnapshotIdentity | None = None
         self._busy = False
         self._log = ThrottledLog(logger)
+        self.history_bytes: Callable[[], int] = lambda: 0
+        """Returns how much of the state are old versions, which a snapshot has to contain."""
         journal.on_pinned[group.log_number] = self._free_segments
 
     def absorb(self, output: Output) -> None:
@@ -120,6 +122,9 @@ class GroupSnapshots:
         since, size = (core.snapshot.index, core.snapshot.size) if core.snapshot else (0, 0)
         worth = min(size, SNAPSHOT_AFTER_BYTES_MAX)
         grown = self._grown_bytes >= SNAPSHOT_AFTER_BYTES and self._grown_bytes >= worth
+        if grown:
+            # While the history has all that the log has, a snapshot would only copy it.
+            grown = self._grown_bytes >= min(self.history_bytes(), SNAPSHOT_AFTER_BYTES_MAX)
         if not grown and index - since < self._after_entries:
             return False
         return self._grown_bytes >= worth + size or not sends_snapshot(core)
