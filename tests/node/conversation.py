@@ -13,6 +13,7 @@ from quorate.engines.cluster.probe import probe
 from quorate.errors import ConnectionLost, TransportError
 from quorate.kv.requests import Response, WatchEvents, decode_response, encode
 from quorate.node import Node, NodeConfig
+from quorate.node.config import Tuning
 from quorate.runtime.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
@@ -26,7 +27,11 @@ PATIENCE_SECONDS = 60.0
 
 @contextlib.asynccontextmanager
 async def serving(
-    directory: Path, *others: str, limits: Limits | None = None, functions: tuple[str, ...] = ()
+    directory: Path,
+    *others: str,
+    limits: Limits | None = None,
+    functions: tuple[str, ...] = (),
+    tuning: Tuning | None = None,
 ) -> AsyncIterator[Node]:
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
@@ -37,7 +42,7 @@ async def serving(
         peers=(f"a={address}", *others),
         map_functions=functions,
     )
-    node = Node(config, limits)
+    node = Node(config, limits, tuning=tuning)
     await node.start()
     try:
         yield node

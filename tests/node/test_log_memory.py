@@ -8,6 +8,8 @@ import tracemalloc
 from pathlib import Path
 
 from quorate import AsyncClient
+from quorate.dht.server.service import MapTuning
+from quorate.node.config import Tuning
 from quorate.runtime.wal import RecoveredGroup
 
 from .conversation import MEBIBYTE, serving
@@ -66,6 +68,30 @@ def test_old_versions_are_readable_without_taking_memory(tmp_path: Path) -> None
             asyncio.run(body(writes))
         finally:
             tracemalloc.stop()
+
+
+def test_evicted_entries_of_an_idle_store_do_not_keep_the_log_of_maps(tmp_path: Path) -> None:
+    maps = MapTuning(partitions=4, recent_bytes=1000)
+    tuning = Tuning(segment_bytes=4096, log_bytes=500, maps=maps)
+
+    async def body() -> None:
+        async with (
+            serving(tmp_path, tuning=tuning) as node,
+            AsyncClient(f"quorate://{node.config.address}") as client,
+        ):
+            for number in range(10):
+                await client.kv.put(f"{number}", "kept")
+            oldest = min((tmp_path / "wal").glob("wal-0*"))
+            async with asyncio.timeout(60):
+                while oldest.exists():
+                    await client.map("busy").put("one", bytes(3000))
+        async with (
+            serving(tmp_path, tuning=tuning) as node,
+            AsyncClient(f"quorate://{node.config.address}") as client,
+        ):
+            assert all([await client.kv.get(f"{number}") for number in range(10)])
+
+    asyncio.run(body())
 
 
 def test_compacted_history_leaves_the_memory_while_nobody_writes(tmp_path: Path) -> None:

@@ -86,6 +86,7 @@ class _SpillFile:
         self._on_lost = on_lost
         self.size = 0
         self.close = finalize(self, file.close)
+        self.close.atexit = False  # the node of a `file:` store may still run then
 
     def append(self, pieces: list[_Piece]) -> None:
         self._file.write(self.size, b"".join([piece.data for piece in pieces]))

@@ -105,6 +105,8 @@ class GroupSnapshots:
         if self._taking:
             return
         log = self._group.raft.core.log
+        if self._group.applied_index < log.evicted_index:
+            return  # a snapshot could not replace the evicted entries yet
         if self._grown_bytes > CATCH_UP_BYTES or log.evicted_index > log.base_index:
             self._taking = True
             self._scope.spawn(self._take(), name="snapshot-take")
