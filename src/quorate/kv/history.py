@@ -97,9 +97,8 @@ class History:
         # All versions of a key share one copy of the key.
         key = previous.key
         self._retire(previous)
-        self._write(
-            KeyValue(key, value, previous.create_revision, revision, previous.version + 1, lease)
-        )
+        created = previous.create_revision
+        self._write(key, KeyValue(key, value, created, revision, previous.version + 1, lease))
         return previous
 
     def _retire(self, version: KeyValue) -> None:
@@ -118,14 +117,15 @@ class History:
 
     def _create(self, first: KeyValue) -> None:
         """Add the first version of a key that does not exist."""
-        if first.key in self._past:
-            self._past_keys.remove(first.key)
-        self._keys.add(first.key)
-        self._write(first)
+        key = first.key
+        if key in self._past:
+            self._past_keys.remove(key)
+        self._keys.add(key)
+        self._write(key, first)
 
-    def _write(self, version: KeyValue) -> None:
+    def _write(self, key: bytes, version: KeyValue) -> None:
         self.puts += 1
-        self.live[version.key] = version
+        self.live[key] = version
         self._log.append(version, self.replaced_bytes)
         self.size_bytes += counted_bytes(version)
 
@@ -260,7 +260,7 @@ class History:
         for mark in marks[low : low + limit]:
             change = self._version(key, mark)
             changes.append(change)
-            size += BLOCK_BYTES + len(change.value)
+            size += BLOCK_BYTES + len(change.value)  # each may be in another block
             if size >= READ_BYTES and change.mod_revision <= self.archived_revision:
                 return changes
         live = self.live.get(key)

@@ -41,17 +41,9 @@ class DirectRanges:
 
     def begin(self, request: Any, call: DirectCall) -> bool:
         """Begin to answer a call, or return False: then its handler has to do it."""
-        if (
-            request.revision
-            or request.serializable
-            or not is_valid_range(request)
-            or is_filtered(request)
-            or cut_first(request)
-            or needs_leader(call)
-            or self._callers.is_known(call)
-        ):
+        query = _query_of(request)
+        if query is None or needs_leader(call) or self._callers.is_known(call):
             return False
-        query = range_of(request)
         self._node.read(query, partial(self._answer, call, query))
         return True
 
@@ -71,3 +63,14 @@ class DirectRanges:
     def _count(self, code: Code) -> None:
         self._counts.started[PATH] += 1
         self._counts.handled[PATH, code] += 1
+
+
+def _query_of(request: Any) -> Range | None:
+    """Return the query of a request that can be answered here, else None."""
+    key = request.key
+    if key and len(request.ListFields()) == 1:
+        # The usual request. To ask protobuf for each other field takes longer than the read.
+        return Range(key, key + b"\0")
+    if request.revision or request.serializable or not is_valid_range(request):
+        return None
+    return None if is_filtered(request) or cut_first(request) else range_of(request)

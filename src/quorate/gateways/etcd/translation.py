@@ -317,7 +317,8 @@ def write_key_value(message: Any, found: KeyValue) -> None:
     message.create_revision = found.create_revision
     message.mod_revision = found.mod_revision
     message.version = found.version
-    message.lease = found.lease
+    if found.lease:
+        message.lease = found.lease
 
 
 def write_range(message: Any, result: RangeResult, count: int) -> None:
@@ -325,7 +326,8 @@ def write_range(message: Any, result: RangeResult, count: int) -> None:
     versions = message.kvs
     for item in result.items:
         write_key_value(versions.add(), item)
-    message.more = result.more
+    if result.more:
+        message.more = True
     message.count = count
 
 
