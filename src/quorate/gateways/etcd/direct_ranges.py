@@ -69,7 +69,7 @@ def _query_of(request: Any) -> Range | None:
     """Return the query of a request that can be answered here, else None."""
     key = request.key
     if key and len(request.ListFields()) == 1:
-        # The usual request. To ask protobuf for each other field takes longer than the read.
+        # The usual request has only a key, so its other fields need not be read.
         return Range(key, key + b"\0")
     if request.revision or request.serializable or not is_valid_range(request):
         return None

@@ -34,7 +34,7 @@ from quorate.runtime.throttled_log import ThrottledLog
 
 SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
 """A snapshot is taken when the log has grown by this much, or by the last snapshot's size if more.
-Until then the next start has to repeat the log."""
+A large history delays it, too. Until then the next start has to repeat the log."""
 SNAPSHOT_AFTER_BYTES_MAX = 256 * 1024 * 1024
 """The upper limit for large states, because the next start must read the whole log."""
 SNAPSHOT_AFTER_ENTRIES = 500_000
