@@ -14,7 +14,7 @@ from quorate.kv.commands import Command, Compact
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.watch_hub import WatchHub
 from quorate.store import Commit, Delete, DeleteRange, Get, KeyValue, Limits, Put, Range
-from quorate.store.types import RangeResult, WatchBatch, WatchRequest
+from quorate.store.types import RangeResult, WatchBatch, WatchDetail, WatchRequest
 
 from .cases import run
 
@@ -74,6 +74,8 @@ def test_every_readable_revision_is_as_it_was(seed: int, monkeypatch: pytest.Mon
             assert list(history.versions_at(b"", b"", revision)) == states[revision]
         assert history.changes(first, 5) == plain.history.changes(first, 5)
         changes = plain.history.changes(first, 1000)
+        before = [{kv.key: kv for kv in states[c.mod_revision - 1]}.get(c.key) for c in changes]
+        assert history.replaced_by(changes) == before
         for key in KEYS:
             assert history.changes_of(key, first, 1000) == [c for c in changes if c.key == key]
     assert archive.reads
@@ -99,6 +101,23 @@ def test_a_page_of_an_old_revision_reads_only_its_own_versions() -> None:
     assert isinstance(page, RangeResult)
     assert (page.count, [item.mod_revision for item in page.items]) == (100, [2, 3, 12])
     assert archive.reads == 3
+
+
+def test_a_watch_of_a_large_deletion_reads_each_archived_block_once() -> None:
+    archive = Archive()
+    machine = archive.machine(recent_bytes=4000)
+    keys = [b"k%d" % number for number in range(500)]
+    Random(0).shuffle(keys)
+    run(machine, *(Put(key, key) for key in keys))
+    for _ in range(20):
+        run(machine, Put(b"busy", bytes(1000)))
+    hub = WatchHub(machine)
+    hub.open(1, 1, WatchRequest(b"k", b"l", detail=WatchDetail.PREVIOUS))
+    run(machine, DeleteRange(b"k", b"l"))
+    ((_, batch),) = hub.take(1, 1)
+    assert isinstance(batch, WatchBatch)
+    assert [event.previous and event.previous.value for event in batch.events] == sorted(keys)
+    assert 0 < archive.reads <= len(archive.blocks) < 50
 
 
 @pytest.mark.parametrize("request_", [WatchRequest(b"k", None, 2), WatchRequest(b"k", b"l", 2)])

@@ -294,9 +294,9 @@ MUTANTS = (
     ),
     Mutant(
         "previous values are one revision off",
-        "kv/watch_hub.py",
-        "change.mod_revision - 1)\n            events",
-        "change.mod_revision)\n            events",
+        "kv/history.py",
+        "change.mod_revision - 1) for change in changes",
+        "change.mod_revision) for change in changes",
         "compaction",
     ),
     Mutant(

@@ -184,6 +184,16 @@ class History:
         mark = self._past_at(key, revision)
         return self._version(key, mark) if mark & 1 else None
 
+    def replaced_by(self, changes: Sequence[KeyValue]) -> list[KeyValue | None]:
+        """Return for each change the version that it replaced, or None if the key was new."""
+        marks = [self._past_at(change.key, change.mod_revision - 1) for change in changes]
+        replaced: list[KeyValue | None] = [None] * len(changes)
+        # Oldest first, so that each archived block is decoded once.
+        for place in sorted(range(len(marks)), key=marks.__getitem__):
+            if marks[place] & 1:
+                replaced[place] = self._version(changes[place].key, marks[place])
+        return replaced
+
     def _marks(self, key: bytes) -> Sequence[int]:
         past = self._past.get(key)
         if past is None:

@@ -237,14 +237,12 @@ class WatchHub:
             self._offer(watch, revision, sized)
 
     def _batch(self, changes: Sequence[KeyValue], detail: WatchDetail) -> WatchBatch:
-        history = self.machine.history
-        previous = None
+        wants_previous = detail is WatchDetail.PREVIOUS
+        replaced = self.machine.history.replaced_by(changes) if wants_previous else None
         events: list[Event] = []
-        for change in changes:
+        for place, change in enumerate(changes):
             kind = EventKind.PUT if change.version else EventKind.DELETE
-            if detail is WatchDetail.PREVIOUS:
-                previous = history.at(change.key, change.mod_revision - 1)
-            events.append(Event(kind, change, previous))
+            events.append(Event(kind, change, replaced[place] if replaced else None))
         return WatchBatch(changes[0].mod_revision, tuple(events))
 
     def _offer(self, watch: _Watch, revision: int, sized: _SizedBatch) -> None:
