@@ -268,20 +268,21 @@ class Service:
 
         It runs inside the consensus. If it raises `CommandRefusedError`, the client gets the error.
         """
-
-        def ready(outcome: ReadAnswer) -> None:
-            if not connection.is_open:
-                return
-            if outcome is ReadAnswer.LOST:
-                self._fail(connection, request, RefusalCode.NOT_LEADER, "leadership changed")
-                return
-            try:
-                body()
-            except CommandRefusedError as refused:
-                self._refuse(connection, request, refused.refusal)
-
         if self._leads(connection, request):
-            self._group.read(ready)
+            self._group.read(partial(self._after_quorum, connection, request, body))
+
+    def _after_quorum(
+        self, connection: Connection, request: int, body: Callable[[], None], outcome: ReadAnswer
+    ) -> None:
+        if not connection.is_open:
+            return
+        if outcome is ReadAnswer.LOST:
+            self._fail(connection, request, RefusalCode.NOT_LEADER, "leadership changed")
+            return
+        try:
+            body()
+        except CommandRefusedError as refused:
+            self._refuse(connection, request, refused.refusal)
 
     def _at_once(self, answer: Callable[[int], Answer]) -> Callable[[Connection, Any], None]:
         """Return a handler for requests that every node answers immediately."""
@@ -373,17 +374,15 @@ class Service:
 
     def _read(self, connection: Connection, request: ReadAll) -> None:
         answered = self._request_metrics.begin(ReadAll)
-
-        def answer() -> None:
-            self._answer_read(connection, request)
-            answered()
-
+        answer = partial(self._answer_read, connection, request, answered)
         if request.consistency is ReadConsistency.STALE:
             answer()
         else:
             self._confirmed(connection, request.id, answer)
 
-    def _answer_read(self, connection: Connection, request: ReadAll) -> None:
+    def _answer_read(
+        self, connection: Connection, request: ReadAll, answered: Callable[[], None]
+    ) -> None:
         rights = self._authenticator.rights(connection)
         results: list[ReadResult] = []
         size = 0
@@ -394,8 +393,10 @@ class Service:
             if size > ANSWER_BYTES_MAX:
                 message = f"the results are over {ANSWER_BYTES_MAX} bytes: read less at once"
                 self._fail(connection, request.id, RefusalCode.LIMIT_EXCEEDED, message)
-                return
-        self.send(connection, ReadDone(request.id, tuple(results)))
+                break
+        else:
+            self.send(connection, ReadDone(request.id, tuple(results)))
+        answered()
 
     def _keep_alive(self, connection: Connection, request: KeepAlive) -> None:
         """Renew leases after a quorum round that began after the request arrived.

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 
 from quorate.errors import DiskFull, QuorateError, SnapshotDamaged
 from quorate.protocol.raft import Entry, SnapshotIdentity
+from quorate.protocol.raft.log import OBJECT_BYTES
 from quorate.protocol.raft.membership import encode_configuration
 from quorate.protocol.raft.snapshots import sends_snapshot
 from quorate.protocol.raft.step import (
@@ -40,8 +41,6 @@ SNAPSHOT_AFTER_BYTES_MAX = 256 * 1024 * 1024
 SNAPSHOT_AFTER_ENTRIES = 500_000
 CATCH_UP_ENTRIES = 5_000
 CATCH_UP_BYTES = 16 * 1024 * 1024
-ENTRY_OVERHEAD_BYTES = 128
-"""The cost of an entry in addition to its data, in memory and at the next start."""
 DISK_FULL_RETRY_SECONDS = 5.0
 PAUSE = 4
 """After each part of a snapshot, the event loop is free for this many times as long as it took."""
@@ -95,7 +94,7 @@ class GroupSnapshots:
 
         Large states are written less often, since each snapshot writes the whole state.
         """
-        self._grown_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        self._grown_bytes += len(entry.data) + OBJECT_BYTES
         if not self._taking and self._is_due(entry.index):
             self._taking = True
             self._scope.spawn(self._take(), name="snapshot-take")
