@@ -32,12 +32,13 @@ $(VENV)/.tested: $(STAMP)
 	touch $@
 
 lint: $(VENV)/.tested
-	$(MAKE) --no-print-directory -j 2 types names rules
+	$(MAKE) --no-print-directory -j 2 types rules
 
 types:
 	$(BIN)/mypy
 
-names:
+# Whether a second type checker knows the types of all public names.
+names: $(VENV)/.tested
 	$(BIN)/python tools/public_types.py
 
 rules:
@@ -46,9 +47,12 @@ rules:
 	$(BIN)/lint-imports
 	$(BIN)/python tools/blocking_classes.py --check
 
-# Four at once on two cores: many tests wait for other processes.
+# Four at once on two cores: many tests wait for other processes. A file stays in one process,
+# so that its servers start once.
+IN_PARALLEL := -n 4 --dist loadfile
+
 test: lint
-	$(BIN)/pytest -n 4 --dist worksteal --durations=10
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
@@ -80,7 +84,7 @@ python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
 	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group test
-	.venv-$@/bin/pytest -n 3 --dist worksteal
+	.venv-$@/bin/pytest $(IN_PARALLEL)
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested

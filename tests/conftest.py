@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import signal
 
 import pytest
@@ -14,6 +15,9 @@ load_short_profile()
 # Nothing that the collection of thousands of tests makes is garbage.
 gc.disable()
 
+# Else each process that imports NumPy starts a thread for each core, which spins for a while.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+
 # Under `nohup`, or in the background of a script, the programs that tests start would ignore these.
 for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
     if signal.getsignal(number) is signal.SIG_IGN:
@@ -24,6 +28,7 @@ for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
 
 def pytest_collection_finish() -> None:
     gc.freeze()
+    gc.set_threshold(20_000)  # few objects of tests are in cycles
     gc.enable()
 
 

@@ -14,21 +14,19 @@ import quorate
 
 SOURCE = Path(quorate.__file__).parent
 FUNCTION_LINES_MAX = 70
+LOOKED_AT = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ImportFrom, ast.Attribute)
 
 
 # When a test needs them, not when tests are collected, as each process of a run does that.
 @cache
-def trees() -> dict[str, ast.Module]:
-    """Return the syntax tree of each module."""
-    return {
-        str(path.relative_to(SOURCE)): ast.parse(path.read_text()) for path in SOURCE.rglob("*.py")
-    }
-
-
-@cache
 def nodes_of() -> dict[str, list[ast.AST]]:
-    """Return all nodes of each tree."""
-    return {name: list(ast.walk(tree)) for name, tree in trees().items()}
+    """Return the nodes of each module's syntax tree that the rules look at."""
+    return {
+        str(path.relative_to(SOURCE)): [
+            node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, LOOKED_AT)
+        ]
+        for path in SOURCE.rglob("*.py")
+    }
 
 
 def functions() -> Iterator[tuple[str, ast.FunctionDef | ast.AsyncFunctionDef]]:
@@ -55,7 +53,9 @@ def test_asyncio_features_with_known_faults_are_not_used() -> None:
         f"{name}:{node.lineno}"
         for name, nodes in nodes_of().items()
         for node in nodes
-        if isinstance(node, ast.Attribute) and ast.unparse(node) in refused
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.value, ast.Name)
+        and f"{node.value.id}.{node.attr}" in refused
     ]
 
 

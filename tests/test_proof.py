@@ -29,7 +29,7 @@ def test_every_file_with_long_forms_is_in_a_part(proof: ModuleType) -> None:
     marked = {
         path
         for path in (ROOT / "tests").rglob("*.py")
-        if re.search(r"\bmark\.soak\b", path.read_text())
+        if re.search(r"\bmark\.soak\b|\bin_(turns|short)\(", path.read_text())
     }
     assert marked
     assert [path for path in marked if not covered & {path, *path.parents}] == []

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
+from tests.simulation.fresh_seeds import in_turns
 
 import quorate
 from quorate import OutcomeUnknown, QuorateError, StaleToken
@@ -83,7 +84,7 @@ def test_after_a_lost_answer_the_token_is_not_accepted() -> None:
     asyncio.run(body())
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", in_turns(range(5), 2))
 def test_no_token_is_accepted_after_a_newer_one_despite_faults(
     seed: int,
 ) -> None:

@@ -8,6 +8,7 @@ import pytest
 from tests.mutation.gate import judge
 from tests.mutation.hook import mutated
 from tests.mutation.mutants import MUTANTS, Mutant
+from tests.simulation.fresh_seeds import in_turns
 
 QUICK = (
     "a minority is a quorum",
@@ -22,7 +23,7 @@ def test_a_mutant_changes_one_place_and_still_compiles(mutant: Mutant) -> None:
     ast.parse(mutated(mutant))
 
 
-@pytest.mark.parametrize("name", QUICK)
+@pytest.mark.parametrize("name", in_turns(QUICK, 1))
 def test_a_quick_mutant_is_killed(name: str) -> None:
     mutant = next(each for each in MUTANTS if each.name == name)
     verdict = judge(mutant, 60.0)

@@ -1,11 +1,14 @@
-"""Draws new seeds for each commit, from the number of commits."""
+"""Chooses other seeds and cases for each commit, by the number of commits."""
 
 from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+import pytest
 
 FIRST: Final = 1_000_000
 PER_COMMIT: Final = 1_000
@@ -29,3 +32,17 @@ def fresh_seeds(count: int, first: int = 0) -> range:
     assert first + count <= PER_COMMIT
     begin = FIRST + COMMITS * PER_COMMIT + first
     return range(begin, begin + count)
+
+
+def in_turns(cases: Sequence[object], count: int) -> list[Any]:
+    """Return cases as parameters: `count` of them for `make test`, the rest for `make proof`.
+
+    Each commit has the next ones. A tuple has one value for each parameter.
+    """
+    return [
+        pytest.param(
+            *(case if isinstance(case, tuple) else (case,)),
+            marks=() if turn % len(cases) < count else pytest.mark.soak,
+        )
+        for turn, case in enumerate(cases, -count * COMMITS)
+    ]

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from tests.simulation.fresh_seeds import in_turns
 from tests.system import small_disks
 
 import quorate
@@ -39,7 +40,7 @@ def records(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
 def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phase: str) -> None:
     killed: list[int] = []
 
@@ -61,7 +62,7 @@ def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phas
     assert not left_beside(output)
 
 
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
 def test_a_task_that_kills_every_worker_ends_the_sort(
     records: Path, tmp_path: Path, phase: str
 ) -> None:
@@ -161,7 +162,7 @@ def interrupted(
 
 
 @pytest.mark.parametrize(
-    ("phase", "number"), [("runs", signal.SIGINT), ("buckets", signal.SIGTERM)]
+    ("phase", "number"), in_turns([("runs", signal.SIGINT), ("buckets", signal.SIGTERM)], 1)
 )
 def test_an_interrupted_sort_leaves_no_files(
     records: Path, tmp_path: Path, phase: str, number: signal.Signals
@@ -172,7 +173,7 @@ def test_an_interrupted_sort_leaves_no_files(
 
 
 @pytest.mark.parametrize(
-    ("phase", "number"), [("runs", signal.SIGINT), ("buckets", signal.SIGKILL)]
+    ("phase", "number"), in_turns([("runs", signal.SIGINT), ("buckets", signal.SIGKILL)], 1)
 )
 def test_an_interrupted_sort_can_be_resumed(
     records: Path, tmp_path: Path, phase: str, number: signal.Signals

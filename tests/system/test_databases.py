@@ -63,13 +63,10 @@ async def kill_leaders(cluster: LocalCluster, seconds: float, pause: float) -> i
     return kills
 
 
-@pytest.mark.parametrize(
-    ("processes", "seconds"),
-    [(2, 4.0), pytest.param(8, 60.0, marks=[pytest.mark.soak, pytest.mark.timeout(600)])],
-)
-def test_no_transfer_is_lost_or_done_twice(
-    cluster: LocalCluster, processes: int, seconds: float
-) -> None:
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+def test_no_transfer_is_lost_or_done_twice(cluster: LocalCluster) -> None:
+    processes, seconds = 8, 60.0
     with quorate.Client(cluster.url, timeout=30) as client:
         bank = client.database("bank")
         bank.batch(

@@ -155,13 +155,11 @@ async def healed(files: Files, *, clean: bool = False) -> None:
             await asyncio.sleep(0.5)
 
 
-@pytest.mark.parametrize(
-    ("workers", "seconds"),
-    [(4, 4.0), pytest.param(16, 600.0, marks=[pytest.mark.soak, pytest.mark.timeout(1200)])],
-)
-def test_no_byte_is_lost_and_nothing_half_written_is_seen(
-    cluster: LocalCluster, workers: int, seconds: float
-) -> None:
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+def test_no_byte_is_lost_and_nothing_half_written_is_seen(cluster: LocalCluster) -> None:
+    workers, seconds = 16, 600.0
+
     async def run() -> None:
         async with quorate.AsyncClient(cluster.url, timeout=20) as client:
             until = time.monotonic() + seconds
@@ -173,7 +171,7 @@ def test_no_byte_is_lost_and_nothing_half_written_is_seen(
             # Nobody needs to ask for a file before a new disk is filled again.
             await restart(cluster.nodes[0], 0.0, empty=True)
             await cluster.ready()
-            await healed(client.files, clean=seconds > 60)
+            await healed(client.files, clean=True)
             await load.check_all()
             assert faults.result()
 

@@ -25,9 +25,9 @@ DRIVERS = ("postgresql+psycopg", "mysql+pymysql")
 @pytest.mark.parametrize(
     "programs",
     [
-        "buy buy_in_databases",
+        "buy",
         pytest.param(
-            "buy_undoably buy_in_own_databases change_mind go_on order_by_mail",
+            "buy_in_databases buy_undoably buy_in_own_databases change_mind go_on order_by_mail",
             marks=pytest.mark.soak,
         ),
     ],

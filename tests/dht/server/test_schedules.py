@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 from tests.dht.server.schedules import Schedule
+from tests.simulation.fresh_seeds import in_turns
 
 SEEDS = 10
-CHUNK = 10
 SOAK = 4_000
 LONG_CHUNK = 250
 
@@ -22,11 +22,9 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_random_schedules_keep_the_guarantees(first: int) -> None:
-    for seed in range(first, first + CHUNK):
-        Schedule(seed).run()
+@pytest.mark.parametrize("seed", in_turns(range(SEEDS), 3))
+def test_random_schedules_keep_the_guarantees(seed: int) -> None:
+    Schedule(seed).run()
 
 
 def test_schedules_that_once_found_a_bug_pass() -> None:

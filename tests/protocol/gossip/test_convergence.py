@@ -6,6 +6,7 @@ import random
 
 import pytest
 from benchmarks.gossip.network import SECOND, Network
+from tests.examples import share_of
 
 from quorate.protocol.gossip import Announce, Join, Leave, MemberState
 
@@ -37,7 +38,7 @@ def trouble(network: Network, chance: random.Random) -> None:
     network.run(chance.randrange(30) * SECOND)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(share_of(12)))
 def test_all_nodes_agree_after_the_faults_end(seed: int) -> None:
     chance = random.Random(seed)
     network = Network(NODES, seed=seed, loss=0.1)

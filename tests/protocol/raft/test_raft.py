@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
+from tests.examples import share_of
 from tests.protocol.raft.network import CONFIG, MILLISECOND, Network, Node, member
 
 from quorate.protocol.raft import Role
@@ -187,7 +188,7 @@ def propose_some(network: Network, action: int, ticket: int) -> int:
     return ticket
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", range(share_of(200)))
 def test_safety_holds_under_faults_and_everything_heals(seed: int) -> None:
     network = Network(seed, size=3 if seed % 2 else 5)
     rng = network.random

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from tests.examples import share_of
 from tests.protocol.raft.network import CONFIG, MILLISECOND, Network, Node
 
 from quorate.protocol.raft import Role
@@ -91,7 +92,7 @@ def test_a_node_that_lacks_entries_does_not_rest() -> None:
     assert not core.resting
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(share_of(20)))
 def test_a_group_rests_only_when_all_members_have_everything(seed: int) -> None:
     network = Network(seed, config=RESTING)
     leader = network.elect()

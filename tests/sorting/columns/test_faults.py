@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from pyarrow import csv, parquet
+from tests.simulation.fresh_seeds import in_turns
 from tests.sorting.inline import left_beside
 from tests.sorting.processes import workers
 from tests.system import small_disks
@@ -28,10 +29,6 @@ ROWS = 100_000
 KIND = Parquet.by("a", "b:desc")
 TEXT = Csv.by("a", "b:desc")
 PHASES = ("unpack", "runs", "buckets", "join")
-
-
-def soak(phase: str) -> object:
-    return pytest.param(phase, marks=pytest.mark.soak)
 
 
 @pytest.fixture(autouse=True)
@@ -76,7 +73,7 @@ def test_workers_end_before_the_files_are_deleted(
     assert working == [[]]
 
 
-@pytest.mark.parametrize("phase", [soak("unpack"), "buckets", soak("join")])
+@pytest.mark.parametrize("phase", in_turns(["unpack", "buckets", "join"], 1))
 def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
     output, other = packed.with_name("out"), packed.with_name("other.gz")
     other.write_bytes(packed.read_bytes())
@@ -96,7 +93,7 @@ def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
     assert not left_beside(output)
 
 
-@pytest.mark.parametrize("phase", ["runs", *(soak(each) for each in PHASES if each != "runs")])
+@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
 def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) -> None:
     output = packed.with_name("out")
 
@@ -121,7 +118,7 @@ def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) ->
 
 
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
 def test_a_disk_that_becomes_full_is_reported(packed: Path, phase: str) -> None:
     disk = packed.with_name("disk")
     disk.mkdir()
@@ -141,7 +138,7 @@ def test_a_disk_that_becomes_full_is_reported(packed: Path, phase: str) -> None:
         small_disks.unmount(disk)
 
 
-@pytest.mark.parametrize("place", [0.2, 0.364, 0.8])
+@pytest.mark.parametrize("place", in_turns([0.2, 0.364, 0.8], 1))
 def test_a_flipped_bit_on_the_disk_is_detected(path: Path, place: float) -> None:
     output = path.with_name("out")
 

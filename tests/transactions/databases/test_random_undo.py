@@ -12,6 +12,7 @@ from typing import Any, Final
 import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
+from tests.simulation.fresh_seeds import in_turns
 from tests.transactions.databases.accounts import use
 from tests.transactions.databases.conftest import engine_for
 
@@ -203,7 +204,7 @@ async def allow(_number: int, _rows: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", in_turns(range(SEEDS), 2))
 def test_the_tables_are_as_before(
     driver: str, seed: int, databases: Callable[[str], str], tmp_path: Path
 ) -> None:
