@@ -50,10 +50,11 @@ def make(name: str, minutes: float) -> Part:
 
 def parts() -> Iterator[Part]:
     """Return every part that this machine can run."""
+    yield make("names", 1)
     yield make("coverage", 3)
     yield marked_tests("examples of properties", 2, "hypothesis and not soak and not heavy")
-    yield soak("seeds", 15, "simulation")
-    yield soak("recipes on every engine", 2, "recipes", "files")
+    yield soak("seeds", 15, "simulation", "mutation")
+    yield soak("recipes on every engine", 2, "recipes", "fencing", "files")
     yield soak("engines", 1, "engines", "migration")
     yield soak("protocols", 15, "protocol", "dht", "runtime")
     yield soak("etcd's API and S3", 10, "gateways")
@@ -75,7 +76,6 @@ def parts() -> Iterator[Part]:
     gate = (".venv/bin/python", "-m", "tests.mutation.gate", "--minutes", "10")
     yield Part("mutants", 11, gate)
     yield make("systems", 6)
-    yield make("bench", 30)
 
 
 def other_system_tests() -> list[str]:
