@@ -1,4 +1,4 @@
-"""Runs SQL statements and the commands that begin with a point, and prints their results."""
+"""Runs SQL statements and dot commands such as `.tables`, and prints their results."""
 
 from __future__ import annotations
 

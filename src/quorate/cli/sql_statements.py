@@ -1,4 +1,4 @@
-"""Parts a text into SQL statements, also if it arrives line by line."""
+"""Splits a text into SQL statements, also if it arrives line by line."""
 
 from __future__ import annotations
 

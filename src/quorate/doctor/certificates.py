@@ -1,4 +1,4 @@
-"""A node's TLS files. They are tried out: the node's certificate meets itself in memory."""
+"""Checks a node's TLS files by a handshake in memory, and how long they stay valid."""
 
 from __future__ import annotations
 

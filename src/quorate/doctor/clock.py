@@ -1,4 +1,4 @@
-"""The machine's clock."""
+"""Checks that something, such as NTP, keeps the machine's clock right."""
 
 from __future__ import annotations
 

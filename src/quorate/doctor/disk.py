@@ -1,4 +1,4 @@
-"""The disk of a data directory: rights, kind, room and speed."""
+"""Checks the disk of a data directory: its permissions, kind, free space and speed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the doctor has to say about one thing."""
+"""The result of one check: what was found, how urgent it is, and what to do."""
 
 from __future__ import annotations
 

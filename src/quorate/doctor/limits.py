@@ -1,4 +1,4 @@
-"""What the system allows a node: open files, memory and CPU time."""
+"""Checks the system's limits for a node: open files, memory and CPU time."""
 
 from __future__ import annotations
 

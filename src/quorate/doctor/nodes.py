@@ -1,4 +1,4 @@
-"""The nodes of a cluster, as they can be reached from this machine."""
+"""Checks that the nodes of a cluster can be reached, and compares their clocks and versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The addresses at which a node listens."""
+"""Checks that a node can listen at its addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node's settings, and the program that runs it."""
+"""Checks a node's settings for risky choices, and the versions of Quorate and Python."""
 
 from __future__ import annotations
 

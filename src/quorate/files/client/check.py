@@ -1,4 +1,4 @@
-"""Looks whether all copies of files are there, and good."""
+"""Checks that all copies of files exist and are undamaged."""
 
 from __future__ import annotations
 

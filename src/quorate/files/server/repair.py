@@ -1,4 +1,4 @@
-"""Sees to it that every chunk has enough good copies.
+"""Makes new copies of chunks that have too few good ones.
 
 A chunk needs more copies if a node was away when it was written, was removed, or gives all its data
 to others. The first node of a file that is up gets them made, and then replaces the file's entry.

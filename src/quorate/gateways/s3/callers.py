@@ -1,4 +1,4 @@
-"""Knows the users behind access keys."""
+"""Finds the user to whom an access key belongs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Begins the gateway of a node. Nodes import this when its first client has connected."""
+"""Starts the gateway of a node. Nodes import this when its first client has connected."""
 
 from __future__ import annotations
 

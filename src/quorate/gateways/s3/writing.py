@@ -1,4 +1,4 @@
-"""Lets objects appear: from the body of a request, or as a copy of others."""
+"""Creates objects: from the body of a request, or as a copy of others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads certificates. `ssl` tells only about other sides, so the own one meets itself in memory."""
+"""Reads the fields of certificates. `ssl` shows only a peer's, so ours needs a handshake."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What has to be known of a table, so that its rows can be written down and put back."""
+"""Describes a table's columns and key, so that its rows can be recorded and restored."""
 
 from __future__ import annotations
 
