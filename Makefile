@@ -90,15 +90,17 @@ python%:
 soak: $(VENV)/.tested
 	$(BIN)/python -m tests.system.soak --minutes $(MINUTES)
 
-# What a release is: the modules that cost most are machine code.
+# What a release is: the modules that cost most are machine code. The stamp has the time at which
+# the build began, so that a file that is changed meanwhile causes another build.
 COMPILED := .venv-compiled
 $(COMPILED)/.installed: $(VENV)/.tested pyproject.toml $(shell find src -name '*.py')
 	rm -rf $(COMPILED) dist
-	$(BIN)/python -m build --sdist
 	$(PYTHON) -m venv --without-pip $(COMPILED)
+	touch $@.begun
+	$(BIN)/python -m build --sdist
 	HATCH_BUILD_HOOKS_ENABLE=1 PIP_BUILD_CONSTRAINT=tools/constraints.txt \
 	$(BIN)/python $(PIP) --python $(COMPILED)/bin/python $(INSTALL) dist/quorate-*.tar.gz
-	touch $@
+	mv $@.begun $@
 
 # A missed floor does not keep the others from being looked at.
 bench: $(COMPILED)/.installed
