@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import pytest
 
 import quorate
+from quorate.errors import PathExists, Unavailable
 from quorate.files.client import writers
 from quorate.files.client.files import Files
 from quorate.files.entries import ENTRIES
@@ -132,6 +134,53 @@ def test_what_nobody_finished_goes_while_its_client_stays(monkeypatch: pytest.Mo
         del abandoned, writer, first, slow
         await kept(1)
         assert await files.read("a") == b"1"
+
+    with_files(body)
+
+
+@pytest.mark.parametrize("ending", ["published", "refused", "given up", "edited"])
+def test_a_writer_that_has_ended_keeps_no_garbage_of_others(
+    ending: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writers, "PERMIT_SECONDS", 0.05)
+
+    async def body(files: Files, kept: Kept) -> None:
+        await files.write("a", b"1")
+        abandoned, ended = files.writer("b"), files.writer("a", new=ending == "refused")
+        await abandoned.write(b"1")
+        await abandoned.finish()
+        if ending == "edited":
+            async with await files.editor("a") as editor:
+                await editor.write(b"2", 0)
+                await editor.send()
+                upload = editor._upload  # kept, as by the traceback of an error
+            assert upload is not None
+        else:
+            await ended.write(b"2")
+            with suppress(PathExists):
+                await (ended.give_up() if ending == "given up" else ended.publish())
+        del abandoned
+        await kept(1)
+
+    with_files(body)
+
+
+def test_what_nobody_finished_goes_after_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writers, "PERMIT_SECONDS", 0.05)
+
+    async def body(files: Files, kept: Kept) -> None:
+        async def fail_once(_key: bytes) -> None:
+            outage.undo()
+            raise Unavailable("no leader answered")
+
+        abandoned = files.writer("a")
+        await abandoned.write(b"1")
+        await abandoned.finish()
+        await kept(1)
+        with monkeypatch.context() as outage:
+            outage.setattr(files._writers._store, "delete", fail_once)
+            del abandoned
+            await kept(0)
 
     with_files(body)
 

@@ -79,6 +79,8 @@ class FileEditor:
         """The number of the extent that is on its way."""
         self._numbered: list[int] = []
         """The numbers of the extents that `found` has."""
+        self._unpublished: list[Upload] = []
+        """The uploads of new extents, whose permits keep the nodes from deleting them."""
         self._reset()
         self._follow(found)
 
@@ -86,8 +88,8 @@ class FileEditor:
         """Forget which changes have not appeared yet."""
         self._new: dict[int, None] = {HELD: None}
         """The extents that only this editor has."""
-        self._permits: dict[Permit, None] = {}
-        """What allows to publish them. Without it, the nodes delete them after a while."""
+        while self._unpublished:
+            self._unpublished.pop().release()
         self._cut: int | None = None
         """The smallest size to which the file was truncated."""
         self._only_appended = True
@@ -203,7 +205,7 @@ class FileEditor:
                 for number in self._new.keys() & self._extents.keys():
                     self._extents[number] = stage.staying(self._extents[number])
                 written = adjust(self._entry())
-                stage.permits.update(self._permits)
+                stage.permits.update((each.permit, None) for each in self._unpublished)
                 await stage.put(self.path, written, new=not self.found.revision)
 
             revision = await self._access.tree.change(put, [self.path])
@@ -263,9 +265,10 @@ class FileEditor:
             if self._upload is None:
                 await upload.give_up()
             raise
+        if self._upload is None:
+            self._unpublished.append(upload)
         self._upload, self._uploading = (None, HOLE) if ends else (upload, number)
         self._new[number] = None
-        self._permits[upload.permit] = None
         for start, part in sent:
             self._layout.put(start, part)
         self._held = bytearray()

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from contextlib import suppress
 from typing import Final
+from weakref import WeakSet
 
 import msgspec
 
@@ -26,8 +27,8 @@ class PermitEnded(Unavailable):
     """What was written can't be published any more: write it again."""
 
 
-class Permit(msgspec.Struct, eq=False, weakref=True):
-    """A key that allows to publish. It is deleted some time after nothing refers to this object.
+class Permit(msgspec.Struct, eq=False):
+    """A key that allows to publish. It is deleted some time after its last upload has ended.
 
     Then the nodes delete what was written with it and has no name.
     """
@@ -38,6 +39,8 @@ class Permit(msgspec.Struct, eq=False, weakref=True):
     """A revision of the store at which the key existed."""
     ended: bool = False
     """Whether the key is gone."""
+    uploads: WeakSet[Upload] = msgspec.field(default_factory=WeakSet)
+    """Those that may still be published. One that its program has forgotten drops out."""
 
     @property
     def key(self) -> bytes:
@@ -51,6 +54,7 @@ class Upload:
     def __init__(self, file: bytes, router: ChunkRouter, permit: Permit, scope: TaskScope) -> None:
         self.file = file
         self.permit = permit
+        permit.uploads.add(self)
         self.size = 0
         """How many bytes were given."""
         self._router = router
@@ -91,8 +95,16 @@ class Upload:
             return ()
         return (extent_of(self.file, self.size, [tuple(each) for each in self._holders]),)
 
+    def release(self) -> None:
+        """Note that the file needs its permit no more: it was published, or never will be.
+
+        The traceback of an error may keep this object alive for a long time.
+        """
+        self.permit.uploads.discard(self)
+
     async def give_up(self) -> None:
-        """Let the nodes delete what they have. Without this they do it when the lease ends."""
+        """Let the nodes delete what they have. Without this they do it when the permit ends."""
+        self.release()
         for piece in (*self._pieces, *self._ends):
             piece.cancel()
         for node in dict.fromkeys(node for holders in self._holders for node in holders):

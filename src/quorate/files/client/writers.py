@@ -7,9 +7,7 @@ it is gone, the nodes know that chunks without a name will never get one.
 from __future__ import annotations
 
 import asyncio
-import weakref
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeAlias
 
@@ -55,19 +53,24 @@ class Writers:
                 number = self._chance.bits(PERMIT_BITS)
                 birth = await self._store.put(permit_key(number), b"", lease=lease.id)
                 self._lease, self._permit = lease, Permit(number, lease.id, birth)
-                self._scope.spawn(self._retire(weakref.ref(self._permit), number), "files-permit")
+                self._scope.spawn(self._retire(self._permit), "files-permit")
             return self._permit
 
-    async def _retire(self, permit: weakref.ref[Permit], number: int) -> None:
+    async def _retire(self, permit: Permit) -> None:
         """Delete a permit when no upload needs it any more."""
         await asyncio.sleep(PERMIT_SECONDS)
-        if self._permit is permit():
+        if self._permit is permit:
             self._permit = None
-        while permit() is not None:  # noqa: ASYNC110  what needs it tells no event
+        while permit.uploads or not await self._delete(permit):  # noqa: ASYNC110  no event tells it
             await asyncio.sleep(PERMIT_SECONDS)
-        # If it can't be deleted now, it ends with its lease.
-        with suppress(QuorateError):
-            await self._store.delete(permit_key(number))
+
+    async def _delete(self, permit: Permit) -> bool:
+        """Return whether a permit could be deleted. Else it would stay as long as the client."""
+        try:
+            await self._store.delete(permit.key)
+        except QuorateError:
+            return False
+        return True
 
 
 class WantedEntry(NamedTuple):
@@ -133,6 +136,10 @@ class FileWriter:
     async def publish(self) -> None:
         """Let the file appear. Raises PathExists, FileChanged, PathIsDirectory, Unavailable."""
         self._version = await _publish(self._tree, [self], [])
+
+    def _release(self) -> None:
+        if self._upload is not None:
+            self._upload.release()
 
     async def give_up(self) -> None:
         """Let the nodes delete what was written. A transaction goes on without this file."""
@@ -229,6 +236,9 @@ async def _publish(
         if not error.may_have_happened:
             await asyncio.gather(*(writer.give_up() for writer in writers))
         raise
+    finally:
+        for writer in writers:
+            writer._release()  # noqa: SLF001  users must not call it
 
 
 def _as_bytes(text: bytes | str) -> bytes:
