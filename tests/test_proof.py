@@ -46,3 +46,13 @@ def test_the_parts_of_a_turn_fit_together(proof: ModuleType) -> None:
     every = list(proof.parts())
     for turn in range(len(every)):
         assert sum(part.minutes for part in proof.chosen(every, 15.0, turn)) <= 15.0
+
+
+def test_parts_are_chosen_by_their_names(
+    proof: ModuleType, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert proof.main(["--list", "seeds", "coverage"]) == 0
+    assert re.findall(r"== (.+): about", capsys.readouterr().out) == ["seeds", "coverage"]
+    with pytest.raises(SystemExit):
+        proof.main(["--list", "sedes"])
+    assert "there is no part 'sedes'" in capsys.readouterr().err

@@ -1,8 +1,8 @@
 """Run the long forms of the tests, all or as many as fit into some minutes.
 
-`python tools/proof.py` runs every part. With `--minutes N` it runs those that fit, and begins with
-another part at each commit, so that every part gets its turn; what it leaves out it names. Exits
-with 1 when a part fails.
+`python tools/proof.py` runs every part, or those that you name. With `--minutes N` it runs those
+that fit, and begins with another part at each commit, so that every part gets its turn. It names
+what it leaves out. Exits with 1 when a part fails.
 """
 
 from __future__ import annotations
@@ -121,9 +121,14 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--minutes", type=float, default=float("inf"), help="run what fits")
     parser.add_argument("--turn", type=int, default=commits(), help="begin with this part")
     parser.add_argument("--list", action="store_true", help="only tell what would run")
+    parser.add_argument("names", nargs="*", metavar="PART", help="run only these, in this order")
     parsed = parser.parse_args(arguments)
     every = list(parts())
-    running = chosen(every, parsed.minutes, parsed.turn)
+    by_name = {part.name: part for part in every}
+    if unknown := [name for name in parsed.names if name not in by_name]:
+        parser.error(f"there is no part {unknown[0]!r}, only {list(by_name)}")
+    named = [by_name[name] for name in parsed.names]
+    running = chosen(named or every, parsed.minutes, 0 if named else parsed.turn)
     lines = []
     failed = False
     for part in running:
@@ -136,6 +141,7 @@ def main(arguments: Sequence[str]) -> int:
         took = (time.monotonic() - began) / 60
         verdict = f"FAILED with {code}" if code else "passed"
         lines.append(f"{part.name:24} {took:5.1f} of {part.minutes:g} minutes: {verdict}")
+        print(lines[-1], flush=True)
     left_out = ", ".join(part.name for part in every if part not in running)
     print("\n".join(["== proof:", *lines, f"left out: {left_out or 'nothing'}"]))
     return int(failed)
