@@ -39,6 +39,12 @@ def shared_servers(
     return shared_by(request.config, tmp_path_factory.getbasetemp())
 
 
+def pytest_sessionstart(session: pytest.Session) -> None:
+    if session.config.pluginmanager.has_plugin("dsession"):
+        # This process only directs the others. It ends the shared servers, also after `kill`.
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
 def pytest_sessionfinish(session: pytest.Session) -> None:
     if not hasattr(session.config, "workerinput"):
         end_all(session.config._tmp_path_factory.getbasetemp())  # type: ignore[attr-defined]  # pytest has no public name for it
