@@ -128,6 +128,9 @@ def test_an_exception_of_a_signal_handler_leaves_nothing() -> None:
                     with pytest.raises(SoftTimeLimitError):
                         work_until_interrupted(claim)
                     signal.setitimer(signal.ITIMER_REAL, 0)
+                # A signal may come within contextlib, after `take` has yielded and before the body
+                # begins. Then its end is the end of the object, as in `with queue.take():`.
+                del claim
                 with client.lock("a", ttl=1), queue.take(timeout=30) as element:
                     queue.put(element.value)
             assert queue.size() == 1
