@@ -99,7 +99,8 @@ def fetch(suite: Suite, home: Path) -> Path:
     )
     (archive,) = home.glob("*.tar.gz")
     with tarfile.open(archive) as file:
-        file.extractall(home, filter="data")
+        file.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
+        file.extractall(home)
     _run(sys.executable, "-m", "venv", "--without-pip", str(home / "environment"))
     _run(
         *(sys.executable, "-m", "pip", "--python", str(home / "environment/bin/python")),
