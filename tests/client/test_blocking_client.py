@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 import warnings
+from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
+from quorate.client.portal import iterate
 from quorate.errors import InvalidRequest, QuorateError
 
 
@@ -153,3 +155,31 @@ def test_closing_a_client_of_a_shared_memory_ends_its_waiters_only() -> None:
         assert len(errors) == 1
         assert two.lock("mine").holder() is not None
     two.close()
+
+
+def test_an_interrupted_iteration_raises_the_interrupt() -> None:
+    ended = []
+
+    async def pages() -> AsyncGenerator[list[int], None]:
+        yield [1]
+        try:
+            # Again and again: a signal that comes just before a thread waits does not wake it.
+            while True:
+                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+                await asyncio.sleep(0.01)
+        finally:
+            for _ in range(1000):
+                await asyncio.sleep(0)
+            ended.append(True)
+
+    def interrupt_once(*_: object) -> None:
+        signal.signal(signal.SIGUSR1, lambda *_: None)
+        raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGUSR1, interrupt_once)
+    try:
+        with quorate.Client("memory:") as client, pytest.raises(KeyboardInterrupt):
+            list(iterate(client._portal, pages()))
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert ended

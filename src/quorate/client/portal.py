@@ -360,13 +360,20 @@ class follow(Iterator[Thing]):  # noqa: N801  it is used like `iterate`
 
 def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Iterator[Thing]:
     """Iterate over the items of an async generator of pages, in a blocking `for`."""
+    # An interrupted read needs a moment to end, and a generator that runs can't be closed.
+    reading = asyncio.Lock()
 
     async def next_page() -> Sequence[Thing] | None:
-        return await anext(pages, None)
+        async with reading:
+            return await anext(pages, None)
+
+    async def close() -> None:
+        async with reading:
+            await pages.aclose()
 
     try:
         while (page := portal.call(next_page)) is not None:
             yield from page
     finally:
         if portal.is_open:
-            portal.call(pages.aclose)
+            portal.call(close)
