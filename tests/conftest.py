@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import signal
 
@@ -37,6 +38,11 @@ def shared_servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> SharedServers:
     return shared_by(request.config, tmp_path_factory.getbasetemp())
+
+
+def pytest_runtest_setup() -> None:
+    # Commands such as `quorate simulate` silence the log of their process, which tests share.
+    logging.disable(logging.NOTSET)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

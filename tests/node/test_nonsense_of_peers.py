@@ -23,6 +23,9 @@ def test_nonsense_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixtur
             for number in range(300):
                 peer.connection.send(NONSENSE[number % len(NONSENSE)])
                 await asyncio.sleep(0)
+            async with asyncio.timeout(30):
+                while "can't be decoded" not in caplog.text:  # noqa: ASYNC110  the log has no event
+                    await asyncio.sleep(0.001)
             # The node hears of the end after all that was sent before.
             await peer.close()
 
