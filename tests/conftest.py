@@ -41,8 +41,9 @@ def shared_servers(
 
 
 def pytest_runtest_setup() -> None:
-    # Commands such as `quorate simulate` silence the log of their process, which tests share.
+    # `quorate simulate` and Celery's worker silence the log of their process, which tests share.
     logging.disable(logging.NOTSET)
+    logging.getLogger().setLevel(logging.WARNING)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
