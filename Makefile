@@ -13,7 +13,7 @@ INSTALL := install --quiet --constraint tools/constraints.txt
 # Tests start hundreds of nodes. Where this is set, each of them compiles every module anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: dev test types names rules soak coverage peers systems proof bench lint constraints clean
+.PHONY: dev test slow types names rules soak coverage peers systems proof bench lint constraints clean
 
 dev: $(STAMP)
 	$(BIN)/quorate dev
@@ -47,12 +47,16 @@ rules:
 	$(BIN)/lint-imports
 	$(BIN)/python tools/blocking_classes.py --check
 
-# Four at once on two cores: many tests wait for other processes. A file stays in one process,
+# Five at once on two cores: many tests wait for other processes. A file stays in one process,
 # so that its servers start once.
-IN_PARALLEL := -n 4 --dist loadfile
+IN_PARALLEL := -n 5 --dist loadfile
 
 test: lint
 	$(BIN)/pytest $(IN_PARALLEL) --durations=10
+
+# Tests that take seconds each: with a browser, etcdctl or Prometheus, large inputs, many processes.
+slow: $(VENV)/.tested
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "slow and not soak and not heavy"
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
@@ -84,7 +88,7 @@ python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
 	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group test
-	.venv-$@/bin/pytest $(IN_PARALLEL)
+	.venv-$@/bin/pytest $(IN_PARALLEL) -m "not soak and not heavy"
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested

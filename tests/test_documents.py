@@ -19,9 +19,9 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster, free_ports
 
 ROOT = Path(__file__).parents[1]
+FIRST_PAGES = ["README.md", "docs/tutorial.md"]
 DOCUMENTS = [
-    "README.md",
-    "docs/tutorial.md",
+    *FIRST_PAGES,
     "docs/how-to/simulate.md",
     "docs/how-to/engines.md",
     "docs/how-to/database.md",
@@ -42,7 +42,7 @@ DOCUMENTS = [
     "docs/internals/placement.md",
 ]
 SNIPPETS = [
-    pytest.param(code, id=f"{name}-{number}")
+    pytest.param(code, id=f"{name}-{number}", marks=() if name in FIRST_PAGES else pytest.mark.slow)
     for name in DOCUMENTS
     for number, code in enumerate(
         re.findall(r"```python\n(.*?)```", (ROOT / name).read_text(), re.DOTALL)
@@ -109,6 +109,7 @@ def test_the_nodes_are_listed_as_the_page_says(cluster: LocalCluster, name: str)
 
 
 @pytest.mark.system
+@pytest.mark.slow
 def test_a_database_survives_its_leader_as_the_page_says(tmp_path: Path) -> None:
     output = first_script_of("docs/how-to/database.md", tmp_path)
     assert "was killed" in output

@@ -30,7 +30,7 @@ def test_every_file_with_long_forms_is_in_a_part(proof: ModuleType) -> None:
         path
         for path in (ROOT / "tests").rglob("*.py")
         if re.search(r"\bmark\.soak\b|\bin_(turns|short)\(", path.read_text())
-    }
+    } - {ROOT / "tests/turns.py"}
     assert marked
     assert [path for path in marked if not covered & {path, *path.parents}] == []
 

@@ -115,6 +115,7 @@ def test_a_commit_that_writes_a_key_twice_is_refused(
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_quiet_watch_survives_compaction(servers: EtcdServers) -> None:
     async def body() -> None:
         async with quorate.AsyncClient(servers.url) as client:

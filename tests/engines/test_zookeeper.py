@@ -246,6 +246,7 @@ def test_a_server_of_another_kind_is_reported_as_unavailable(server: ZooKeeperSe
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_certificates_are_shown_and_checked_on_both_sides(tmp_path: Path) -> None:
     authority = trustme.CA()
     tls = certificate(authority, tmp_path, "quorate")

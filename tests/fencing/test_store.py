@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
-from tests.simulation.fresh_seeds import in_turns
+from tests.turns import in_turns
 
 import quorate
 from quorate import OutcomeUnknown, QuorateError, StaleToken

@@ -48,14 +48,17 @@ class Fixtures(abstract.AbstractFixtures):
         return "bucket"
 
 
+@pytest.mark.slow
 class TestCopy(abstract.AbstractCopyTests, Fixtures):
     pass
 
 
+@pytest.mark.slow
 class TestGet(abstract.AbstractGetTests, Fixtures):
     pass
 
 
+@pytest.mark.slow
 class TestPut(abstract.AbstractPutTests, Fixtures):
     pass
 

@@ -105,6 +105,7 @@ def test_random_writes_are_read_again(here: Path) -> None:
     run("fio", *job, "--verify=crc32c", "--verify_only=1", "--fallocate=none", cwd=here)
 
 
+@pytest.mark.slow
 def test_git_works_there(here: Path, tmp_path: Path) -> None:
     git = ("git", "-c", "user.name=a", "-c", "user.email=a@b", "-c", "init.defaultBranch=main")
     run(*git, "init", "-q", cwd=tmp_path)
@@ -121,6 +122,7 @@ def test_git_works_there(here: Path, tmp_path: Path) -> None:
     assert run(*git, "log", "--format=%s", cwd=copy).split() == ["second", "first"]
 
 
+@pytest.mark.slow
 def test_rsync_has_nothing_to_do_the_second_time(here: Path, tmp_path: Path) -> None:
     source, back = tmp_path / "source", tmp_path / "back"
     (source / "inner").mkdir(parents=True)

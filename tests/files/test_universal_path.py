@@ -71,6 +71,7 @@ def clear_fsspec_memory_cache() -> Iterator[None]:
 
 
 @pytest.mark.filterwarnings("ignore:.*parent_mode is currently ignored")
+@pytest.mark.slow
 class TestPaths(Suite):
     @pytest.fixture(name="path", autouse=True)
     def prepared(self, request: pytest.FixtureRequest) -> None:

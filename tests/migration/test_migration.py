@@ -150,6 +150,7 @@ def test_a_killed_migration_can_continue(tmp_path: Path) -> None:
     ],
     ids=["newest", "oldest"],
 )
+@pytest.mark.slow
 def test_an_etcd_that_requires_logins_is_copied(tmp_path: Path, release: Path) -> None:
     with (
         EtcdServers(tmp_path / "etcd", count=1, program=release) as etcd,
@@ -171,6 +172,7 @@ def test_an_etcd_that_requires_logins_is_copied(tmp_path: Path, release: Path) -
         assert report["keys"] == 1
 
 
+@pytest.mark.slow
 def test_a_migration_continues_after_its_source_was_compacted(tmp_path: Path) -> None:
     with both(tmp_path, "etcd") as (old_url, new_url):
 

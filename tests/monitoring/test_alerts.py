@@ -114,6 +114,7 @@ def test_the_guide_names_every_alert() -> None:
 
 
 @pytest.mark.system
+@pytest.mark.slow
 def test_a_dead_majority_leaves_no_leader(cluster: LocalCluster) -> None:
     history = HistoryOnAnyDisk()
     history.add(scrape(cluster.nodes), minutes=20)
@@ -148,6 +149,7 @@ def test_a_stopped_member_is_down(cluster: LocalCluster) -> None:
 
 @pytest.mark.system
 @pytest.mark.skipif(bool(unavailable()), reason=unavailable())
+@pytest.mark.slow
 def test_a_member_that_is_cut_off_lags(tmp_path: Path) -> None:
     network = Network(3)
     cluster = cluster_in(network, tmp_path / "cluster")
@@ -188,6 +190,7 @@ def test_a_member_that_is_cut_off_lags(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not small_disks.mountable(), reason="only root may mount, with apt's mount")
+@pytest.mark.slow
 def test_a_disk_is_nearly_full(tmp_path: Path) -> None:
     async def main() -> None:
         async with alone(tmp_path) as node:
@@ -234,6 +237,7 @@ def test_a_certificate_expires_soon_until_it_is_renewed(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_store_is_nearly_full(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
@@ -298,6 +302,7 @@ class TimedFiles(RealFiles):
 
 
 @pytest.mark.parametrize("slow", [False, True])
+@pytest.mark.slow
 def test_log_syncs_are_slow(tmp_path: Path, *, slow: bool) -> None:
     async def main() -> None:
         ports = replace(real_ports(), files=TimedFiles(0.2 if slow else 0))
@@ -315,6 +320,7 @@ def test_log_syncs_are_slow(tmp_path: Path, *, slow: bool) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_database_can_not_be_used(tmp_path: Path) -> None:
     async def main() -> None:
         history = HistoryOnAnyDisk()
@@ -350,6 +356,7 @@ async def change_mind(client: quorate.AsyncClient) -> None:
         raise ValueError("changed my mind")
 
 
+@pytest.mark.slow
 def test_a_transaction_is_parked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     once = Retry(tries=1, pause=0)
     monkeypatch.setattr("quorate.transactions.coordinator.ENDING", once)

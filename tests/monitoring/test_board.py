@@ -17,7 +17,7 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import StatementFailed
 
-pytestmark = [NEEDED, pytest.mark.system]
+pytestmark = [NEEDED, pytest.mark.system, pytest.mark.slow]
 ROOT = Path(__file__).parents[2]
 BOARD = json.loads((FILES / "grafana.json").read_text())
 

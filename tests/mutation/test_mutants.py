@@ -8,7 +8,7 @@ import pytest
 from tests.mutation.gate import judge
 from tests.mutation.hook import mutated
 from tests.mutation.mutants import MUTANTS, Mutant
-from tests.simulation.fresh_seeds import in_turns
+from tests.turns import in_turns
 
 QUICK = (
     "a minority is a quorum",
@@ -24,6 +24,7 @@ def test_a_mutant_changes_one_place_and_still_compiles(mutant: Mutant) -> None:
 
 
 @pytest.mark.parametrize("name", in_turns(QUICK, 1))
+@pytest.mark.slow
 def test_a_quick_mutant_is_killed(name: str) -> None:
     mutant = next(each for each in MUTANTS if each.name == name)
     verdict = judge(mutant, 60.0)

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.simulation.fresh_seeds import fresh_seeds
 from tests.simulation.workloads.accounts import AttemptLog
 from tests.simulation.workloads.barriers import PartyLog
 from tests.simulation.workloads.calls import CallLog
@@ -19,6 +18,7 @@ from tests.simulation.workloads.locks import SharedHold
 from tests.simulation.workloads.maps import MapCall, MapOperation
 from tests.simulation.workloads.mixes import MIXES
 from tests.simulation.workloads.transactions import TransactionLog
+from tests.turns import fresh_seeds
 
 from quorate.recipes import (
     Barrier,

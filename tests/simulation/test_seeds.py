@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.simulation.fresh_seeds import fresh_seeds, in_turns
 from tests.simulation.workloads.mixes import MIXES
+from tests.turns import fresh_seeds, in_turns
 
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import STORE, Mix
@@ -87,6 +87,7 @@ print(World(draw_plan(7), {"store": STORE, **MIXES}[sys.argv[1]]).run().trace)
 @pytest.mark.parametrize(
     "mix", ["store", *(pytest.param(name, marks=pytest.mark.soak) for name in MIXES)]
 )
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run_under_another_hash_seed(mix: str) -> None:
     traces = {
         subprocess.run(

@@ -74,6 +74,7 @@ def test_a_service_cannot_open_a_real_connection() -> None:
         simulate(dials, seeds=[1], faults=())
 
 
+@pytest.mark.slow
 def test_the_fixture_runs_the_seeds_of_the_option(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -91,11 +91,13 @@ def test_a_cluster_sorts_like_one_machine(cluster: LocalCluster, tmp_path: Path,
     engine_cases.assert_sorts_as_local(cluster.url, name, tmp_path, unique=False)
 
 
+@pytest.mark.slow
 def test_a_cluster_removes_the_same_duplicates(cluster: LocalCluster, tmp_path: Path) -> None:
     engine_cases.assert_sorts_as_local(cluster.url, "parquet", tmp_path, unique=True)
 
 
 @pytest.mark.parametrize("phase", [pytest.param("runs", marks=pytest.mark.soak), "buckets"])
+@pytest.mark.slow
 def test_a_sort_survives_the_death_of_a_node(
     cluster: LocalCluster, records: Path, tmp_path: Path, phase: str
 ) -> None:
@@ -148,6 +150,7 @@ def sort_until(
     assert sorting.returncode == -number, sorting.stderr.decode()
 
 
+@pytest.mark.slow
 def test_a_killed_sort_continues_with_the_runs_on_the_nodes(
     cluster: LocalCluster, records: Path, tmp_path: Path
 ) -> None:
@@ -186,6 +189,7 @@ def test_a_killed_sort_continues_with_the_runs_on_the_nodes(
 @pytest.mark.parametrize(
     "number", [signal.SIGINT, pytest.param(signal.SIGKILL, marks=pytest.mark.soak)]
 )
+@pytest.mark.slow
 def test_nodes_delete_the_files_of_an_interrupted_sort(
     cluster: LocalCluster, records: Path, tmp_path: Path, number: signal.Signals
 ) -> None:

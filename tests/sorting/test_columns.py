@@ -236,6 +236,7 @@ def test_invalid_keys_and_delimiters_are_refused() -> None:
         Csv.by("a", delimiter='"')
 
 
+@pytest.mark.slow
 def test_a_field_of_ten_mebibytes_is_sorted(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     long = b'"' + b"a line, and the next\n" * (1 << 19) + b'""quoted"""'

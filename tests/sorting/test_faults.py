@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from tests.simulation.fresh_seeds import in_turns
 from tests.system import small_disks
+from tests.turns import in_turns
 
 import quorate
 from quorate.errors import ConfigurationError, DiskFull, SortFailed

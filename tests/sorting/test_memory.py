@@ -49,6 +49,7 @@ def peak_of(directory: Path, *options: str) -> int:
         ),
     ],
 )
+@pytest.mark.slow
 def test_all_processes_together_stay_within_the_memory(
     tmp_path: Path, keys: str, options: tuple[str, ...]
 ) -> None:

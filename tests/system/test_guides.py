@@ -20,7 +20,7 @@ from tests.waiting import until
 import quorate
 from quorate.cli.local_cluster import free_ports
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 GUIDES = Path(__file__).parents[2] / "docs/how-to"
 PROGRAMS = Path(sys.executable).parent
 

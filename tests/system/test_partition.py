@@ -15,7 +15,7 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 
 REASON = unavailable()
-pytestmark = [pytest.mark.system, pytest.mark.skipif(bool(REASON), reason=REASON)]
+pytestmark = [pytest.mark.system, pytest.mark.skipif(bool(REASON), reason=REASON), pytest.mark.slow]
 
 
 @dataclass(frozen=True)

@@ -32,6 +32,7 @@ DRIVERS = ("postgresql+psycopg", "mysql+pymysql")
         ),
     ],
 )
+@pytest.mark.slow
 def test_a_process_that_dies_at_any_step_leaves_all_or_nothing(
     programs: str, shared_servers: SharedServers, databases: Callable[[str], str], tmp_path: Path
 ) -> None:

@@ -18,6 +18,7 @@ GUIDE = (ROOT / "docs/how-to/transactions.md").read_text()
 
 
 @pytest.mark.system
+@pytest.mark.slow
 def test_the_guide_moves_money_books_a_trip_and_runs_a_plan(
     shared_servers: SharedServers, databases: Callable[[str], str], tmp_path: Path
 ) -> None:

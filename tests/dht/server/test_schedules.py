@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.dht.server.schedules import Schedule
-from tests.simulation.fresh_seeds import in_turns
+from tests.turns import in_turns
 
 SEEDS = 10
 SOAK = 4_000

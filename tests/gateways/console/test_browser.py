@@ -16,7 +16,7 @@ from tests.waiting import until
 
 import quorate
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(180), pytest.mark.slow]
 SECONDS = 30_000
 """How long the browser waits for something, in ms: nodes may be slow on a busy machine."""
 Open = Callable[..., Page]

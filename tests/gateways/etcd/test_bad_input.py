@@ -221,6 +221,7 @@ async def flood(node: LocalNode, streams: int, watches: int, *, apart: bool) -> 
     return refused
 
 
+@pytest.mark.slow
 def test_watches_beyond_the_bound_are_refused_and_the_others_stay(node: LocalNode) -> None:
     refused = asyncio.run(flood(node, 3, 3500, apart=True))
     assert refused

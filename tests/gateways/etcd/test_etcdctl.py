@@ -12,7 +12,7 @@ from quorate.codecs.etcd.services import RPCS
 from .programs import Ctl, agree, agree_but_for_figures
 from .servers import Asking
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 NO_SPACE, CORRUPT = 1, 2
 
 

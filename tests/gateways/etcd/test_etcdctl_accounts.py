@@ -6,7 +6,7 @@ import pytest
 
 from .programs import Ctl, agree
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 ROOT = "--user=root:secret"
 ANN = "--user=ann:hers"
 

@@ -15,7 +15,7 @@ import pytest
 
 from .programs import Ctl, agree
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 PATIENCE = 30.0
 
 

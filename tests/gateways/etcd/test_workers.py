@@ -98,6 +98,7 @@ def test_one_that_dies_is_started_anew(node: LocalNode) -> None:
 
 
 @pytest.mark.parametrize("end", [LocalNode.stop, LocalNode.kill])
+@pytest.mark.slow
 def test_they_end_with_the_node(node: LocalNode, end: Callable[[LocalNode], None]) -> None:
     workers = workers_of(node)
     end(node)

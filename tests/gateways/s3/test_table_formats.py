@@ -17,7 +17,7 @@ from pyiceberg.catalog import load_catalog
 from tests.gateways.s3.gateway import client_of, running_gateway
 from tests.shared_servers import SharedServers
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 ACCESS = {"access-key-id": "any", "secret-access-key": "any", "region": "us-east-1"}
 DELTA = """

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.simulation.fresh_seeds import fresh_seeds
 from tests.simulation.workloads.locks import ElementLog, SharedHold, check_queue, check_shares
 from tests.simulation.workloads.mixes import CLAIMS
+from tests.turns import fresh_seeds
 
 from quorate.recipes import Queue, ReadLock, Semaphore, WriteLock
 from quorate.recipes.claim import Place

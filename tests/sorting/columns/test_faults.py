@@ -13,10 +13,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from pyarrow import csv, parquet
-from tests.simulation.fresh_seeds import in_turns
 from tests.sorting.inline import left_beside
 from tests.sorting.processes import workers
 from tests.system import small_disks
+from tests.turns import in_turns
 
 import quorate
 from quorate.errors import DiskFull, SortFailed

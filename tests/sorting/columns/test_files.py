@@ -140,6 +140,7 @@ def test_the_output_keeps_compression_and_metadata(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("rows", [20, pytest.param(2200, marks=pytest.mark.soak)])
+@pytest.mark.slow
 def test_a_column_with_more_than_two_gibibytes_of_text_is_sorted(tmp_path: Path, rows: int) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     texts = pa.array([letter * (1 << 20) for letter in "cab"])

@@ -12,9 +12,9 @@ from typing import Any, Final
 import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
-from tests.simulation.fresh_seeds import in_turns
 from tests.transactions.databases.accounts import use
 from tests.transactions.databases.conftest import engine_for
+from tests.turns import in_turns
 
 from quorate.transactions.databases.connections import AnyEngine, autocommit, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo

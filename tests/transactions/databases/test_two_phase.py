@@ -304,6 +304,7 @@ def driver_of(server: Server) -> str:
     return "postgresql+asyncpg" if isinstance(server, PostgreSql) else "mysql+asyncmy"
 
 
+@pytest.mark.slow
 def test_prepared_branches_survive_the_death_of_the_server(server: Server) -> None:
     server.start()
     engine = engine_for(f"{driver_of(server)}://{server.address}")
