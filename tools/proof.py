@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -40,7 +41,8 @@ def soak(name: str, minutes: float, *folders: str, processes: int = 2) -> Part:
 def marked_tests(name: str, minutes: float, marked: str, *paths: str, processes: int = 2) -> Part:
     """Return the tests with some marks, each property with all its examples."""
     pytest = (".venv/bin/pytest", "--hypothesis-profile=long", "-m", marked)
-    return Part(name, minutes, (*pytest, "-n", str(processes), "--dist", "worksteal", *paths))
+    parallel = ("-n", str(processes), "--dist", "worksteal", "--durations=5")
+    return Part(name, minutes, (*pytest, *parallel, *paths))
 
 
 def make(name: str, minutes: float) -> Part:
@@ -53,14 +55,20 @@ def parts() -> Iterator[Part]:
     yield make("names", 1)
     yield make("coverage", 3)
     yield marked_tests("examples of properties", 2, "hypothesis and not soak and not heavy")
-    yield soak("seeds", 15, "simulation", "mutation")
+    yield soak("seeds", 6, "simulation/test_seeds.py")
+    yield soak("seeds of recipes and maps", 6, *tests_in("simulation", but=["test_seeds.py"]))
+    yield soak("quick mutants", 1, "mutation")
     yield soak("recipes on every engine", 2, "recipes", "fencing", "files")
     yield soak("engines", 2, "engines", "migration")
-    yield soak("protocols", 15, "protocol", "dht", "runtime")
+    yield soak("protocols", 10, "protocol", "runtime")
+    yield soak("schedules of maps", 8, "dht")
     yield soak("etcd's API and S3", 13, "gateways")
     yield soak("files on failing nodes", 11, "system/test_files.py")
     yield soak("upgrades", 2, "system/test_rolling_upgrade.py")
-    yield soak("real nodes", 16, *other_system_tests(), "node", "test_documents.py")
+    others = tests_in("system", but=["test_files.py", "test_rolling_upgrade.py"])
+    half = len(others) // 2
+    yield soak("real nodes", 8, *others[:half], "node")
+    yield soak("more real nodes", 8, *others[half:], "test_documents.py")
     yield soak("containers, alerts and commands", 7, "packaging", "monitoring", "cli")
     # One at a time, since they measure memory: beside others, Arrow gives it back late.
     yield soak("sorting", 5, "sorting", processes=1)
@@ -78,13 +86,13 @@ def parts() -> Iterator[Part]:
     yield make("systems", 6)
 
 
-def other_system_tests() -> list[str]:
-    """Return the tests of real nodes that have no part of their own."""
-    own = ("test_files.py", "test_rolling_upgrade.py")
-    tests = sorted((ROOT / "tests/system").glob("test_*.py"))
-    return [f"system/{path.name}" for path in tests if path.name not in own]
+def tests_in(folder: str, *, but: Sequence[str]) -> list[str]:
+    """Return the files of tests in a folder, except those that have a part of their own."""
+    tests = sorted((ROOT / "tests" / folder).rglob("test_*.py"))
+    return [str(path.relative_to(ROOT / "tests")) for path in tests if path.name not in but]
 
 
+@cache
 def find_python(version: str) -> str:
     """Return the interpreter of a version, also one of pyenv's; empty if there is none."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
