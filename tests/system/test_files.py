@@ -85,7 +85,8 @@ class Name:
             versions = {content(self.path, each) for each in possible if each != ABSENT}
             assert found in versions, f"{self.path} has {found[:40]!r}, not one of {possible}"
         finally:
-            self.since.remove(possible)
+            # Not `remove`, which may take the equal set of another reader.
+            self.since = [each for each in self.since if each is not possible]
         return True
 
 
