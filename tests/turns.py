@@ -35,7 +35,7 @@ def fresh_seeds(count: int, first: int = 0) -> range:
 
 
 def in_turns(cases: Sequence[object], count: int) -> list[Any]:
-    """Return cases as parameters: `count` of them for `make test`, the rest for `make proof`.
+    """Return cases as parameters: `count` of them for this commit, the rest for `make proof`.
 
     Each commit has the next ones. A tuple has one value for each parameter.
     """
