@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from tests.node.conversation import serving
 
 from quorate.cli.local_cluster import free_ports
@@ -15,6 +16,7 @@ from quorate.protocol.raft.membership import AddLearner, Member
 from .commands import quorate_command
 
 
+@pytest.mark.slow
 def test_only_a_node_that_can_lead_gets_the_leadership(tmp_path: Path) -> None:
     async def body() -> None:
         addresses = {

@@ -60,6 +60,7 @@ def test_a_watch_continues_at_another_server_without_gaps(servers: EtcdServers) 
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_watch_leaves_a_server_that_hangs(servers: EtcdServers) -> None:
     async def body() -> None:
         async with (

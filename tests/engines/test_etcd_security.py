@@ -183,6 +183,7 @@ def test_a_watch_without_permission_is_refused(guarded: EtcdServers) -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_client_that_only_watches_logs_in_again(tmp_path: Path) -> None:
     async def body(servers: EtcdServers) -> None:
         async with quorate.AsyncClient(servers.url) as operator:
@@ -211,6 +212,7 @@ async def enable_accounts(client: quorate.AsyncClient) -> None:
     await client.accounts.enable()
 
 
+@pytest.mark.slow
 def test_a_login_works_before_accounts_are_enabled_and_after_each_change_of_them(
     authority: trustme.CA, tmp_path: Path
 ) -> None:

@@ -13,6 +13,7 @@ PROGRAM = Path(__file__).parents[2] / "examples" / "fencing.py"
 
 
 @pytest.mark.system
+@pytest.mark.slow
 def test_only_a_fence_stops_the_write_of_a_stale_holder() -> None:
     done = subprocess.run(
         [sys.executable, str(PROGRAM)], capture_output=True, text=True, check=False, timeout=60

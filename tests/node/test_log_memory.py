@@ -7,6 +7,8 @@ import gc
 import tracemalloc
 from pathlib import Path
 
+import pytest
+
 from quorate import AsyncClient
 from quorate.dht.server.service import MapTuning
 from quorate.node.config import Tuning
@@ -48,6 +50,7 @@ def test_a_snapshot_waits_until_it_is_more_than_a_copy_of_the_log(tmp_path: Path
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_old_versions_are_readable_without_taking_memory(tmp_path: Path) -> None:
     async def body(writes: range) -> None:
         async with (

@@ -87,6 +87,7 @@ def assert_nothing_is_left(cluster: LocalCluster, output: Path) -> None:
         for name in engine_cases.FORMATS
     ],
 )
+@pytest.mark.slow
 def test_a_cluster_sorts_like_one_machine(cluster: LocalCluster, tmp_path: Path, name: str) -> None:
     engine_cases.assert_sorts_as_local(cluster.url, name, tmp_path, unique=False)
 
@@ -216,6 +217,7 @@ def test_worker_processes_on_nodes_are_replaced_when_they_die(
     assert_nothing_is_left(cluster, output)
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_on_a_node_is_detected(
     cluster: LocalCluster, records: Path, tmp_path: Path
 ) -> None:
@@ -241,6 +243,7 @@ def test_a_flipped_bit_on_a_node_is_detected(
 
 
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
+@pytest.mark.slow
 def test_a_full_disk_on_a_node_is_reported(
     cluster: LocalCluster, records: Path, tmp_path: Path
 ) -> None:
@@ -257,6 +260,7 @@ def test_a_full_disk_on_a_node_is_reported(
             small_disks.unmount(root)
 
 
+@pytest.mark.slow
 def test_nodes_ignore_invalid_sorts(cluster: LocalCluster, tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     kept.mkdir()
@@ -276,6 +280,7 @@ def test_nodes_ignore_invalid_sorts(cluster: LocalCluster, tmp_path: Path) -> No
     assert kept.exists()
 
 
+@pytest.mark.slow
 def test_a_node_stops_even_if_leaving_the_cluster_fails(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -348,6 +353,7 @@ def test_reading_from_another_machine_needs_the_secret(tmp_path: Path, *, encryp
         offering.close()
 
 
+@pytest.mark.slow
 def test_a_cluster_without_sorting_nodes_is_reported(
     records: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -41,6 +41,7 @@ def records(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.slow
 def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phase: str) -> None:
     killed: list[int] = []
 
@@ -63,6 +64,7 @@ def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phas
 
 
 @pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.slow
 def test_a_task_that_kills_every_worker_ends_the_sort(
     records: Path, tmp_path: Path, phase: str
 ) -> None:
@@ -175,6 +177,7 @@ def test_an_interrupted_sort_leaves_no_files(
 @pytest.mark.parametrize(
     ("phase", "number"), in_turns([("runs", signal.SIGINT), ("buckets", signal.SIGKILL)], 1)
 )
+@pytest.mark.slow
 def test_an_interrupted_sort_can_be_resumed(
     records: Path, tmp_path: Path, phase: str, number: signal.Signals
 ) -> None:

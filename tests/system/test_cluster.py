@@ -111,6 +111,7 @@ def test_a_counter_under_the_lock_is_exact_while_leaders_die(cluster: LocalClust
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_all_nodes_killed_at_once_keep_every_acknowledged_write(cluster: LocalCluster) -> None:
     async def body() -> None:
         acknowledged: list[str] = []

@@ -45,6 +45,7 @@ def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     assert not (started.directory / "dev.sock").exists()
 
 
+@pytest.mark.slow
 def test_a_node_is_stopped_and_started_again(dev: Dev) -> None:
     with quorate.Client(dev.url) as client:
         client.kv.put("k", "before")
@@ -108,6 +109,7 @@ def test_a_second_dev_on_the_directory_is_refused_in_one_line(dev: Dev) -> None:
     assert dev.parts() == {"node1": True, "node2": True, "node3": True}
 
 
+@pytest.mark.slow
 def test_a_dev_whose_nodes_can_not_start_ends_with_their_reason(tmp_path: Path) -> None:
     (tmp_path / "node1").mkdir()
     (tmp_path / "node1" / "identity.json").write_text("{")

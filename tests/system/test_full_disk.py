@@ -225,6 +225,7 @@ def test_a_leader_with_a_full_disk_hands_over_and_no_client_sees_an_error(
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_node_alone_with_a_full_disk_refuses_writes_by_name_and_goes_on_reading(
     on_small_disk: Make,
 ) -> None:
@@ -285,6 +286,7 @@ def test_a_database_goes_on_while_one_of_its_disks_is_full(on_small_disk: Make) 
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_database_on_a_full_disk_refuses_writes_by_name_and_goes_on_reading(
     on_small_disk: Make,
 ) -> None:

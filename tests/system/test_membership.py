@@ -35,6 +35,7 @@ def newcomer(tmp_path: Path) -> Iterator[LocalNode]:
     node.kill()
 
 
+@pytest.mark.slow
 def test_a_member_is_added_promoted_and_another_removed(
     cluster: LocalCluster, newcomer: LocalNode
 ) -> None:

@@ -12,8 +12,6 @@ from urllib.parse import urlencode
 
 import pyarrow as pa
 import pytest
-from deltalake import DeltaTable
-from pyiceberg.catalog import load_catalog
 from tests.gateways.s3.gateway import client_of, running_gateway
 from tests.shared_servers import SharedServers
 
@@ -94,6 +92,8 @@ def write_rows(program: str, table: str, options: dict[str, str], place: Place) 
 
 
 def test_no_row_of_a_delta_table_is_lost(place: Place) -> None:
+    from deltalake import DeltaTable
+
     client_of(place.address).create_bucket(Bucket="delta")
     options = {f"aws_{name.replace('-', '_')}": value for name, value in ACCESS.items()}
     options |= {"aws_endpoint_url": place.address, "aws_conditional_put": "etag"}
@@ -106,6 +106,9 @@ def test_no_row_of_a_delta_table_is_lost(place: Place) -> None:
 
 @pytest.mark.soak
 def test_no_row_of_an_iceberg_table_is_lost(place: Place) -> None:
+    # Not at the top: each process of every test run would take a second for it.
+    from pyiceberg.catalog import load_catalog
+
     client_of(place.address).create_bucket(Bucket="iceberg")
     options = {f"s3.{name}": value for name, value in ACCESS.items()}
     options |= {"s3.endpoint": place.address, "warehouse": "s3://iceberg"}

@@ -74,6 +74,7 @@ def test_workers_end_before_the_files_are_deleted(
 
 
 @pytest.mark.parametrize("phase", in_turns(["unpack", "buckets", "join"], 1))
+@pytest.mark.slow
 def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
     output, other = packed.with_name("out"), packed.with_name("other.gz")
     other.write_bytes(packed.read_bytes())
@@ -94,6 +95,7 @@ def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
 
 
 @pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.slow
 def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) -> None:
     output = packed.with_name("out")
 
@@ -119,6 +121,7 @@ def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) ->
 
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
 @pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.slow
 def test_a_disk_that_becomes_full_is_reported(packed: Path, phase: str) -> None:
     disk = packed.with_name("disk")
     disk.mkdir()
@@ -157,6 +160,7 @@ def test_a_flipped_bit_on_the_disk_is_detected(path: Path, place: float) -> None
 
 
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
+@pytest.mark.slow
 def test_a_disk_that_large_columns_fill_is_reported(tmp_path: Path) -> None:
     path, disk = tmp_path / "in", tmp_path / "disk"
     # A repeated long text takes only a few bytes in the file.
