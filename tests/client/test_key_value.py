@@ -181,6 +181,23 @@ def test_an_invalid_write_does_not_harm_those_beside_it(shared_servers: SharedSe
     asyncio.run(body())
 
 
+def test_an_invalid_read_does_not_harm_those_beside_it(shared_servers: SharedServers) -> None:
+    async def body() -> None:
+        async with quorate.AsyncClient(shared_servers.cluster()) as client:
+            bad: Any = {"x": 1}
+            await client.store.put(b"beside", b"1")
+            refused, good = await asyncio.gather(
+                client.store.get(bad), client.store.get(b"beside"), return_exceptions=True
+            )
+            assert isinstance(refused, InvalidRequest)
+            assert isinstance(good, quorate.KeyValue)
+            assert good.value == b"1"
+            with pytest.raises(InvalidRequest, match="not valid"):
+                await client.store.get(bad)
+
+    asyncio.run(body())
+
+
 def test_a_client_belongs_to_its_event_loop() -> None:
     with pytest.raises(InvalidRequest, match="running event loop"):
         quorate.AsyncClient("memory:")

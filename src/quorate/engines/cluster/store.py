@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Container, Sequence
+from collections.abc import Awaitable, Container, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -106,6 +106,7 @@ from quorate.store.types import (
 )
 
 logger = logging.getLogger("quorate.client")
+
 Answer = TypeVar("Answer")
 SECOND: Final = 1_000_000_000
 DEADLINE_SECONDS: Final = 10.0
@@ -118,6 +119,8 @@ FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 CAPABILITIES: Final = Capabilities(engine="quorate")
 LOOK_SECONDS: Final = 0.05
 """How often `wait_for_member` asks."""
+_LINEARIZABLE: Final = ReadConsistency.LINEARIZABLE
+"""Every read needs it, and to look it up in its enum takes ten times as long."""
 
 
 class ClusterStore:
@@ -407,32 +410,45 @@ class ClusterStore:
         for identifier, batch in events.batches:
             self._watches.deliver(identifier, batch)
 
-    async def _read(
+    def _read(
         self, operation: Get | Range, consistency: ReadConsistency
-    ) -> KeyValue | RangeResult | None:
-        if consistency is ReadConsistency.STALE:
-            answer = await self._ask(
-                lambda request: ReadAll(request, consistency, (operation,)), ReadDone
-            )
-            result = answer.results[0]
-            if isinstance(result, Refusal):
-                raise error_of(result)
-            return result
-        _check_request(ReadAll(0, consistency, (operation,)))
+    ) -> Awaitable[KeyValue | RangeResult | None]:
+        """Begin a read. The linearizable ones of one turn of the event loop share a request."""
+        if consistency is not _LINEARIZABLE:
+            return self._read_alone(operation, consistency)
         future = self._loop.create_future()
         if not self._reads:
             self._loop.call_soon(self._flush_reads)
         self._reads.append(operation)
         self._read_futures.append(future)
-        found: KeyValue | RangeResult | None = await future
-        return found
+        return future
+
+    async def _read_alone(
+        self, operation: Get | Range, consistency: ReadConsistency
+    ) -> KeyValue | RangeResult | None:
+        answer = await self._ask(
+            lambda request: ReadAll(request, consistency, (operation,)), ReadDone
+        )
+        result = answer.results[0]
+        if isinstance(result, Refusal):
+            raise error_of(result)
+        return result
 
     def _flush_reads(self) -> None:
         operations, self._reads = tuple(self._reads), []
         futures, self._read_futures = self._read_futures, []
+        try:
+            _check_request(ReadAll(0, _LINEARIZABLE, operations))
+        except InvalidRequest:
+            operations, futures = _valid_reads(operations, futures)
+        if futures:
+            self._send_reads(operations, futures)
 
+    def _send_reads(
+        self, operations: tuple[Get | Range, ...], futures: list[asyncio.Future[Any]]
+    ) -> None:
         def payload(request: int) -> bytes:
-            return encode(ReadAll(request, ReadConsistency.LINEARIZABLE, operations))
+            return encode(ReadAll(request, _LINEARIZABLE, operations))
 
         def succeed(_: Pending, response: Response) -> None:
             assert type(response) is ReadDone
@@ -572,6 +588,24 @@ def _check_request(request: Any) -> None:
         decode_request(encode(request))
     except INVALID as error:
         raise InvalidRequest(f"the request is not valid: {error}") from error
+
+
+def _valid_reads(
+    operations: Sequence[Get | Range], futures: list[asyncio.Future[Any]]
+) -> tuple[tuple[Get | Range, ...], list[asyncio.Future[Any]]]:
+    """Return the valid reads with their futures. The others get an error."""
+    valid: list[Get | Range] = []
+    waiting: list[asyncio.Future[Any]] = []
+    for operation, future in zip(operations, futures, strict=True):
+        try:
+            _check_request(ReadAll(0, _LINEARIZABLE, (operation,)))
+        except InvalidRequest as error:
+            if not future.done():
+                future.set_exception(error)
+        else:
+            valid.append(operation)
+            waiting.append(future)
+    return tuple(valid), waiting
 
 
 async def wait_for_member(store: ClusterStore, member: int, parts: Container[str]) -> None:
