@@ -13,17 +13,14 @@ import math
 import types
 import typing
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeVar
 
 from quorate.errors import InvalidRequest
+from quorate.store.call_check import CallCheck, Parameter
 
 Class = TypeVar("Class", bound=type)
 Check = Callable[[Any], bool]
-
-SHOWN: Final = 60
-FITTING_MAX: Final = 64
-"""So many combinations of types that fit are remembered for each method."""
 
 
 def checked(cls: Class) -> Class:
@@ -45,16 +42,13 @@ def checked_when_made(cls: Class) -> Class:
 
 
 def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:
-    checks = _Checks(name, function)
     waits = inspect.iscoroutinefunction(function)
+    check = CallCheck(name, functools.partial(_parameters_of, function), waits=waits).check
 
     @functools.wraps(function)
     def call(*arguments: Any, **named: Any) -> Any:
         try:
-            if named or len(arguments) > 1:
-                checks.check(arguments, named)
-            if waits and (home := getattr(getattr(arguments[0], "_store", None), "home", None)):
-                home.check()
+            check(arguments, named)
         except InvalidRequest as error:
             if waits:
                 # As always with async functions: other calls beside this one are not hindered.
@@ -69,63 +63,15 @@ async def _refuse(error: InvalidRequest) -> None:
     raise error
 
 
-class _Checks:
-    """The checks for the arguments of one function."""
-
-    def __init__(self, name: str, function: types.FunctionType) -> None:
-        self._name = name
-        self._function = function
-        self._by_place: list[Wanted | None] = []
-        self._by_name: dict[str, Wanted] = {}
-        self._fitting: set[tuple[object, ...]] = set()
-        """Types and names of arguments that need no further look."""
-
-    def check(self, arguments: tuple[object, ...], named: Mapping[str, object]) -> None:
-        """Raise InvalidRequest if an argument does not fit."""
-        form: tuple[object, ...] = (*map(type, arguments),)
-        if named:
-            form = (*form, *named, *map(type, named.values()))
-        if form in self._fitting:
-            return
-        if not self._by_place:
-            self._prepare()
-        exact = True
-        given = zip(arguments, self._by_place, strict=False)
-        given_by_name = zip(named.values(), map(self._by_name.get, named), strict=True)
-        for value, wanted in (*given, *given_by_name):
-            if wanted is None or type(value) in wanted.exact:
-                continue
-            if not wanted.fits(value):
-                raise self._refusal(wanted, value)
-            exact = False
-        if exact and len(self._fitting) < FITTING_MAX:
-            self._fitting.add(form)
-
-    def _prepare(self) -> None:
-        """Resolve the annotations. This waits for the first call, as modules import each other."""
-        hints = hints_of(self._function)
-        for parameter in inspect.signature(self._function).parameters.values():
-            wanted = _wanted(parameter.name, hints.get(parameter.name))
-            if wanted is not None:
-                self._by_name[parameter.name] = wanted
-            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
-                self._by_place.append(wanted)
-
-    def _refusal(self, wanted: Wanted, value: object) -> InvalidRequest:
-        text = repr(value)
-        shown = text if len(text) <= SHOWN else f"{text[:SHOWN]}..."
-        return InvalidRequest(f"{self._name}(): {wanted.name} must be {wanted.kind}, not {shown}")
-
-
-class Wanted(NamedTuple):
-    """What an argument has to be."""
-
-    name: str
-    kind: str
-    """In words."""
-    fits: Check
-    exact: frozenset[type]
-    """Types whose values all fit. They are the usual ones, and need no call."""
+def _parameters_of(function: types.FunctionType) -> list[Parameter]:
+    """Return the parameters of a function that have a plain type."""
+    hints = hints_of(function)
+    found = []
+    for place, each in enumerate(inspect.signature(function).parameters.values()):
+        by_place = each.kind is each.POSITIONAL_OR_KEYWORD
+        if parameter := _parameter(each.name, place if by_place else None, hints.get(each.name)):
+            found.append(parameter)
+    return found
 
 
 class _OtherType:
@@ -141,7 +87,7 @@ def hints_of(function: types.FunctionType) -> dict[str, Any]:
     return typing.get_type_hints(function, localns=names)
 
 
-def _wanted(name: str, annotation: Any) -> Wanted | None:
+def _parameter(name: str, place: int | None, annotation: Any) -> Parameter | None:
     """Return what an annotation wants of an argument; None for other types."""
     union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
     wanted = typing.get_args(annotation) if union else (annotation,)
@@ -154,7 +100,7 @@ def _wanted(name: str, annotation: Any) -> Wanted | None:
     fits = kinds[0] if len(kinds) == 1 and not optional else _any_of(kinds, optional=optional)
     # Whole numbers are finite.
     exact = _ALWAYS_FIT.intersection(int if each is float else each for each in wanted)
-    return Wanted(name, text, fits, exact)
+    return Parameter(name, place, text, fits, exact)
 
 
 def _any_of(kinds: Iterable[Check], *, optional: bool) -> Check:

@@ -34,7 +34,7 @@ class Home:
                 "quorate.Client"
             ) from error
         self._process = _process
-        self._thread = threading.get_ident()
+        self._thread_id = threading.get_ident()
 
     def check(self) -> None:
         """Raise InvalidRequest in another process or event loop."""
@@ -42,7 +42,7 @@ class Home:
             raise InvalidRequest(
                 "the client was made before this process was forked: make one in each process"
             )
-        if self._loop.is_running() and threading.get_ident() == self._thread:
+        if self._loop.is_running() and threading.get_ident() == self._thread_id:
             return  # a thread runs one loop at a time
         # Without a loop the call fails by itself, or needs none.
         running = asyncio._get_running_loop()  # noqa: SLF001  the public one raises an error

@@ -1,0 +1,79 @@
+"""Checks one call of a public method: the types of its arguments, and the caller's event loop.
+
+This is the part of `arguments` that runs for every call, so a release compiles it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.errors import InvalidRequest
+from quorate.store.home import Home
+
+SHOWN: Final = 60
+"""How many characters of a wrong value a message shows."""
+
+
+class Parameter:
+    """What an argument has to be.
+
+    `place` is None if it can only be given by name. `kind` says in words what `fits`. All values of
+    the `exact` types fit: they are the usual ones, and need no call.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        place: int | None,
+        kind: str,
+        fits: Callable[[Any], object],
+        exact: frozenset[type],
+    ) -> None:
+        self.name = name
+        self.place = place
+        self.kind = kind
+        self.fits = fits
+        self.exact = exact
+
+
+class CallCheck:
+    """The check of one method. If it `waits`, only its client's event loop may call it.
+
+    `parameters` is called for the first call with arguments, as modules import each other.
+    """
+
+    def __init__(
+        self, name: str, parameters: Callable[[], list[Parameter]], *, waits: bool
+    ) -> None:
+        self._name = name
+        self._find_parameters = parameters
+        self._parameters: list[Parameter] | None = None
+        self._waits = waits
+
+    def check(self, arguments: tuple[object, ...], named: dict[str, object]) -> None:
+        """Raise InvalidRequest if an argument does not fit, or the caller is in the wrong place."""
+        count = len(arguments)
+        if named or count > 1:
+            if self._parameters is None:
+                self._parameters = self._find_parameters()
+            for parameter in self._parameters:
+                if parameter.place is not None and parameter.place < count:
+                    value = arguments[parameter.place]
+                elif parameter.name in named:
+                    value = named[parameter.name]
+                else:
+                    continue
+                if type(value) not in parameter.exact and not parameter.fits(value):
+                    raise self._refusal(parameter, value)
+        if self._waits:
+            home: Home | None = getattr(getattr(arguments[0], "_store", None), "home", None)
+            if home is not None:
+                home.check()
+
+    def _refusal(self, parameter: Parameter, value: object) -> InvalidRequest:
+        text = repr(value)
+        shown = text if len(text) <= SHOWN else f"{text[:SHOWN]}..."
+        return InvalidRequest(
+            f"{self._name}(): {parameter.name} must be {parameter.kind}, not {shown}"
+        )
