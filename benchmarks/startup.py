@@ -63,9 +63,8 @@ def compare(commands: dict[str, list[str]], rounds: int) -> int:
     for command in commands.values():
         # The first start compiles the modules, as an installation does.
         seconds(command)
-    taken = {
-        name: min(seconds(command) for _ in range(rounds)) for name, command in commands.items()
-    }
+    turns = [{name: seconds(command) for name, command in commands.items()} for _ in range(rounds)]
+    taken = {name: min(turn[name] for turn in turns) for name in commands}
     libraries = taken.pop(LIBRARIES)
     taken["quorate sort"] -= libraries
     for name, least in taken.items():
