@@ -167,8 +167,10 @@ def test_a_wrong_argument_is_named_at_the_call(
 
 
 def test_an_invalid_write_does_not_harm_those_beside_it(shared_servers: SharedServers) -> None:
+    url = shared_servers.cluster()
+
     async def body() -> None:
-        async with quorate.AsyncClient(shared_servers.cluster()) as client:
+        async with quorate.AsyncClient(url) as client:
             bad: Any = {"x": 1}
             good, refused = await asyncio.gather(
                 client.store.put(b"good", b"1"),
@@ -182,8 +184,10 @@ def test_an_invalid_write_does_not_harm_those_beside_it(shared_servers: SharedSe
 
 
 def test_an_invalid_read_does_not_harm_those_beside_it(shared_servers: SharedServers) -> None:
+    url = shared_servers.cluster()
+
     async def body() -> None:
-        async with quorate.AsyncClient(shared_servers.cluster()) as client:
+        async with quorate.AsyncClient(url) as client:
             bad: Any = {"x": 1}
             await client.store.put(b"beside", b"1")
             refused, good = await asyncio.gather(
