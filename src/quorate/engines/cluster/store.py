@@ -119,7 +119,7 @@ FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 CAPABILITIES: Final = Capabilities(engine="quorate")
 LOOK_SECONDS: Final = 0.05
 """How often `wait_for_member` asks."""
-_LINEARIZABLE: Final = ReadConsistency.LINEARIZABLE
+_LINEARIZABLE: Final[ReadConsistency] = ReadConsistency.LINEARIZABLE
 """Every read needs it, and to look it up in its enum takes ten times as long."""
 
 
@@ -415,7 +415,9 @@ class ClusterStore:
     ) -> Awaitable[KeyValue | RangeResult | None]:
         """Begin a read. The linearizable ones of one turn of the event loop share a request."""
         if consistency is not _LINEARIZABLE:
-            return self._read_alone(operation, consistency)
+            if consistency is ReadConsistency.STALE:
+                return self._read_alone(operation, consistency)
+            _check_request(ReadAll(0, consistency, (operation,)))
         future = self._loop.create_future()
         if not self._reads:
             self._loop.call_soon(self._flush_reads)
