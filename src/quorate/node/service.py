@@ -71,8 +71,11 @@ from quorate.sql.requests import SqlRequest, SqlResponse
 from quorate.store.types import KeyValue, RangeResult, ReadConsistency
 
 CHANGE_RETRY_SECONDS: Final = 0.05
-STAY_SECONDS: Final = 2.0
-"""How long the removal of a member waits for what the others still need of it."""
+STAY_SECONDS: Final = 1.5
+"""How long the removal of a member waits for what the others still need of it.
+
+A client gives a silent leader up after two seconds, and would not hear why it was refused.
+"""
 HAND_OVER_RETRY_SECONDS: Final = 0.01
 ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
