@@ -69,13 +69,6 @@ def test_no_seed_has_a_violation(name: str) -> None:
         check(name, seed)
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="the lost disk has the only copy of a file")
-def test_files_survive_a_disk_that_is_lost_soon_after_a_member_was_replaced() -> None:
-    # Either the removal of the member should wait for another copy, or the simulator should spare
-    # that disk, as it does while maps and databases move.
-    check("files", 2009000)
-
-
 @pytest.mark.soak
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("first", range(1, 33, 8))

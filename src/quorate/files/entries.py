@@ -204,7 +204,7 @@ def permit_key(number: int) -> bytes:
 
 
 def left_key(node: int) -> bytes:
-    """Return the key that exists once a node has left the cluster."""
+    """Return the key that exists once a node has left the cluster, or is about to."""
     return WRITERS + b"left-%x" % node
 
 

@@ -16,6 +16,7 @@ from quorate.files.messages import FileMessage, ReplaceEntry
 from quorate.files.requests import FileRequest
 from quorate.files.server.chunk_store import DiskChunks
 from quorate.files.server.copies import Copies
+from quorate.files.server.departures import Departures
 from quorate.files.server.garbage import Garbage
 from quorate.files.server.repair import Cluster, Repair
 from quorate.files.server.service import FileService, Tell
@@ -60,6 +61,7 @@ class HostedFiles:
         self._garbage: Garbage | None = None
         self._copies: Copies | None = None
         self._repair: Repair | None = None
+        self._departures: Departures | None = None
         self._opening: asyncio.Task[None] | None = None
         self._waiting: list[tuple[FileRequest, Tell]] = []
         """Requests that came while the storage was opened."""
@@ -86,10 +88,10 @@ class HostedFiles:
 
     def why_stay(self, node: int) -> str:
         """Return why a node can't leave the cluster now, or "". The store's leader asks this."""
-        if self._repair is not None:
-            return self._repair.why_stay(node)
-        if not self._has_names():
+        if not self.are_used:
             return ""
+        if self._departures is not None:
+            return self._departures.why_stay(node)
         self._open()
         return "the files are being opened: try again in a moment"
 
@@ -107,12 +109,9 @@ class HostedFiles:
         """Stop, and close the storage."""
         if self._opening is not None:
             await self._opening
-        if self._garbage is not None:
-            self._garbage.close()
-        if self._repair is not None:
-            self._repair.close()
-        if self._service is not None:
-            self._service.close()
+        for part in (self._departures, self._garbage, self._repair, self._service):
+            if part is not None:
+                part.close()
 
     async def _wait_for_files(self) -> None:
         """Open the storage soon after the first file appears in the cluster."""
@@ -183,6 +182,10 @@ class HostedFiles:
         self._garbage.on_change = self._repair.changed
         self._garbage.begin()
         self._repair.begin()
+        self._departures = Departures(
+            self._cluster, self._machine, self._garbage, self._repair, self._scope
+        )
+        self._departures.begin()
         early, self._early = self._early, []
         for sender, message in early:
             self._copies.received(sender, message)

@@ -555,6 +555,7 @@ class Node:
             is_up=lambda node: self._links.is_up(node),  # noqa: PLW0108  the links come later
             replace=self._replace_entry,
             commit=self._commit,
+            members=self._staying_members,
         )
         self.files = HostedFiles(
             directory,
@@ -574,10 +575,14 @@ class Node:
         return self.databases.why_stay(node) or self.files.why_stay(node)
 
     def _note_left(self, node: int) -> None:
-        """Tell clients that copies on a node don't count any more: see `Stage.staying`."""
+        """Fence a removed member: the first file may have come after `Departures` was asked."""
         if self.files.are_used:
             command = Commit((), (Put(left_key(node), b""),))
             self._group.propose(internal_envelope([command]), lambda _: None)
+
+    def _staying_members(self) -> tuple[int, ...]:
+        members = self._group.raft.configuration
+        return (*members.voters, *members.learners)
 
     def _file_holders(self) -> list[int]:
         """Return the nodes that may have chunks of files."""

@@ -149,8 +149,6 @@ class Known(NamedTuple):
 
     directories: Directories
     recent: Recent
-    left: set[int]
-    """Nodes that have left the cluster."""
     counts: Counts
 
 
@@ -159,7 +157,9 @@ class Stage:
 
     def __init__(self, store: Store, known: Known, clock: Clock, chance: Randomness) -> None:
         self._store = store
-        self._known, self._recent, self._left, counts = known
+        self._known, self._recent, counts = known
+        self.left: set[int] = set()
+        """Nodes that are leaving the cluster, or have left. One may stay after all."""
         self.may_be_old: bool = False
         """Whether anything was not read just now."""
         self._clock = clock
@@ -346,7 +346,7 @@ class Stage:
         few are left.
         """
         rows = [
-            tuple(node for node in extent.holders(chunk) if node not in self._left)
+            tuple(node for node in extent.holders(chunk) if node not in self.left)
             for chunk in range(extent.chunks)
         ]
         if any(len(row) < min(COPIES_MIN, extent.copies) for row in rows):
@@ -463,7 +463,7 @@ class Stage:
                 self._recent.learn(key, new)
             return revision
         found = dict(zip((*self.permits, *self._staying), result.results, strict=True))
-        self._left.update(node for node in self._staying if found[node] is not None)
+        self.left.update(node for node in self._staying if found[node] is not None)
         for permit in self.permits:
             permit.ended |= found[permit] is None
         if any(permit.ended for permit in self.permits):
@@ -563,7 +563,7 @@ class Tree:
         self.store: Store = store
         self._clock = clock
         self._chance = chance
-        self._known = Known(Directories(), Recent(clock), set(), Counts(chance))
+        self._known = Known(Directories(), Recent(clock), Counts(chance))
 
     @property
     def now_ms(self) -> int:
@@ -588,8 +588,10 @@ class Tree:
         is read at once. `publish` makes the changes part of a larger commit. Raises the errors of
         both.
         """
+        left: set[int] = set()
         for tried in range(TRIES):
             stage = self.stage()
+            stage.left = left
             await stage.prepare(paths, fresh=tried > 0)
             revision = 0
             try:

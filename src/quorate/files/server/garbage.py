@@ -57,6 +57,7 @@ class Garbage:
         self._now_ms = now_ms
         self._seen = -1
         """The revision up to which all changes were looked at; -1 before the first sweep."""
+        self._sweeping = False
         self._waiting: dict[bytes, float] = {}
         """Files that are deleted soon, and when, by the loop's clock. The first come first."""
         self._sweep_at = 0.0
@@ -77,14 +78,24 @@ class Garbage:
         if self._task is not None:
             self._task.cancel()
 
+    def catch_up(self) -> bool:
+        """Call `on_change` for all changes so far. Return False if a sweep has to end first."""
+        if self._sweeping or self._has_missed():
+            return False
+        self._follow()
+        return True
+
+    def _has_missed(self) -> bool:
+        return self._seen < self._machine().history.compact_revision or self._seen < 0
+
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         self._recounted_at = loop.time()
         while True:
-            missed = self._seen < self._machine().history.compact_revision or self._seen < 0
-            if missed or 0 < self._sweep_at <= loop.time():
-                self._sweep_at = 0.0
+            if self._has_missed() or 0 < self._sweep_at <= loop.time():
+                self._sweep_at, self._sweeping = 0.0, True
                 await self._sweep()
+                self._sweeping = False
             self._follow()
             self._drop_replaced()
             self._drop_abandoned()
@@ -119,6 +130,7 @@ class Garbage:
         while changes := history.changes(seen + 1, SLICE):
             for change in changes:
                 needed.update(self._extents_of(change))
+                self.on_change(change)
             seen = changes[-1].mod_revision
         del pin
         self._seen = machine.revision

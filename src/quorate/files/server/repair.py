@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any, Final
 
 import msgspec
 
@@ -51,8 +51,10 @@ class Cluster(msgspec.Struct, frozen=True):
     is_up: Callable[[int], bool]
     replace: Callable[[ReplaceEntry], None]
     """Lets the store's leader replace an entry."""
-    commit: Callable[[list[Operation]], Awaitable[bool]]
+    commit: Callable[[list[Operation]], Coroutine[Any, Any, bool]]
     """Changes the store if this node leads it; else it returns False."""
+    members: Callable[[], Sequence[int]]
+    """Returns the members, without those whose removal is in this node's log."""
 
 
 class Repair:
