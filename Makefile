@@ -13,7 +13,7 @@ INSTALL := install --quiet --constraint tools/constraints.txt
 # Tests start hundreds of nodes. Where this is set, each of them compiles every module anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: dev test slow types names rules soak coverage peers systems proof bench lint constraints clean
+.PHONY: dev test slow types names rules soak coverage peers systems proof bench regression lint constraints clean
 
 dev: $(STAMP)
 	$(BIN)/quorate dev
@@ -124,6 +124,18 @@ bench: $(COMPILED)/.installed
 	$(BIN)/python -m benchmarks.grpc_servers || status=1; \
 	$(COMPILED)/bin/python -m benchmarks.etcd_gateway || status=1; \
 	exit $$status
+
+# Whether a row of the benchmarks is worse than at the commit SINCE, which is built for this.
+EARLIER = build/$(shell git rev-parse --short $(SINCE))
+regression: $(COMPILED)/.installed
+	@git rev-parse --quiet --verify '$(SINCE)^{commit}' || { echo "name a commit: SINCE=..."; exit 2; }
+	mkdir -p $(EARLIER)
+	git archive $(SINCE) | tar --extract --directory $(EARLIER)
+	$(MAKE) --directory $(EARLIER) $(COMPILED)/.installed
+	for tree in . $(EARLIER); do \
+	$(BIN)/python $(PIP) --python $$tree/$(COMPILED)/bin/python $(INSTALL) --group bench \
+	numpy pyarrow || exit; done
+	$(BIN)/python -m benchmarks.regression $(EARLIER) $(if $(TABLES),--tables $(TABLES))
 
 # Takes the newest release of everything, for the tests to judge.
 constraints: clean

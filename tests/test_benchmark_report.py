@@ -6,6 +6,7 @@ import pytest
 from benchmarks.coordination.protobuf import field, field_of, number_field
 from benchmarks.coordination.report import Metric, rows, table
 from benchmarks.recipes.metrics import EMBEDDED, METRICS
+from benchmarks.regression.verdict import Row
 
 QUICKER = Metric("ms", "a lock (ms)", higher=False, floor=1)
 MORE = Metric("rate", "locks/s", higher=True, floor=1)
@@ -56,3 +57,21 @@ def test_a_field_is_found_behind_others(value: bytes) -> None:
 def test_a_number_has_seven_bits_in_each_byte() -> None:
     # The example of the protobuf specification.
     assert number_field(1, 150) == bytes([0x08, 0x96, 0x01])
+
+
+@pytest.mark.parametrize(
+    ("row", "is_worse"),
+    [
+        (Row(higher=True, before=[100, 102, 104], now=[95, 96, 97]), True),
+        (Row(higher=True, before=[100, 102, 110], now=[95, 96, 97]), False),
+        (Row(higher=True, before=[100, 102, 104], now=[90, 96, 97]), False),
+        (Row(higher=False, before=[100, 102, 104], now=[95, 96, 97]), False),
+        (Row(higher=False, before=[95, 96, 97], now=[100, 102, 104]), True),
+        (Row(higher=False, before=[0, 0, 0], now=[0, 0, 0]), False),
+        (Row(higher=True, before=[1, 1, 1]), True),
+        (Row(higher=True, now=[1, 1, 1]), False),
+    ],
+)
+def test_a_row_is_worse_than_before_only_beyond_the_noise(row: Row, *, is_worse: bool) -> None:
+    assert row.is_worse is is_worse
+    assert ("WORSE" in row.line("a row")) is is_worse

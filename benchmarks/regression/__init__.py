@@ -1,0 +1,1 @@
+"""Compares the tables of the benchmarks with those of an earlier commit."""
