@@ -202,15 +202,15 @@ MUTANTS = (
     Mutant(
         "a snapshot without the session table",
         "kv/snapshot.py",
-        "    for records in _sliced(iter(sessions), _session_bytes):\n",
-        "    for records in _sliced(iter(sessions[:0]), _session_bytes):\n",
+        "    for records in sliced(iter(sessions), _session_bytes):\n",
+        "    for records in sliced(iter(sessions[:0]), _session_bytes):\n",
         "kill -9,power cut,connection resets,member replaced,isolated leader",
     ),
     Mutant(
         "a snapshot without leases",
         "kv/snapshot.py",
-        "    for some in _sliced(iter(leases), _lease_bytes):\n",
-        "    for some in _sliced(iter(leases[:0]), _lease_bytes):\n",
+        "    for some in sliced(iter(leases), _lease_bytes):\n",
+        "    for some in sliced(iter(leases[:0]), _lease_bytes):\n",
         "kill -9,power cut,member replaced",
     ),
     Mutant(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.runtime.durations import BOUNDS, Durations
+from quorate.runtime.durations import Durations
+from quorate.runtime.histogram import BOUNDS
 from quorate.runtime.prometheus import Metric, counter, gauge, page_of, samples_of
 
 

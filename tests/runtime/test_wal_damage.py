@@ -12,7 +12,7 @@ import pytest
 
 from quorate.errors import ConfigurationError, LogDamaged
 from quorate.protocol.raft.messages import Entry, HardState
-from quorate.runtime.wal import GroupWrite, RecoveredGroup, Wal, records
+from quorate.runtime.wal import GroupWrite, RecoveredGroup, Wal, batches, records
 from quorate.runtime.wal.records import RecordKind
 from quorate.simulation.disk import VirtualFiles
 
@@ -303,7 +303,7 @@ def test_the_error_names_entries_missing_with_the_oldest_segment() -> None:
 
 def test_the_encoded_entry_is_the_entry() -> None:
     batch = [GroupWrite(3, HardState(1, 2, 3), (Entry(1, 1, 0, b"\0\xff"),), 1, (4, 5))]  # type: ignore[arg-type]  # a bare kind
-    (decoded,) = records.decode_batch(records.encode_batch(batch))
+    (decoded,) = batches.decode_batch(batches.encode_batch(batch))
     assert (decoded.group, decoded.truncate_from, decoded.snapshot) == (3, 1, (4, 5))
     assert decoded.hard_state == HardState(1, 2, 3)
     assert list(decoded.entries) == [entry(1, data=b"\0\xff")]

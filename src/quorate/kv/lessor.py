@@ -12,10 +12,9 @@ checkpoint is replaced before the renewal is answered.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Final
-
-import msgspec
 
 from quorate.kv.commands import CheckpointLeases, Command, ExpireLeases, ExpireSessions
 from quorate.kv.leases import Lease
@@ -39,7 +38,8 @@ _CHECKPOINT: Final = 1
 _SESSION: Final = 2
 
 
-class RenewResult(msgspec.Struct, frozen=True, gc=False):
+@dataclass(frozen=True)
+class RenewResult:
     """The result of a keep-alive. `ttl_ms` is 0 if the lease ended, is ending, or never existed.
 
     If `reset` is set, this command must be committed before the client is answered: the replicated

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
+from quorate.kv.session_record import SessionRecord
 
 
 class Session:
@@ -26,16 +26,6 @@ class Session:
         self.last_index = 0
         self.acked_upto = 0
         self.outcomes: dict[int, bytes] = {}
-
-
-class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
-    """A session in a snapshot. The outcomes are sorted by their sequence."""
-
-    id: int
-    birth: int
-    last_index: int
-    acked_upto: int
-    outcomes: list[tuple[int, bytes]]
 
 
 class SessionTable:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -23,17 +23,18 @@ from quorate.kv.commands import Alarm
 from quorate.kv.compaction import Pin
 from quorate.kv.history import History
 from quorate.kv.leases import Lease
-from quorate.kv.sessions import SessionRecord
+from quorate.kv.session_record import SessionRecord
+from quorate.kv.snapshot_slices import (
+    RECORD_BYTES,
+    changes_since,
+    sliced,
+    version_bytes,
+    versions_at,
+)
 from quorate.kv.state import State
 from quorate.store.types import KeyValue
 
 SNAPSHOT_FORMAT: Final = 1
-SLICE_BYTES: Final = 256 * 1024
-_KEYS_PER_LOOK: Final = 512
-_CHANGES_PER_LOOK: Final = 512
-_RECORD_BYTES: Final = 64
-
-Item = TypeVar("Item")
 
 
 class Header(msgspec.Struct, array_like=True, frozen=True, tag=60):
@@ -153,9 +154,10 @@ def _frames(history: History, pin: Pin, header: Header, copied: Iterator[Frame])
 
 def _versions(history: History, header: Header) -> Iterator[Frame]:
     yield header
-    for versions in _sliced(_versions_at(history, header.compact_revision), _version_bytes):
+    for versions in sliced(versions_at(history, header.compact_revision), version_bytes):
         yield Versions(versions)
-    for changes in _sliced(_changes_since(history, header), _version_bytes):
+    changed = changes_since(history, header.compact_revision, header.revision)
+    for changes in sliced(changed, version_bytes):
         yield Changes(changes)
 
 
@@ -163,65 +165,19 @@ def _copied(
     leases: list[Lease], sessions: list[SessionRecord], rest: list[Frame]
 ) -> Iterator[Frame]:
     leases.sort(key=lambda lease: lease.id)
-    for some in _sliced(iter(leases), _lease_bytes):
+    for some in sliced(iter(leases), _lease_bytes):
         yield Leases(some)
-    for records in _sliced(iter(sessions), _session_bytes):
+    for records in sliced(iter(sessions), _session_bytes):
         yield Sessions(records)
     yield from rest
 
 
-def _versions_at(history: History, compact_revision: int) -> Iterator[KeyValue]:
-    """Iterate over the versions that were current at a revision, while keys come and go.
-
-    A key with such a version stays in the history while the capture's pin exists, even if it is
-    deleted. So a search for the keys after the last one finds all of them.
-    """
-    if not compact_revision:
-        return
-    last: bytes | None = None
-    while keys := history.keys_after(last, _KEYS_PER_LOOK):
-        yield from history.versions_of(keys, compact_revision)
-        last = keys[-1]
-
-
-def _changes_since(history: History, header: Header) -> Iterator[KeyValue]:
-    """Iterate over the changes after the compact revision, up to the captured revision."""
-    revision = header.compact_revision + 1
-    while revision <= header.revision:
-        changes = history.changes(revision, _CHANGES_PER_LOOK)
-        for change in changes:
-            if change.mod_revision > header.revision:
-                return
-            yield change
-        if not changes:
-            return
-        revision = changes[-1].mod_revision + 1
-
-
-def _sliced(items: Iterator[Item], size_of: Callable[[Item], int]) -> Iterator[list[Item]]:
-    gathered: list[Item] = []
-    size = 0
-    for item in items:
-        gathered.append(item)
-        size += size_of(item)
-        if size >= SLICE_BYTES:
-            yield gathered
-            gathered = []
-            size = 0
-    if gathered:
-        yield gathered
-
-
-def _version_bytes(version: KeyValue) -> int:
-    return _RECORD_BYTES + len(version.key) + len(version.value)
-
-
 def _lease_bytes(_lease: Lease) -> int:
-    return _RECORD_BYTES
+    return RECORD_BYTES
 
 
 def _session_bytes(record: SessionRecord) -> int:
-    return _RECORD_BYTES + sum(8 + len(outcomes) for _, outcomes in record.outcomes)
+    return RECORD_BYTES + sum(8 + len(outcomes) for _, outcomes in record.outcomes)
 
 
 def _framed(frame: Frame) -> bytes:

@@ -122,7 +122,7 @@ def known_of(member: int, raft: Raft, relied_on: ReliedOn) -> Known:
     known = Known.TOLD | Known.PREPARES
     if raft.core.log.last_index == 0:
         known |= Known.EMPTY
-    if member not in (*configuration.voters, *configuration.outgoing):
+    if not configuration.votes(member):
         known |= Known.NO_VOTE
     if member in relied_on:
         known |= Known.RELIED_ON
@@ -159,4 +159,4 @@ class Admission:
     @property
     def missing(self) -> list[int]:
         """The members that have not answered yet."""
-        return sorted(self._others - self._answers.keys())
+        return sorted(self._others.difference(self._answers))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from quorate.runtime.durations import Histogram
+from quorate.runtime.histogram import Histogram
 
 
 class Figures(msgspec.Struct, frozen=True, array_like=True):

@@ -162,7 +162,8 @@ class HostedDatabases:
             # It is empty after a recovery, which keeps only the store.
             self._catalogue = decode_catalogue(encoded) if encoded else Catalogue()
             self._open_new()
-        self._advance()
+        if self._wanted or self._catalogue.places:
+            self._advance()
 
     def serve(self, request: SqlRequest, tell: Tell, owner: object, *, may_write: bool) -> None:
         """Carry out a client's request here, or say where it has to go."""

@@ -14,6 +14,7 @@ from typing import Final
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import Status
 from quorate.node.gossip import NodeGossip
+from quorate.node.peer_inbox import PeerInbox
 from quorate.node.peer_outbox import PeerOutbox
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import Journal, RaftGroup
@@ -123,7 +124,11 @@ def of_clients(connections: int, traffic: tuple[int, int]) -> Iterator[Metric]:
 
 
 def of_peers(
-    names: Mapping[int, str], outbox: PeerOutbox, links: PeerLinks, gossip: NodeGossip
+    names: Mapping[int, str],
+    inbox: PeerInbox,
+    outbox: PeerOutbox,
+    links: PeerLinks,
+    gossip: NodeGossip,
 ) -> Iterator[Metric]:
     """Measure the links to other nodes. `names` has their names by their ids."""
     shown = [({"peer": names[node]}, node) for node in sorted(names)[:PEERS_MAX]]
@@ -138,7 +143,7 @@ def of_peers(
         (
             "received_bytes_total",
             "Bytes that came from the node.",
-            outbox.received_bytes.__getitem__,
+            inbox.received_bytes.__getitem__,
         ),
         (
             "dropped_messages_total",

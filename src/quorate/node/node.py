@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import chain
-from typing import Any, Final, cast
+from typing import Final
 
 import msgspec
 
@@ -44,7 +44,6 @@ from quorate.node.admission import (
     ReliedOn,
     is_empty,
     known_of,
-    lacks_acknowledged,
 )
 from quorate.node.auth import AccountRequests, ClientAuthenticator, Tokens, may_write_database
 from quorate.node.config import NodeConfig, Tuning
@@ -82,16 +81,16 @@ from quorate.node.identity import (
     new_address,
 )
 from quorate.node.leadership import Leadership, internal_envelope
-from quorate.node.peer_outbox import PeerMessage, PeerOutbox
+from quorate.node.peer_inbox import PeerInbox
+from quorate.node.peer_outbox import PeerOutbox
 from quorate.node.peers import KnownPeers, PeerAuthenticator
 from quorate.node.placement import Begin, PlacementDriver, PlacementRequests, Prepared
 from quorate.node.request_metrics import RequestMetrics
 from quorate.node.service import Service
 from quorate.node.start_errors import address_error, directory_error
 from quorate.node.timeline import Timeline
-from quorate.protocol.raft import Member, Message
+from quorate.protocol.raft import Member
 from quorate.protocol.raft.membership import Configuration, UpdateAddress
-from quorate.protocol.raft.messages import AppendRequest, Heartbeat
 from quorate.protocol.raft.step import Role as RaftRole
 from quorate.protocol.raft.step import RoleChange
 from quorate.runtime.host import Journal, ProposalFailed, RaftGroup
@@ -115,8 +114,9 @@ from quorate.runtime.transport.handshake import (
     Welcome,
     check_hello,
 )
+from quorate.runtime.transport.link import LinkEvents
 from quorate.runtime.transport.listener import Listener, ListenerEvents
-from quorate.runtime.transport.peer_links import LinkEvents, PeerLinks
+from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.sql.requests import SQL_REQUESTS, SqlRequest
@@ -371,7 +371,7 @@ class Node:
             jitter=partial(self._randomness.uniform, 0.0, 1.0),
         )
         self._compare_settings(raft.configuration)
-        self._outbox = outbox = PeerOutbox(self._deliver)
+        self._outbox = outbox = PeerOutbox()
         self._group = group = RaftGroup(
             GROUP,
             raft,
@@ -410,15 +410,18 @@ class Node:
         self._place_maps(groups.pop(MAPS_GROUP, None))
         self._place_databases(groups)
         self._open_files()
-        self._receivers = self._message_handlers()
+        self._inbox = self._open_inbox()
         self.on_assembled(group, self._machine)
         self._listener = self._create_listener()
         self._links = self._connect_peers(outbox)
         self._is_assembled = True
 
-    def _message_handlers(self) -> dict[type, Callable[[int, Any], None]]:
-        """Return the handler for each type of message that isn't Raft's."""
-        return {
+    def _open_inbox(self) -> PeerInbox:
+        inbox = PeerInbox(self._group, self.databases, self._outbox, self._journal, self._relied_on)
+        inbox.takes_part = self._admission is None
+        inbox.on_trouble = self._warn_of
+        inbox.on_old_copy = self._refuse_old_copy
+        inbox.handlers = {
             Gossiped: self.gossip.received,
             **dict.fromkeys((Begin, Prepared), self.ring.received),
             **dict.fromkeys(MAP_MESSAGES, self.maps.received),
@@ -430,6 +433,7 @@ class Node:
             AskSettled: self.databases.asked_settled,
             Settled: self.databases.settled,
         }
+        return inbox
 
     def _open_log(self) -> dict[int, RecoveredGroup]:
         self._wal, groups = Wal.open(
@@ -646,8 +650,8 @@ class Node:
         events = ListenerEvents(
             welcome=self._welcome,
             on_open=self._opened,
-            on_peer_frames=self._peer_frames,
-            on_bulk_frames=self._peer_frames,
+            on_peer_frames=self._inbox.received,
+            on_bulk_frames=self._inbox.received,
             on_lost=self._lost_client,
         )
         limits = ConnectionLimits(frame_bytes=FRAME_BYTES_MAX)
@@ -714,6 +718,7 @@ class Node:
                 self._hear_more()
                 return
             self._admission = None
+            self._inbox.takes_part = True
         self._group.start()
         self.ring.update()
 
@@ -764,34 +769,8 @@ class Node:
         elif self._known_peers.introduce(hello.node_id, hello.address):
             self._links.update(self._known_peers.addresses)
 
-    def _peer_frames(self, sender: int, frames: list[bytes]) -> None:
-        try:
-            self._outbox.received(sender, frames)
-        except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            self._log.warning(f"messages of {self._named(sender)} can't be decoded: {error}")
-
-    def _deliver(self, sender: int, group: int, message: PeerMessage) -> None:
-        receive = self._receivers.get(type(message))
-        if receive is not None:
-            receive(sender, message)
-            return
-        if self._admission is not None:
-            return
-        if type(message) is AppendRequest and self._journal.disk_full:
-            # Don't collect in memory what the disk has no room for: the leader sends it again.
-            return
-        if group != GROUP:
-            self.databases.received(sender, group, cast("Message", message))
-            return
-        try:
-            self._relied_on.note(sender, message)
-        except OSError as error:
-            self._log.warning(f"messages of {self._named(sender)} can't be used: {error}")
-            return
-        if type(message) is Heartbeat and lacks_acknowledged(message, self._group.raft):
-            self._refuse_old_copy()
-            return
-        self._group.receive(sender, cast("Message", message))
+    def _warn_of(self, sender: int, trouble: str) -> None:
+        self._log.warning(f"messages of {self._named(sender)} {trouble}")
 
     def _met(self, node: int, welcome: Welcome) -> None:
         self.databases.met(node, prepares=bool(Known.PREPARES & welcome.features))
@@ -938,7 +917,7 @@ class Node:
             metrics.of_store(self._machine),
             self._request_metrics.metrics(),
             metrics.of_clients(self._listener.connections, self._service.traffic),
-            metrics.of_peers(peers, self._outbox, self._links, self.gossip),
+            metrics.of_peers(peers, self._inbox, self._outbox, self._links, self.gossip),
             metrics.of_gossip(self.gossip),
             self.databases.metrics(names=names),
             self.maps.metrics(names=names),

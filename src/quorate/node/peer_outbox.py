@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
 from typing import TypeAlias
 
 import msgspec
@@ -23,16 +22,12 @@ PeerMessage: TypeAlias = (
 )
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(list[tuple[int, PeerMessage]]).decode
-
-Deliver = Callable[[int, int, PeerMessage], None]
 
 
 class PeerOutbox:
-    """Sends and receives a node's messages, for all its Raft groups, gossip and maps."""
+    """Sends a node's messages, for all its Raft groups, gossip and maps."""
 
-    def __init__(self, deliver: Deliver) -> None:
-        self._deliver = deliver
+    def __init__(self) -> None:
         self._links: PeerLinks | None = None
         self._outgoing: dict[int, list[tuple[int, PeerMessage]]] = {}
         self._scheduled = False
@@ -41,8 +36,6 @@ class PeerOutbox:
         """How many frames to each node were dropped."""
         self.cut_off = False
         """Whether all messages are dropped, in both directions, as if the network had failed."""
-        self.received_bytes: Counter[int] = Counter()
-        """How many bytes came from each node."""
 
     def connect(self, links: PeerLinks) -> None:
         """Set the links to the other nodes."""
@@ -64,24 +57,14 @@ class PeerOutbox:
             self._loop.call_soon(self._end_of_turn)
         self._outgoing.setdefault(node, []).append((group, message))
 
-    def received(self, sender: int, frames: list[bytes]) -> None:
-        """Decode a peer's frames and deliver their messages. Raises MsgspecError."""
-        self.received_bytes[sender] += sum(map(len, frames))
-        if self.cut_off:
-            return
-        for frame in frames:
-            for group, message in _decode(frame):
-                self._deliver(sender, group, message)
-        if self._outgoing:
-            # These are replies: the peer waits for them.
-            self.flush()
-
     def _end_of_turn(self) -> None:
         self._scheduled = False
         self.flush()
 
     def flush(self) -> None:
         """Send all posted messages now instead of at the end of the turn."""
+        if not self._outgoing:
+            return
         outgoing, self._outgoing = self._outgoing, {}
         if self._links is not None:
             for node, messages in outgoing.items():

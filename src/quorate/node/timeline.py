@@ -7,8 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-import msgspec
-
+from quorate.node.happening import Happening
 from quorate.runtime.ports import Clock
 
 KEPT: Final = 200
@@ -16,21 +15,6 @@ SECONDS_KEPT: Final = 4096
 """For how many seconds the revision is kept. When there are more, every other one is dropped."""
 MILLISECOND: Final = 1_000_000
 SECOND: Final = 1_000_000_000
-
-
-class Happening(msgspec.Struct, frozen=True):
-    """Something that has happened to a node or to the cluster."""
-
-    number: int
-    """Rises by one with each."""
-    at: int
-    """Unix time in ms, by this node's clock."""
-    kind: str
-    """`elected`, `leaderless`, `alive`, `suspect`, `dead`, `left`, `joined` or `removed`."""
-    node: str
-    """The name of the node that it is about, or empty."""
-    term: int = 0
-    """The Raft term, for elections."""
 
 
 class Timeline:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
-from contextlib import suppress
 from contextvars import Context, copy_context
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar
@@ -130,8 +129,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         for coroutine in self._coroutines:
             # A compiled coroutine that has ended and had nested functions raises AttributeError
             # (mypyc 2.4).
-            with suppress(RuntimeError, AttributeError):
+            try:  # noqa: SIM105  `suppress` costs three calls for each of a thousand tasks
                 coroutine.close()
+            except (RuntimeError, AttributeError):
+                pass
 
     def _schedule_turn(self, delay: int) -> None:
         self._turn = True

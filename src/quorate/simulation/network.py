@@ -15,7 +15,6 @@ import asyncio
 import errno
 import os
 import ssl
-from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -265,10 +264,10 @@ class Stream(asyncio.Transport):
         """The first write, the handshake, is never lost, repeated or reordered."""
         self._last_arrival = 0
         self._in_flight = 0
-        self._unread: deque[bytes] = deque()
+        self._unread: list[bytes] = []
         self.unread_bytes = 0
         self._held_since = 0
-        self._held: deque[bytes] = deque()
+        self._held: list[bytes] = []
         self._reading = True
         self._closing = False
         self._ended = False
@@ -356,7 +355,7 @@ class Stream(asyncio.Transport):
             else:
                 self._scheduler.after(RETRY_NS, self._retry)
             return
-        held, self._held = self._held, deque()
+        held, self._held = self._held, []
         for data in held:
             if data is _END:
                 self.peer.end(None)
@@ -430,7 +429,7 @@ class Stream(asyncio.Transport):
     def resume_reading(self) -> None:
         """Give the protocol the bytes that have waited, then new ones."""
         self._reading = True
-        unread, self._unread = self._unread, deque()
+        unread, self._unread = self._unread, []
         self.unread_bytes = 0
         for data in unread:
             self._host.loop.call_soon(self._deliver, data)

@@ -11,7 +11,8 @@ from quorate.errors import ConfigurationError
 from quorate.runtime.network import RealNetwork
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Role
-from quorate.runtime.transport.peer_links import LARGEST_DELAY, PEER_BOUND, LinkEvents, PeerLinks
+from quorate.runtime.transport.link import LARGEST_DELAY, PEER_BOUND, LinkEvents
+from quorate.runtime.transport.peer_links import PeerLinks
 
 from .places import LOOPS, Desk, hello, listening, run
 

@@ -69,6 +69,8 @@ class GroupSnapshots:
         self._background = background
         self._scope = scope
         self._after_entries = after_entries
+        self._due_index = 0
+        """Before this index, the number of entries is no reason for a snapshot."""
         self._catch_up = min(CATCH_UP_ENTRIES, after_entries)
         self._taking = False
         self._grown_bytes = 0
@@ -95,7 +97,8 @@ class GroupSnapshots:
         Large states are written less often, since each snapshot writes the whole state.
         """
         self._grown_bytes += len(entry.data) + OBJECT_BYTES
-        if not self._taking and self._is_due(entry.index):
+        may_be_due = entry.index >= self._due_index or self._grown_bytes >= SNAPSHOT_AFTER_BYTES
+        if may_be_due and not self._taking and self._is_due(entry.index):
             self._taking = True
             self._scope.spawn(self._take(), name="snapshot-take")
 
@@ -121,12 +124,13 @@ class GroupSnapshots:
         """
         core = self._group.raft.core
         since, size = (core.snapshot.index, core.snapshot.size) if core.snapshot else (0, 0)
+        self._due_index = since + self._after_entries
         worth = min(size, SNAPSHOT_AFTER_BYTES_MAX)
         grown = self._grown_bytes >= SNAPSHOT_AFTER_BYTES and self._grown_bytes >= worth
         if grown:
             # While the history has all that the log has, a snapshot would only copy it.
             grown = self._grown_bytes >= min(self.history_bytes(), SNAPSHOT_AFTER_BYTES_MAX)
-        if not grown and index - since < self._after_entries:
+        if not grown and index < self._due_index:
             return False
         return self._grown_bytes >= worth + size or not sends_snapshot(core)
 

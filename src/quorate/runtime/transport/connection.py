@@ -444,6 +444,8 @@ class Connection(asyncio.Protocol):
         self._stop_timer()
         self._gathered.clear()
         self._gathered_bytes = 0
+        # It may refer to this connection, whose buffers would then wait for the garbage collector.
+        self.on_large = None
         self._handshake.ended(self, self._error)
         if self._opened:
             self.on_lost(self, self._error)

@@ -17,8 +17,9 @@ from quorate.errors import DiskFull, LogDamaged, StorageFailed
 from quorate.protocol.raft.messages import Entry
 from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import NO_SPACE, File, Files
-from quorate.runtime.wal import records
-from quorate.runtime.wal.records import GroupWrite, RecordKind
+from quorate.runtime.wal import batches, records
+from quorate.runtime.wal.batches import GroupWrite
+from quorate.runtime.wal.records import RecordKind
 from quorate.runtime.wal.recovery import Recovered, RecoveredGroup, damaged, recover
 from quorate.runtime.wal.segment import Segment, SpareSegments, segment_path
 
@@ -155,11 +156,11 @@ class Wal:
         """
         self._refuse_when_unusable()
         self._marks.check(writes)
-        body = records.encode_batch(writes)
+        body = batches.encode_batch(writes)
         segment = self._current
         opening = b""
         chain = self._chain
-        if not self._spares.has_reserve and not records.is_essential(writes):
+        if not self._spares.has_reserve and not batches.is_essential(writes):
             # The rest of the last segment is only for batches that may use the reserve.
             self._prepare(self._spares.make_reserve)
         if segment.room < records.record_bytes(body):
@@ -254,7 +255,7 @@ class Wal:
             segment.file.close()
 
     def _opening(self, sequence: int) -> tuple[bytes, int]:
-        body = records.encode_checkpoint(self._marks.checkpoint())
+        body = batches.encode_checkpoint(self._marks.checkpoint())
         return _opening(self._salt, sequence, self._chain, self._batch + 1, body)
 
     def _next_segment(self, size: int, writes: Sequence[GroupWrite]) -> Segment:
@@ -263,7 +264,7 @@ class Wal:
         try:
             return self._prepare(lambda: self._spares.take(sequence, size))
         except DiskFull:
-            if not records.is_essential(writes):
+            if not batches.is_essential(writes):
                 raise
         return self._prepare(lambda: self._spares.take_reserve(sequence, size))
 
@@ -337,7 +338,7 @@ class _BatchReader:
             self._load(offset, records.HEADER_BYTES + header.length)
             body = records.read_body(self._image, offset - self._start, header)
             if body is not None:
-                return records.decode_batch(body)
+                return batches.decode_batch(body)
         raise damaged(self.segment.path, offset, "a batch is damaged")
 
     def _load(self, offset: int, size: int) -> None:
@@ -353,7 +354,7 @@ def _create(files: Files, directory: str, spares: SpareSegments, salt: int) -> R
         # The reserve is created after the first segment, so there must have been one.
         path = segment_path(directory, FIRST_SEQUENCE)
         raise damaged(path, 0, "all segments are missing, though the reserve is here")
-    opening, chain = _opening(salt, FIRST_SEQUENCE, 0, 1, records.encode_checkpoint(()))
+    opening, chain = _opening(salt, FIRST_SEQUENCE, 0, 1, batches.encode_checkpoint(()))
     spares.create_first(FIRST_SEQUENCE, opening)
     recovered = recover(files, directory)
     if recovered is None or recovered.chain != chain:

@@ -20,26 +20,23 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
 
-import msgspec
 from google_crc32c import extend, value
 
-from quorate.protocol.raft.messages import Entry, EntryKind, HardState
+MAGIC: Final = b"QUORWAL\n"
+MARKER: Final = b"\xa9qrc"
+FORMAT: Final = 1
+ALIGNMENT: Final = 8
 
-MAGIC = b"QUORWAL\n"
-MARKER = b"\xa9qrc"
-FORMAT = 1
-ALIGNMENT = 8
-LARGEST_BODY = 2**32 - 1
+_PREAMBLE: Final = struct.Struct("<8sIIQI")
+_FIELDS: Final = struct.Struct("<QIII")
+_NUMBER: Final = struct.Struct("<I")
 
-_PREAMBLE = struct.Struct("<8sIIQI")
-_FIELDS = struct.Struct("<QIII")
-_NUMBER = struct.Struct("<I")
-
-PREAMBLE_BYTES = _PREAMBLE.size + _NUMBER.size
-HEADER_BYTES = len(MARKER) + _NUMBER.size + _FIELDS.size + _NUMBER.size
-_CHAIN_AT = 8 + _FIELDS.size
+PREAMBLE_BYTES: Final = _PREAMBLE.size + _NUMBER.size
+HEADER_BYTES: Final = len(MARKER) + _NUMBER.size + _FIELDS.size + _NUMBER.size
+_CHAIN_AT: Final = 8 + _FIELDS.size
 
 
 class RecordKind(enum.IntEnum):
@@ -52,37 +49,8 @@ class RecordKind(enum.IntEnum):
     """A list of `GroupWrite`."""
 
 
-class GroupWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One group's part of a batch. Truncation comes first, then the snapshot, then the entries.
-
-    - `entries` are contiguous. They replace all older entries from the same index on. The first may
-      be at most one past the end.
-    - `truncate_from`: the entries from this index on are removed; 0 removes none.
-    - `snapshot`: (index, term) of a durable snapshot. If it is past the end of the log, it replaces
-      the whole log, and entries continue at its index plus one. Otherwise nothing is removed;
-      `Wal.release` does that.
-    """
-
-    group: int
-    hard_state: HardState | None = None
-    entries: Sequence[Entry] = ()
-    truncate_from: int = 0
-    snapshot: tuple[int, int] | None = None
-
-
-class GroupMark(msgspec.Struct, array_like=True, gc=False):
-    """The state of one group that must outlive the deletion of old segments."""
-
-    group: int
-    hard_state: HardState = HardState()
-    snapshot: tuple[int, int] = (0, 0)
-    last: int = 0
-    """The index of the last entry, or of the snapshot that replaced it."""
-    low_water: int = 1
-    """Entries below this index are not needed."""
-
-
-class Preamble(msgspec.Struct, frozen=True):
+@dataclass
+class Preamble:
     """The start of a segment."""
 
     format: int
@@ -91,7 +59,8 @@ class Preamble(msgspec.Struct, frozen=True):
     chain: int
 
 
-class Header(msgspec.Struct, frozen=True, gc=False):
+@dataclass
+class Header:
     """The header of a record, after its checksum was checked."""
 
     batch: int
@@ -105,42 +74,6 @@ class Header(msgspec.Struct, frozen=True, gc=False):
     def follows(self, chain: int) -> bool:
         """Return whether this record was written directly after the one that left `chain`."""
         return bool(extend(chain, self.fields) == self.chain)
-
-
-_encoder = msgspec.msgpack.Encoder()
-_batch_decoder = msgspec.msgpack.Decoder(list[GroupWrite])
-_checkpoint_decoder = msgspec.msgpack.Decoder(list[GroupMark])
-
-
-def encode_batch(writes: Sequence[GroupWrite]) -> bytes:
-    """Encode the body of a batch. Raises ValueError if it is too large for a record."""
-    body = _encoder.encode(writes)
-    if len(body) > LARGEST_BODY:
-        raise ValueError(f"a batch of {len(body)} bytes does not fit a record: split it")
-    return body
-
-
-def decode_batch(body: bytes) -> list[GroupWrite]:
-    """Decode the body of a batch. Raises msgspec.DecodeError."""
-    return _batch_decoder.decode(body)
-
-
-def encode_checkpoint(marks: Sequence[GroupMark]) -> bytes:
-    """Encode the body of a checkpoint."""
-    return _encoder.encode(marks)
-
-
-def decode_checkpoint(body: bytes) -> list[GroupMark]:
-    """Decode the body of a checkpoint. Raises msgspec.DecodeError."""
-    return _checkpoint_decoder.decode(body)
-
-
-def is_essential(writes: Sequence[GroupWrite]) -> bool:
-    """Return whether the cluster needs this batch, and it has no user data.
-
-    Such a batch may use the reserve when the disk is full.
-    """
-    return all(entry.kind is not EntryKind.NORMAL for write in writes for entry in write.entries)
 
 
 def encode_preamble(salt: int, sequence: int, chain: int) -> bytes:

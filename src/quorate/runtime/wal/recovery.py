@@ -15,14 +15,16 @@ like a log that ended earlier.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import msgspec
 
 from quorate.errors import ConfigurationError, LogDamaged
 from quorate.protocol.raft.messages import Entry, HardState
 from quorate.runtime.ports import Files
-from quorate.runtime.wal import records
-from quorate.runtime.wal.records import GroupMark, GroupWrite, Header, Preamble, RecordKind
+from quorate.runtime.wal import batches, records
+from quorate.runtime.wal.batches import GroupMark, GroupWrite
+from quorate.runtime.wal.records import Header, Preamble, RecordKind
 from quorate.runtime.wal.retention import SegmentRetention, measure
 from quorate.runtime.wal.segment import SLICE_BYTES, Segment, segment_path, sequence_of, write_zeros
 
@@ -33,7 +35,8 @@ WAY_OUT = (
 )
 
 
-class RecoveredGroup(msgspec.Struct):
+@dataclass
+class RecoveredGroup:
     """The content of the log for one group."""
 
     hard_state: HardState
@@ -57,7 +60,8 @@ class RecoveredGroup(msgspec.Struct):
         return [entry for entry in self.entries if entry.index > index]
 
 
-class Recovered(msgspec.Struct):
+@dataclass
+class Recovered:
     """A log that is ready for new batches."""
 
     segments: list[Segment]
@@ -169,7 +173,7 @@ class _Replay:
         if header.kind != RecordKind.CHECKPOINT or not header.follows(self.chain):
             raise damaged(segment.path, offset, "the checkpoint does not follow its preamble")
         try:
-            return records.decode_checkpoint(body)
+            return batches.decode_checkpoint(body)
         except msgspec.DecodeError as error:
             raise damaged(segment.path, offset, f"the checkpoint has no meaning: {error}") from None
 
@@ -192,7 +196,7 @@ class _Replay:
         if header.kind != RecordKind.BATCH or not header.follows(self.chain):
             raise damaged(segment.path, offset, "the record does not follow the one before it")
         try:
-            for write in records.decode_batch(body):
+            for write in batches.decode_batch(body):
                 mark = self.marks.groups.get(write.group)
                 tail = self.tails.setdefault(write.group, _Tail(1))
                 tail.apply(write, mark if mark is not None else GroupMark(write.group))

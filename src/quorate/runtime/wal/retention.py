@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.runtime.wal.records import GroupMark, GroupWrite
+from quorate.runtime.wal.batches import GroupMark, GroupWrite
 
 
 class Effect(NamedTuple):

@@ -21,10 +21,9 @@ Four rules make the search shorter without changing its result:
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final, NamedTuple
-
-import msgspec
 
 from quorate.simulation.checkers.base import described, first_few, text
 from quorate.simulation.history import Operation, OperationKind, Outcome
@@ -131,7 +130,8 @@ def _changed(state: State, taken: Step, value: bytes | None) -> State | None:
     return State(value, taken.revision, floor)
 
 
-class Linearizability(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Linearizability:
     """The result: a sentence for each key that has no order, and for each that took too long."""
 
     violations: list[str]

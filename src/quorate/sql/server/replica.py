@@ -17,7 +17,8 @@ import apsw
 import msgspec
 
 from quorate.errors import ConfigurationError, DiskFull, OutcomeUnknown, QuorateError, StorageFailed
-from quorate.kv.sessions import Session, SessionRecord, SessionTable
+from quorate.kv.session_record import SessionRecord
+from quorate.kv.sessions import Session, SessionTable
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.entry import (
     Decided,

@@ -1,0 +1,147 @@
+"""One outgoing connection to another member, which is opened again whenever it ends."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from quorate.errors import HandshakeRefused, TransportError, Unavailable
+from quorate.runtime.ports import Randomness
+from quorate.runtime.transport.connection import Connection, ignore_loss, logger
+from quorate.runtime.transport.dialer import Dialer
+from quorate.runtime.transport.handshake import Hello, Role, Welcome
+
+FIRST_DELAY = 0.05
+LARGEST_DELAY = 2.0
+LASTING_FAILURES = 12
+"""After this many attempts, in about ten seconds, a node that can't be reached is logged."""
+
+PEER_BOUND = 32 * 1024 * 1024
+"""The maximum queue of a Raft link in bytes. Above it, messages are dropped."""
+BULK_BOUND = 8 * 1024 * 1024
+"""The maximum queue of a bulk link in bytes: a few chunks, since old ones become useless."""
+
+
+@dataclass(frozen=True)
+class LinkEvents:
+    """Callbacks for opened and closed Raft links, and for unexpected errors."""
+
+    on_up: Callable[[int, Welcome], None]
+    on_down: Callable[[int], None]
+    on_error: Callable[[str, BaseException], None]
+
+
+class Link:
+    """A link to a member. `bound` is the maximum size of its queue in bytes."""
+
+    role: Role
+    bound: int
+
+    def __init__(self, node_id: int, address: str) -> None:
+        self.node_id = node_id
+        self.address = address
+        self.trouble = ""
+        self.task: asyncio.Task[None] | None = None
+        self.connection: Connection | None = None
+
+    @property
+    def is_up(self) -> bool:
+        """Whether the link is open."""
+        connection = self.connection
+        return connection is not None and connection.is_open
+
+    @property
+    def queued_bytes(self) -> int:
+        """How many sent bytes the operating system has not taken yet."""
+        return 0 if self.connection is None else self.connection.queued
+
+    def stop(self) -> None:
+        """Close the link for good."""
+        if self.task is not None:
+            self.task.cancel()
+
+    def up(self, welcome: Welcome) -> None:
+        """Called when the link opened."""
+
+    def down(self) -> None:
+        """Called when the link ended."""
+
+    async def run(self, dialer: Dialer, hello: Hello, randomness: Randomness) -> None:
+        """Keep the link open until the task is cancelled."""
+        failures = 0
+        while True:
+            try:
+                await self._session(dialer, hello)
+                failures = 0
+            except (TransportError, Unavailable) as error:
+                failures += 1
+                self._log(error, failures)
+                self.trouble = str(error)
+            # The exponent is limited, since a node may be away for weeks.
+            delay = min(LARGEST_DELAY, FIRST_DELAY * 2 ** min(failures, 10))
+            await asyncio.sleep(randomness.uniform(delay / 2, delay))
+
+    def _log(self, error: Exception, failures: int) -> None:
+        """Log each error once, and as a warning only if it will not go away by itself.
+
+        Otherwise a starting cluster would fill the log.
+        """
+        if self.role is Role.PEER and failures == LASTING_FAILURES:
+            logger.warning("there is still no link to node %x: %s", self.node_id, error)
+        elif str(error) != self.trouble:
+            lasts = self.role is Role.PEER and isinstance(error, HandshakeRefused)
+            level = logging.WARNING if lasts else logging.DEBUG
+            logger.log(level, "no link to node %x: %s", self.node_id, error)
+
+    async def _session(self, dialer: Dialer, hello: Hello) -> None:
+        connection, welcome = await dialer.dial(
+            self.address, hello, on_frames=_refuse_frames, on_lost=ignore_loss
+        )
+        try:
+            if welcome.node_id != self.node_id:
+                raise HandshakeRefused(
+                    f"{self.address} is node {welcome.node_id}, not node {self.node_id}: check "
+                    "the addresses of the members"
+                )
+            self.trouble = ""
+            self.connection = connection
+            self.up(welcome)
+            await connection.wait_lost()
+        finally:
+            if self.connection is not None:
+                self.connection = None
+                self.down()
+            connection.close("the link is not needed any more")
+            await connection.wait_lost()
+
+
+class PeerLink(Link):
+    """The link for Raft messages. It reports when it opens and ends."""
+
+    role = Role.PEER
+    bound = PEER_BOUND
+
+    def __init__(self, node_id: int, address: str, events: LinkEvents) -> None:
+        super().__init__(node_id, address)
+        self._events = events
+
+    def up(self, welcome: Welcome) -> None:
+        """Report that the link opened."""
+        self._events.on_up(self.node_id, welcome)
+
+    def down(self) -> None:
+        """Report that the link ended."""
+        self._events.on_down(self.node_id)
+
+
+class BulkLink(Link):
+    """The link for snapshots and other large data, so that they never delay Raft messages."""
+
+    role = Role.BULK
+    bound = BULK_BOUND
+
+
+def _refuse_frames(connection: Connection, _: list[bytes]) -> None:
+    connection.close("frames arrived on a link that only sends")
