@@ -14,15 +14,16 @@ from typing import NamedTuple
 from quorate.runtime.wal.batches import GroupMark, GroupWrite
 
 
-class Effect(NamedTuple):
+class Effect:
     """The effect of one write on the indexes of its group."""
 
-    replaced: bool
-    """A snapshot after the end replaced the whole log: no older entry stays."""
-    kept: int
-    """The last older entry that stays."""
-    last: int
-    snapshot: int
+    def __init__(self, kept: int, last: int, snapshot: int, *, replaced: bool) -> None:
+        self.kept = kept
+        """The last older entry that stays."""
+        self.last = last
+        self.snapshot = snapshot
+        self.replaced = replaced
+        """A snapshot after the end replaced the whole log: no older entry stays."""
 
 
 def measure(write: GroupWrite, last: int, snapshot: int) -> Effect:
@@ -57,7 +58,7 @@ def measure(write: GroupWrite, last: int, snapshot: int) -> Effect:
         raise ValueError(
             f"group {write.group}: the log would end at {end}, before its snapshot at {snapshot}"
         )
-    return Effect(replaced, kept, end, snapshot)
+    return Effect(kept, end, snapshot, replaced=replaced)
 
 
 class _Span:
