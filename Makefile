@@ -134,8 +134,8 @@ regression: $(COMPILED)/.installed
 	$(MAKE) --directory $(EARLIER) $(COMPILED)/.installed
 	for tree in . $(EARLIER); do \
 	$(BIN)/python $(PIP) --python $$tree/$(COMPILED)/bin/python $(INSTALL) --group bench \
-	numpy pyarrow || exit; done
-	$(BIN)/python -m benchmarks.regression $(EARLIER) $(if $(TABLES),--tables $(TABLES))
+	numpy pyarrow polars || exit; done
+	$(COMPILED)/bin/python -m benchmarks.regression $(EARLIER) $(if $(TABLES),--tables $(TABLES))
 
 # Takes the newest release of everything, for the tests to judge.
 constraints: clean

@@ -13,6 +13,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+import psutil  # type: ignore[import-untyped]  # it ships no types
+
 from benchmarks.regression import tables
 from benchmarks.regression.verdict import Row
 
@@ -45,13 +47,16 @@ def compare(table: str, earlier: Path) -> set[str]:
     """Measure a table in both trees, print it, and return the names of the rows that are worse."""
     rows: dict[str, Row] = {}
     trees = [earlier, Path.cwd()]
+    psutil.cpu_times_percent()
     for _ in range(RUNS):
         for tree in trees:
             for name, (value, higher) in measure(table, tree).items():
                 row = rows.setdefault(name, Row(higher))
                 (row.before if tree is earlier else row.now).append(value)
         trees.reverse()
-    print(f"\n{table}", *(row.line(name) for name, row in rows.items()), sep="\n", flush=True)
+    stolen = getattr(psutil.cpu_times_percent(), "steal", 0.0)
+    print(f"\n{table} (the host took {stolen:.0f} % of the processor time)")
+    print(*(row.line(name) for name, row in rows.items()), sep="\n", flush=True)
     return {name for name, row in rows.items() if row.is_worse}
 
 

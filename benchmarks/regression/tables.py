@@ -27,7 +27,9 @@ Rows = dict[str, tuple[float, bool]]
 
 
 def _rows(samples: dict[str, list[float]], metrics: Iterable[Any]) -> Rows:
-    return {m.name: (mean(samples[m.name]), m.higher) for m in metrics if samples.get(m.name)}
+    """Leave out a row of zeros: its benchmark has counted nothing."""
+    found = ((metric, samples.get(metric.name, [])) for metric in metrics)
+    return {metric.name: (mean(values), metric.higher) for metric, values in found if any(values)}
 
 
 def simulation(_: Path) -> Rows:
