@@ -126,9 +126,10 @@ bench: $(COMPILED)/.installed
 	exit $$status
 
 # Whether a row of the benchmarks is worse than at the commit SINCE, which is built for this.
-EARLIER = build/$(shell git rev-parse --short $(SINCE))
-regression: $(COMPILED)/.installed
+EARLIER = build/$(shell git rev-parse --quiet --verify --short '$(SINCE)')
+regression:
 	@git rev-parse --quiet --verify '$(SINCE)^{commit}' || { echo "name a commit: SINCE=..."; exit 2; }
+	$(MAKE) $(COMPILED)/.installed
 	mkdir -p $(EARLIER)
 	git archive $(SINCE) | tar --extract --directory $(EARLIER)
 	$(MAKE) --directory $(EARLIER) $(COMPILED)/.installed
