@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import stat
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,27 @@ from quorate.runtime.real_ports import LmdbTable
 
 KIBIBYTE = 1024
 SPACE_OF_A_RASPBERRY_PI = 1 << 38
+
+
+def modes_in(directory: Path) -> dict[str, int]:
+    paths = (directory, *directory.iterdir())
+    return {path.name: stat.S_IMODE(path.stat().st_mode) for path in paths}
+
+
+def test_only_the_owner_can_enter_and_read_a_new_table(tmp_path: Path) -> None:
+    LmdbTable(str(tmp_path / "table")).close()
+    assert modes_in(tmp_path / "table") == {"table": 0o700, "data.mdb": 0o600, "lock.mdb": 0o600}
+
+
+def test_a_directory_that_its_owner_cannot_enter_is_repaired(tmp_path: Path) -> None:
+    table = LmdbTable(str(tmp_path / "table"))
+    table.write([(b"key", b"value")])
+    table.close()
+    (tmp_path / "table").chmod(0o600)
+    again = LmdbTable(str(tmp_path / "table"))
+    assert again.get(b"key") == b"value"
+    again.close()
+    assert modes_in(tmp_path / "table")["table"] == 0o700
 
 
 def test_a_table_opens_where_addresses_have_39_bits(

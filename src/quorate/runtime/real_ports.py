@@ -13,6 +13,7 @@ import fcntl
 import mmap
 import os
 import secrets
+import stat
 import struct
 import sys
 import time
@@ -308,8 +309,12 @@ class LmdbTable(Table):
         self._map_bytes = map_bytes
         # LMDB may not move its map while anybody reads there.
         self._map_in_use = Lock()
+        _repair_mode(Path(path))
         try:
-            self._environment = lmdb.open(path, map_size=map_bytes, max_readers=READERS, mode=0o600)
+            # LMDB gives this mode to the directory, and to the files without the execute bit.
+            self._environment = lmdb.open(
+                path, map_size=map_bytes, max_readers=READERS, mode=DIRECTORY_MODE
+            )
         except lmdb.Error as error:
             raise self._explained(error) from error
         self._map_bytes = int(self._environment.info()["map_size"])
@@ -400,8 +405,8 @@ class LmdbTable(Table):
     def size_bytes(self) -> int:
         """The size of the used pages."""
         with self._map_in_use:
-            info, stat = self._environment.info(), self._environment.stat()
-        return (int(info["last_pgno"]) + 1) * int(stat["psize"])
+            info, pages = self._environment.info(), self._environment.stat()
+        return (int(info["last_pgno"]) + 1) * int(pages["psize"])
 
     def close(self) -> None:
         """Close the files."""
@@ -415,6 +420,15 @@ class LmdbTable(Table):
                 "anew with an empty directory, so that the others restore it"
             )
         return value
+
+
+def _repair_mode(directory: Path) -> None:
+    """Let the owner enter a table's directory, which version 0.1.0 created with mode 0600."""
+    # If this fails, so does LMDB, whose error says why.
+    with suppress(OSError):
+        mode = directory.stat().st_mode
+        if stat.S_ISDIR(mode) and not mode & stat.S_IXUSR:
+            directory.chmod(stat.S_IMODE(mode) | stat.S_IXUSR)
 
 
 def _with_checksum(value: bytes) -> bytes:
