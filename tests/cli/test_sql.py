@@ -211,6 +211,24 @@ def shell(name: str, directory: Path) -> Iterator[Shell]:
             process.kill()
 
 
+def test_the_shell_serves_a_user_without_a_home(name: str) -> None:
+    # As in a container that runs with an id which /etc/passwd does not have.
+    nameless = "import os; os.getuid = lambda: 54321; from quorate.cli.main import main; main()"
+    with subprocess.Popen(
+        [sys.executable, "-c", TERMINAL, sys.executable, "-c", nameless, "sql", name],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env={key: os.environ[key] for key in os.environ.keys() - {"HOME", "XDG_STATE_HOME"}},
+    ) as process:
+        try:
+            user = Shell(process, name)
+            user.read(f"{name}> ")
+            os.write(user._in, b".quit\n")
+            assert process.wait(30) == 0
+        finally:
+            process.kill()
+
+
 def test_the_shell_talks_with_a_user(name: str, tmp_path: Path) -> None:
     with shell(name, tmp_path) as user:
         user.type("CREATE TABLE fruit(kind, number INTEGER);\n")

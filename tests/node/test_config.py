@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -80,3 +83,11 @@ def test_loopback_addresses_are_recognized() -> None:
     assert is_loopback("[::1]:1")
     assert not is_loopback("0.0.0.0:1")
     assert not is_loopback("example.org:1")
+
+
+def test_a_file_is_utf_8_in_every_locale(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text('# für Zürich\nname = "a"\ndata_dir = "d"\n', "utf-8")
+    program = f"from quorate.node.config import load_config; load_config({str(file)!r}, {{}})"
+    ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0"}
+    subprocess.run([sys.executable, "-c", program], env=ascii_only, check=True)

@@ -123,8 +123,8 @@ class _Lines:
         """Write the history to its file, which nobody else can read."""
         if self._readline is None:
             return
-        path = _history_path()
         with suppress(OSError):
+            path = _history_path()
             path.parent.mkdir(parents=True, exist_ok=True)
             path.touch(mode=0o600)
             self._readline.write_history_file(path)
@@ -161,5 +161,9 @@ class _Lines:
 
 
 def _history_path() -> Path:
-    directory = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    """Return the file of the history. Raises OSError for a user without a home."""
+    try:
+        directory = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    except RuntimeError as error:
+        raise FileNotFoundError(str(error)) from error
     return Path(directory) / "quorate" / "sql-history"

@@ -175,7 +175,7 @@ def is_loopback(address: str) -> bool:
 def load_config(path: str, overrides: dict[str, Any]) -> NodeConfig:
     """Read a TOML file. Values in `overrides` replace those in the file, unless empty."""
     try:
-        settings = tomllib.loads(Path(path).read_text()) if path else {}
+        settings = tomllib.loads(Path(path).read_text("utf-8")) if path else {}
     except (OSError, tomllib.TOMLDecodeError) as error:
         raise ConfigurationError(f"{path} can't be read as TOML: {error}") from error
     settings.update({key: value for key, value in overrides.items() if value})
