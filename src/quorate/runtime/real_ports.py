@@ -32,10 +32,9 @@ from quorate.errors import DiskFull, StorageFailed
 from quorate.runtime.kernel_sync import KernelSync
 from quorate.runtime.network import RealDatagrams, RealNetwork
 from quorate.runtime.ports import Background, Done, File, Ports, Space, Table
+from quorate.runtime.private_files import DIRECTORY_MODE, FILE_MODE
 
-FILE_MODE = 0o600
 LARGE_BYTES = 256 * 1024
-DIRECTORY_MODE = 0o700
 
 
 class RealFile:
@@ -423,7 +422,7 @@ class LmdbTable(Table):
 
 
 def _repair_mode(directory: Path) -> None:
-    """Let the owner enter a table's directory, which version 0.1.0 created with mode 0600."""
+    """Let the owner enter a table's directory, which earlier versions created with mode 0600."""
     # If this fails, so does LMDB, whose error says why.
     with suppress(OSError):
         mode = directory.stat().st_mode

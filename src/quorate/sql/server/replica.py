@@ -20,6 +20,7 @@ from quorate.errors import ConfigurationError, DiskFull, OutcomeUnknown, Quorate
 from quorate.kv.session_record import SessionRecord
 from quorate.kv.sessions import Session, SessionTable
 from quorate.runtime.ports import NO_SPACE
+from quorate.runtime.private_files import make_private_directory, private_file
 from quorate.sql.entry import (
     Decided,
     Entry,
@@ -234,7 +235,7 @@ class Replica:
 
     def _open(self) -> None:
         try:
-            self.sqlite = apsw.Connection(self.path)
+            self.sqlite = apsw.Connection(private_file(self.path))
             add_functions(self.sqlite)
             self.sqlite.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
             self.sqlite.pragma("foreign_keys", value=False)
@@ -366,7 +367,7 @@ def copy_to(path: str, target: str) -> int:
     try:
         source, copy = (
             apsw.Connection(path, flags=apsw.SQLITE_OPEN_READONLY),
-            apsw.Connection(target),
+            apsw.Connection(private_file(target)),
         )
         with closing(source), closing(copy):
             with copy.backup("main", source, "main") as backup:
@@ -398,7 +399,7 @@ def write_parts(path: str, parts: Iterable[bytes], sync: Sync) -> None:
     """
     unfinished = f"{path}{UNFINISHED}"
     try:
-        with Path(unfinished).open("wb") as file:
+        with Path(private_file(unfinished)).open("wb") as file:
             file.writelines(parts)
         sync(unfinished)
         Path(unfinished).replace(path)
@@ -422,7 +423,7 @@ def _read_base(path: str) -> Base:
 
 def newest_file(directory: str) -> str | None:
     """Return the path of the newest database file, and delete what is older or unfinished."""
-    Path(directory).mkdir(parents=True, exist_ok=True)
+    make_private_directory(Path(directory))
     names = sorted(path.name for path in Path(directory).iterdir() if path.is_file())
     complete = [name for name in names if name.endswith(SUFFIX)]
     for name in names:
