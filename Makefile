@@ -13,10 +13,14 @@ INSTALL := install --quiet --constraint tools/constraints.txt
 # Tests start hundreds of nodes. Where this is set, each of them compiles every module anew.
 export PYTHONDONTWRITEBYTECODE :=
 
+# The order of sets is the same in each run of the tests. `make proof` draws another one.
+test slow test-root coverage: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
+
+.PHONY: test-root proof-root suites
 .PHONY: dev test slow types names rules soak coverage peers systems proof bench regression lint constraints clean
 
 dev: $(STAMP)
-	$(BIN)/quorate dev
+	$(BIN)/quorate dev $(OPTIONS)
 
 # A stock Debian lacks ensurepip, so the environment is made without pip and filled from outside.
 $(VENV)/bin/python:
@@ -56,7 +60,12 @@ test: lint
 
 # Tests that take seconds each: with a browser, etcdctl or Prometheus, large inputs, many processes.
 slow: $(VENV)/.tested
-	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "slow and not soak and not heavy"
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "slow and not root and not soak and not heavy"
+
+# Tests that make network namespaces, small disks or FUSE mounts. Their nodes drop root.
+test-root: $(VENV)/.tested
+	@[ "$$(id -u)" = 0 ] || { echo "only root can run these tests"; exit 2; }
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "root and not soak and not heavy"
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
@@ -64,10 +73,11 @@ coverage: $(VENV)/.tested
 	$(BIN)/coverage report
 
 # Servers of other projects, for the benchmark and the tests against real peers.
-peers: $(VENV)/django $(VENV)/universal_pathlib
+peers: suites
 	sh tools/peers.sh
 
-# The tests of these packages, which are only in their source archives.
+# The tests of these packages, which are only in their source archives. This needs no root.
+suites: $(VENV)/django $(VENV)/universal_pathlib
 $(VENV)/django $(VENV)/universal_pathlib: $(VENV)/.tested
 	$(BIN)/python $(PIP) download --quiet --constraint tools/constraints.txt --no-deps \
 	--no-binary $(@F) --dest $@ $(@F)
@@ -79,8 +89,13 @@ systems: $(VENV)/.tested
 	$(BIN)/pytest -m heavy --durations=10
 
 # The long forms of the tests: all of them, or those that fit into so many MINUTES.
+PROOF = $(BIN)/python tools/proof.py $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 proof: $(VENV)/.tested
-	$(BIN)/python tools/proof.py $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
+	$(PROOF)
+
+# The parts that an ordinary user's `make proof` with the same MINUTES has left to root.
+proof-root: $(VENV)/.tested
+	$(PROOF) --root-only
 
 # The tests on another version of Python, in an environment of its own.
 python%: INTERPRETER = $@
@@ -88,7 +103,7 @@ python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
 	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group test
-	.venv-$@/bin/pytest $(IN_PARALLEL) -m "not soak and not heavy"
+	.venv-$@/bin/pytest $(IN_PARALLEL) -m "not root and not soak and not heavy"
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested

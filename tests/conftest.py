@@ -1,15 +1,23 @@
-"""What all tests share: servers of each kind, default signals, few examples of Hypothesis."""
+"""What all tests share: servers of each kind, default signals, the seed, the rules for root."""
 
 from __future__ import annotations
 
 import gc
 import logging
 import os
+import re
+import shlex
 import signal
+import sys
+from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
+from hypothesis import settings
 from tests.examples import load_short_profile
+from tests.seeds import SEED
 from tests.shared_servers import SharedServers, end_all, shared_by
+from tests.system import ordinary_user
 
 load_short_profile()
 
@@ -27,7 +35,29 @@ for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
         )
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    if SEED and config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = str(SEED)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print the command that repeats each failure of a run with a seed."""
+    reports = [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]
+    if not SEED or not reports:
+        return
+    terminalreporter.section("to repeat")
+    variables = f"QUORATE_TEST_SEED={SEED} PYTHONHASHSEED={SEED}"
+    program = os.path.relpath(Path(sys.executable).with_name("pytest"))
+    profile = f"--hypothesis-profile={settings.get_current_profile_name()}"
+    for test in dict.fromkeys(report.nodeid for report in reports):
+        terminalreporter.line(f"{variables} {shlex.join([program, profile, '-m', '', test])}")
+
+
 def pytest_collection_finish() -> None:
+    if SEED:
+        # Each node gets its own order of sets, as in production: replicas must agree all the same.
+        os.environ.pop("PYTHONHASHSEED", None)
     gc.freeze()
     gc.set_threshold(20_000)  # few objects of tests are in cycles
     gc.enable()
@@ -40,7 +70,32 @@ def shared_servers(
     return shared_by(request.config, tmp_path_factory.getbasetemp())
 
 
-def pytest_runtest_setup() -> None:
+@pytest.fixture
+def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    """That of pytest, but for root's tests one that their nodes can enter."""
+    if request.node.get_closest_marker("root") is None:
+        yield tmp_path
+    else:
+        with ordinary_user.directory() as path:
+            yield path
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a test that is skipped for want of root and lacks the mark: CI would never run it."""
+    report = yield
+    reason = report.longrepr[2] if report.skipped and isinstance(report.longrepr, tuple) else ""
+    if re.search(r"\broot\b", reason) and item.get_closest_marker("root") is None:
+        report.outcome = "failed"
+        report.longrepr = f"{reason}: mark this test with pytest.mark.root"
+    return report
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("root") is not None and os.geteuid() != 0:
+        pytest.skip("this needs root: sudo make test-root")
     # `quorate simulate` and Celery's worker silence the log of their process, which tests share.
     logging.disable(logging.NOTSET)
     logging.getLogger().setLevel(logging.WARNING)

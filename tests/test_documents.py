@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.system import ordinary_user
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster, free_ports
@@ -110,15 +111,16 @@ def test_the_nodes_are_listed_as_the_page_says(cluster: LocalCluster, name: str)
 
 @pytest.mark.system
 @pytest.mark.slow
-def test_a_database_survives_its_leader_as_the_page_says(tmp_path: Path) -> None:
-    output = first_script_of("docs/how-to/database.md", tmp_path)
+def test_a_database_survives_its_leader_as_the_page_says() -> None:
+    with ordinary_user.directory() as directory:
+        output = first_script_of("docs/how-to/database.md", directory)
     assert "was killed" in output
     assert output.endswith("apples\t10\npears\t3\n")
 
 
 @pytest.mark.soak
 @pytest.mark.system
-@pytest.mark.skipif(os.getuid() != 0, reason="only root may mount here")
+@pytest.mark.root
 def test_files_survive_a_node_as_the_page_says(tmp_path: Path) -> None:
     output = first_script_of("docs/how-to/files.md", tmp_path, after="umount cluster")
     assert "bytes by S3" in output
@@ -133,7 +135,7 @@ def first_script_of(name: str, directory: Path, after: str = "") -> str:
     assert first.startswith("quorate dev ")
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     with subprocess.Popen(
-        ["quorate", "dev", "--port", "0", "--json"],
+        [*ordinary_user.launcher(), "quorate", "dev", "--port", "0", "--json"],
         cwd=directory,
         env=environment,
         stdout=subprocess.PIPE,

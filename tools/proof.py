@@ -2,13 +2,16 @@
 
 `python tools/proof.py` runs every part, or those that you name. With `--minutes N` it runs those
 that fit, and begins with another part at each commit, so that every part gets its turn. It names
-what it leaves out. Exits with 1 when a part fails.
+what it leaves out. Each run draws a new seed for the tests. When a part fails, it prints the
+command that repeats it, and exits with 1.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import secrets
+import shlex
 import subprocess
 import sys
 import time
@@ -21,6 +24,9 @@ from typing import Final, NamedTuple
 ROOT: Final = Path(__file__).parents[1]
 PYTHONS: Final = ("3.12", "3.13")
 """The versions that are supported beside the one that runs this."""
+PEERS_PYTHONS: Final = Path("/usr/local/lib/pythons")
+"""Where `tools/peers.sh` installs them."""
+SEEDS: Final = 1_000_000_000
 
 
 class Part(NamedTuple):
@@ -29,13 +35,19 @@ class Part(NamedTuple):
     name: str
     minutes: float
     command: tuple[str, ...]
+    needs_root: bool = False
+    draws_seed: bool = True
 
 
 def soak(name: str, minutes: float, *folders: str, processes: int = 2) -> Part:
-    """Return the long forms of the tests in some folders."""
-    return marked_tests(
-        name, minutes, "soak", *(f"tests/{each}" for each in folders), processes=processes
-    )
+    """Return the long forms of the tests in some folders, except those that need root."""
+    paths = (f"tests/{each}" for each in folders)
+    return marked_tests(name, minutes, "soak and not root", *paths, processes=processes)
+
+
+def soak_as_root(name: str, minutes: float, *paths: str) -> Part:
+    """Return the long forms that need root."""
+    return marked_tests(name, minutes, "soak and root", *paths)._replace(needs_root=True)
 
 
 def marked_tests(name: str, minutes: float, marked: str, *paths: str, processes: int = 2) -> Part:
@@ -53,7 +65,8 @@ def make(name: str, minutes: float) -> Part:
 def parts() -> Iterator[Part]:
     """Return every part that this machine can run."""
     yield make("names", 1)
-    yield make("coverage", 3)
+    # Its verdict is about the tests, and must not depend on the luck of a draw.
+    yield make("coverage", 3)._replace(draws_seed=False)
     yield marked_tests("examples of properties", 2, "hypothesis and not soak and not heavy")
     yield soak("seeds", 6, "simulation/test_seeds.py")
     yield soak("seeds of recipes and maps", 6, *tests_in("simulation", but=["test_seeds.py"]))
@@ -69,7 +82,10 @@ def parts() -> Iterator[Part]:
     half = len(others) // 2
     yield soak("real nodes", 10, *others[:half], "node")
     yield soak("more real nodes", 11, *others[half:], "test_documents.py")
-    yield soak("containers, alerts and commands", 7, "packaging", "monitoring", "cli")
+    history = "tests/system/test_real_history.py"
+    yield soak_as_root("partitions and full disks", 11, history)
+    yield soak_as_root("containers and mounts", 7, "tests", f"--ignore={history}")
+    yield soak("services, alerts and commands", 4, "packaging", "monitoring", "cli")
     # One at a time, since they measure memory: beside others, Arrow gives it back late.
     yield soak("sorting", 5, "sorting", processes=1)
     yield soak("databases", 2, "sql")
@@ -97,9 +113,14 @@ def find_python(version: str) -> str:
     """Return the interpreter of a version, also one of pyenv's; empty if there is none."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
     name = f"python{version}"
-    for path in (name, *map(str, sorted(pyenv.glob(f"versions/{version}.*/bin/{name}")))):
+    paths = [name, str(PEERS_PYTHONS / version / "bin" / name)]
+    with suppress(OSError):
+        paths += map(str, sorted(pyenv.glob(f"versions/{version}.*/bin/{name}")))
+    for path in paths:
         with suppress(OSError):
-            probe = subprocess.run((path, "-c", "import venv"), capture_output=True, check=False)
+            probe = subprocess.run(
+                (path, "-c", "import ensurepip"), capture_output=True, check=False
+            )
             if probe.returncode == 0:
                 return path
     return ""
@@ -123,13 +144,29 @@ def chosen(every: Sequence[Part], minutes: float, turn: int) -> list[Part]:
     return fitting
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run the parts; return the exit code."""
+def run(part: Part, seed: int) -> int:
+    """Run a part with a seed; return its exit code."""
+    drawn = str(seed if part.draws_seed else 0)
+    environment = {**os.environ, "QUORATE_TEST_SEED": drawn, "PYTHONHASHSEED": drawn}
+    return subprocess.run(part.command, cwd=ROOT, env=environment, check=False).returncode
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line."""
     parser = argparse.ArgumentParser(prog="python tools/proof.py", description=__doc__)
     parser.add_argument("--minutes", type=float, default=float("inf"), help="run what fits")
     parser.add_argument("--turn", type=int, default=commits(), help="begin with this part")
+    fresh = 1 + secrets.randbelow(SEEDS)
+    parser.add_argument("--seed", type=int, default=fresh, help="repeat the run with this seed")
+    parser.add_argument("--root-only", action="store_true", help="of those, only what needs root")
     parser.add_argument("--list", action="store_true", help="only tell what would run")
     parser.add_argument("names", nargs="*", metavar="PART", help="run only these, in this order")
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the parts; return the exit code."""
+    parser = build_parser()
     parsed = parser.parse_args(arguments)
     every = list(parts())
     by_name = {part.name: part for part in every}
@@ -138,20 +175,34 @@ def main(arguments: Sequence[str]) -> int:
     named = [by_name[name] for name in parsed.names]
     running = chosen(named or every, parsed.minutes, 0 if named else parsed.turn)
     lines = []
+    if parsed.root_only:
+        every = [part for part in every if part.needs_root]
+        running = [part for part in running if part.needs_root]
+    if os.geteuid() != 0 and (denied := [part.name for part in running if part.needs_root]):
+        if named or parsed.root_only:
+            parser.error(f"only root can run {denied[0]!r}")
+        lines.append(f"left to root (make proof-root): {', '.join(denied)}")
+        every = [part for part in every if part.name not in denied]
+        running = [part for part in running if not part.needs_root]
     failed = False
     for part in running:
         print(f"== {part.name}: about {part.minutes:g} minutes", flush=True)
         if parsed.list:
             continue
         began = time.monotonic()
-        code = subprocess.run(part.command, cwd=ROOT, check=False).returncode
+        code = run(part, parsed.seed)
         failed |= code != 0
         took = (time.monotonic() - began) / 60
         verdict = f"FAILED with {code}" if code else "passed"
         lines.append(f"{part.name:24} {took:5.1f} of {part.minutes:g} minutes: {verdict}")
+        if code:
+            repeat = (".venv/bin/python", "tools/proof.py", "--seed", str(parsed.seed), part.name)
+            lines[-1] += f"\n    to repeat: {shlex.join(repeat)}"
         print(lines[-1], flush=True)
     left_out = ", ".join(part.name for part in every if part not in running)
-    print("\n".join(["== proof:", *lines, f"left out: {left_out or 'nothing'}"]))
+    print(
+        "\n".join([f"== proof, seed {parsed.seed}:", *lines, f"left out: {left_out or 'nothing'}"])
+    )
     return int(failed)
 
 

@@ -94,11 +94,10 @@ def test_a_running_node_and_its_cluster_are_well(
 # The disk.
 
 
+@pytest.mark.root
 def test_files_of_another_user_are_found(
     capsys: Capture, node: tuple[str, ...], tmp_path: Path
 ) -> None:
-    if os.geteuid() != 0:
-        pytest.skip("only root can give files away")
     wal = tmp_path / "data/wal"
     wal.mkdir(parents=True, mode=0o700)
     os.chown(wal, 1, 1)
@@ -116,7 +115,7 @@ def test_a_file_where_the_directory_should_be_is_found(
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Path]:
     if not mountable():
-        pytest.skip("file systems can't be mounted here")
+        pytest.skip("only root may mount, with apt's mount")
     directory = tmp_path / "data"
     directory.mkdir()
     mount(directory, "size=1m,mode=700")
@@ -124,6 +123,7 @@ def small(tmp_path: Path) -> Iterator[Path]:
     unmount(directory)
 
 
+@pytest.mark.root
 def test_a_full_disk_in_memory_is_found(
     capsys: Capture, node: tuple[str, ...], small: Path
 ) -> None:
@@ -134,6 +134,7 @@ def test_a_full_disk_in_memory_is_found(
     assert full.startswith("there is no space for")
 
 
+@pytest.mark.root
 def test_a_read_only_disk_is_found(capsys: Capture, node: tuple[str, ...], small: Path) -> None:
     subprocess.run(["mount", "-o", "remount,ro", str(small)], check=True)
     assert any("is on a read-only file system" in each for each in problems(capsys, *node))

@@ -13,7 +13,7 @@ from tests.shared_servers import SharedServers
 
 import quorate
 from quorate.engines.etcd import EtcdStore, endpoints, watches
-from quorate.errors import Compacted, InvalidRequest, Unavailable
+from quorate.errors import Compacted, InvalidRequest, OutcomeUnknown, Unavailable
 from quorate.store.types import Get, Put, Range, WatchRequest
 
 from .etcd_servers import EtcdServers, etcdctl
@@ -179,12 +179,14 @@ def test_a_learner_among_the_servers_is_passed_over(tmp_path: Path) -> None:
             alone = EtcdStore(learner.addresses, timeout=0.5)
             async with asyncio.timeout(START_SECONDS):
                 while True:
-                    with pytest.raises(Unavailable) as caught:
+                    # While the learner starts, or the machine is busy, its refusal comes after the
+                    # deadline, and the client can't know that nothing was written.
+                    with pytest.raises((Unavailable, OutcomeUnknown)) as caught:
                         await alone.put(b"k", b"")
-                    if "learner" in str(caught.value):
+                    if caught.type is Unavailable and "learner" in str(caught.value):
                         break
             await alone.close()
-            store = EtcdStore([*learner.addresses, *voter.addresses])
+            store = EtcdStore([*learner.addresses, *voter.addresses], timeout=START_SECONDS)
             assert await store.put(b"k", b"") > 0
             await store.close()
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
-from tests.turns import in_turns
+from tests.seeds import rest_in_soak
 
 import quorate
 from quorate import OutcomeUnknown, QuorateError, StaleToken
@@ -84,7 +84,7 @@ def test_after_a_lost_answer_the_token_is_not_accepted() -> None:
     asyncio.run(body())
 
 
-@pytest.mark.parametrize("seed", in_turns(range(5), 2))
+@pytest.mark.parametrize("seed", rest_in_soak(range(5), 2))
 def test_no_token_is_accepted_after_a_newer_one_despite_faults(
     seed: int,
 ) -> None:

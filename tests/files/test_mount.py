@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.shared_servers import SharedServers
+from tests.system import ordinary_user
 from tests.waiting import until
 
 import quorate
@@ -29,6 +29,8 @@ MISSING = [name for name in PROGRAMS if shutil.which(name) is None]
 NO_FUSE = "" if Path("/dev/fuse").exists() else "this machine has no /dev/fuse"
 pytestmark = [
     pytest.mark.system,
+    # Some systems keep /dev/fuse for root, and only root can give files away.
+    pytest.mark.root,
     pytest.mark.skipif(
         bool(NO_FUSE or MISSING),
         reason=NO_FUSE or f"make peers installs what is missing: {', '.join(MISSING)}",
@@ -64,8 +66,15 @@ class Mount:
 
 
 @pytest.fixture(scope="module")
-def url(shared_servers: SharedServers) -> str:
-    return shared_servers.cluster()
+def url() -> Iterator[str]:
+    with ordinary_user.directory() as directory:
+        cluster = ordinary_user.drop_root(LocalCluster(directory, 3, 0))
+        cluster.start()
+        try:
+            asyncio.run(cluster.ready())
+            yield cluster.url
+        finally:
+            cluster.stop()
 
 
 @pytest.fixture(scope="module")
@@ -108,12 +117,13 @@ def test_random_writes_are_read_again(here: Path) -> None:
 @pytest.mark.slow
 def test_git_works_there(here: Path, tmp_path: Path) -> None:
     git = ("git", "-c", "user.name=a", "-c", "user.email=a@b", "-c", "init.defaultBranch=main")
-    run(*git, "init", "-q", cwd=tmp_path)
+    origin = tmp_path / "origin"
+    run(*git, "init", "-q", origin, cwd=tmp_path)
     for number in range(5):
-        (tmp_path / f"{number}").write_text(f"{number}\n" * 1_000)
-    run(*git, "add", ".", cwd=tmp_path)
-    run(*git, "commit", "-qm", "first", cwd=tmp_path)
-    run(*git, "clone", "-q", tmp_path, "copy", cwd=here)
+        (origin / f"{number}").write_text(f"{number}\n" * 1_000)
+    run(*git, "add", ".", cwd=origin)
+    run(*git, "commit", "-qm", "first", cwd=origin)
+    run(*git, "clone", "-q", origin, "copy", cwd=here)
     copy = here / "copy"
     (copy / "0").write_text("changed")
     run(*git, "commit", "-qam", "second", cwd=copy)
@@ -126,7 +136,7 @@ def test_git_works_there(here: Path, tmp_path: Path) -> None:
 def test_rsync_has_nothing_to_do_the_second_time(here: Path, tmp_path: Path) -> None:
     source, back = tmp_path / "source", tmp_path / "back"
     (source / "inner").mkdir(parents=True)
-    (source / "a").write_bytes(os.urandom(100_000))
+    (source / "a").write_bytes(random.Random(1).randbytes(100_000))
     (source / "a").chmod(0o751)
     (source / "inner/old").write_text("old")
     (source / "inner/link").symlink_to("old")
@@ -394,7 +404,7 @@ def test_random_calls_do_what_they_do_on_a_local_disk(
 def test_calls_fail_while_the_cluster_is_away_and_work_again_later(tmp_path: Path) -> None:
     directory = tmp_path / "mounted"
     directory.mkdir()
-    cluster = LocalCluster(tmp_path / "nodes", 3, 0, 0)
+    cluster = ordinary_user.drop_root(LocalCluster(tmp_path / "nodes", 3, 0, 0))
     for node in cluster.nodes:
         node.start()
     processes = [node.process for node in cluster.nodes if node.process]

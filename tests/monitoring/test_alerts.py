@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 import trustme
 from tests.monitoring.promtool import FILES, NEEDED, History, Samples, Scrape, promtool, scrape
-from tests.system import small_disks
+from tests.system import ordinary_user, small_disks
 from tests.system.namespaces import Network, cluster_in, inside, unavailable
 from tests.waiting import until
 
@@ -148,11 +148,12 @@ def test_a_stopped_member_is_down(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.system
+@pytest.mark.root
 @pytest.mark.skipif(bool(unavailable()), reason=unavailable())
 @pytest.mark.slow
 def test_a_member_that_is_cut_off_lags(tmp_path: Path) -> None:
     network = Network(3)
-    cluster = cluster_in(network, tmp_path / "cluster")
+    cluster = ordinary_user.drop_root(cluster_in(network, tmp_path / "cluster"))
 
     def told() -> dict[str, Samples | None]:
         found: dict[str, Samples | None] = {}
@@ -189,6 +190,7 @@ def test_a_member_that_is_cut_off_lags(tmp_path: Path) -> None:
         network.close()
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not small_disks.mountable(), reason="only root may mount, with apt's mount")
 @pytest.mark.slow
 def test_a_disk_is_nearly_full(tmp_path: Path) -> None:
@@ -207,7 +209,8 @@ def test_a_disk_is_nearly_full(tmp_path: Path) -> None:
     except subprocess.CalledProcessError as error:
         pytest.skip(f"nothing can be mounted here: {error.stderr.decode().strip()}")
     try:
-        asyncio.run(main())
+        with ordinary_user.in_this_process():
+            asyncio.run(main())
     finally:
         small_disks.unmount(tmp_path)
 

@@ -8,7 +8,7 @@ import pytest
 from tests.mutation.gate import judge
 from tests.mutation.hook import mutated
 from tests.mutation.mutants import MUTANTS, Mutant
-from tests.turns import in_turns
+from tests.seeds import rest_in_soak
 
 QUICK = (
     "a minority is a quorum",
@@ -23,7 +23,7 @@ def test_a_mutant_changes_one_place_and_still_compiles(mutant: Mutant) -> None:
     ast.parse(mutated(mutant))
 
 
-@pytest.mark.parametrize("name", in_turns(QUICK, 1))
+@pytest.mark.parametrize("name", rest_in_soak(QUICK, 1))
 @pytest.mark.slow
 def test_a_quick_mutant_is_killed(name: str) -> None:
     mutant = next(each for each in MUTANTS if each.name == name)

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.system import ordinary_user
 from tests.system.small_disks import mount, mountable, unmount
 from tests.waiting import until
 
@@ -33,10 +34,10 @@ STEPS = [
 AS_FIRST = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
 """Runs a command as the first process of a container, for which other rules hold."""
 
-pytestmark = [
-    pytest.mark.system,
-    pytest.mark.skipif(not mountable() or not shutil.which("unshare"), reason="needs root"),
-]
+pytestmark = pytest.mark.system
+needs_unshare = pytest.mark.skipif(
+    not mountable() or not shutil.which("unshare"), reason="needs root, mount and unshare"
+)
 
 
 def arguments_of(instruction: str) -> list[str]:
@@ -50,12 +51,14 @@ def child_of(process: subprocess.Popen[bytes]) -> int:
     return int(children.read_text())
 
 
+@pytest.mark.root
+@needs_unshare
 def test_the_first_process_can_be_stopped_while_it_starts(tmp_path: Path) -> None:
     """The kernel gives it only the signals for which it has a handler."""
     port, nobody = free_ports(2)
     command = (sys.executable, "-m", "quorate", "serve", "--name=a", f"--data-dir={tmp_path}/a")
     options = (f"--listen=127.0.0.1:{port}", f"--join=127.0.0.1:{nobody}")
-    with subprocess.Popen([*AS_FIRST, *command, *options]) as node:
+    with subprocess.Popen([*AS_FIRST, *ordinary_user.launcher(), *command, *options]) as node:
         # It waits for the cluster that it is to join.
         until((tmp_path / "a/lock").exists)
         os.kill(child_of(node), signal.SIGTERM)
@@ -119,6 +122,8 @@ def build(root: Path) -> dict[str, str]:
     return environment
 
 
+@pytest.mark.root
+@needs_unshare
 @pytest.mark.soak
 @pytest.mark.timeout(1200)
 def test_the_image_runs_a_node_for_an_ordinary_user(image: Path) -> None:

@@ -15,6 +15,7 @@ import kubernetes_validate
 import pytest
 import trustme
 import yaml
+from tests.system import ordinary_user
 from tests.system.namespaces import Network, inside, unavailable
 from tests.waiting import until
 
@@ -135,6 +136,7 @@ class Pods:
         )
         home = self._directory / name
         home.mkdir(exist_ok=True)
+        ordinary_user.give(home)
         self._running[name] = self._begin(name, ["quorate", *self._arguments])
 
     def stop(self, name: str) -> None:
@@ -187,7 +189,7 @@ class Pods:
             f"mount --bind {self._directory} {self._directory}; "
             'mount -o remount,bind,ro /; exec "$@"'
         )
-        program = (sys.executable, "-m", *map(here, command))
+        program = (*ordinary_user.launcher(), sys.executable, "-m", *map(here, command))
         with inside(self._network.namespace(self._places[name])):
             return subprocess.Popen(
                 ["unshare", "--mount", "sh", "-ec", script, "", *program],
@@ -210,6 +212,7 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
 
 
 @needs_helm
+@pytest.mark.root
 @pytest.mark.soak
 @pytest.mark.system
 @pytest.mark.parametrize("options", [(), ("--set=tls.enabled=true",)], ids=["clear", "tls"])

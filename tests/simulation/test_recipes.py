@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from tests.seeds import seeds_of_run
 from tests.simulation.workloads.accounts import AttemptLog
 from tests.simulation.workloads.barriers import PartyLog
 from tests.simulation.workloads.calls import CallLog
@@ -18,7 +19,6 @@ from tests.simulation.workloads.locks import SharedHold
 from tests.simulation.workloads.maps import MapCall, MapOperation
 from tests.simulation.workloads.mixes import MIXES
 from tests.simulation.workloads.transactions import TransactionLog
-from tests.turns import fresh_seeds
 
 from quorate.recipes import (
     Barrier,
@@ -65,7 +65,7 @@ def quiet() -> Iterator[None]:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", MIXES)
 def test_no_seed_has_a_violation(name: str) -> None:
-    for seed in fresh_seeds(1):
+    for seed in seeds_of_run(1):
         check(name, seed)
 
 
@@ -74,7 +74,7 @@ def test_no_seed_has_a_violation(name: str) -> None:
 @pytest.mark.parametrize("first", range(1, 33, 8))
 @pytest.mark.parametrize("name", MIXES)
 def test_no_seed_of_many_has_a_violation(name: str, first: int) -> None:
-    used = sum((used_well(check(name, seed)) for seed in fresh_seeds(8, first)), Tally())
+    used = sum((used_well(check(name, seed)) for seed in seeds_of_run(8, first)), Tally())
     for recipe in RECIPES[name]:
         assert used[recipe] > 15, recipe
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
+from tests.seeds import rest_in_soak, seeds_of_run
 from tests.simulation.workloads.mixes import MIXES
-from tests.turns import fresh_seeds, in_turns
 
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import STORE, Mix
@@ -48,20 +48,20 @@ def check(seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", [*in_turns(range(4), 1), *fresh_seeds(2)])
+@pytest.mark.parametrize("seed", [*rest_in_soak(range(4), 1), *seeds_of_run(2)])
 def test_no_seed_has_a_violation(seed: int) -> None:
     check([seed])
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", chunks(fresh_seeds(482, first=2)), ids=str)
+@pytest.mark.parametrize("seeds", chunks(seeds_of_run(482, first=2)), ids=str)
 def test_no_seed_of_many_has_a_violation(seeds: range) -> None:
     check(seeds)
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("seed", "mix"), in_turns(REPLAYED, 2))
+@pytest.mark.parametrize(("seed", "mix"), rest_in_soak(REPLAYED, 2))
 def test_a_seed_that_found_a_bug_passes(seed: str, mix: str) -> None:
     assert not run(int(seed), {"store": STORE, **MIXES}[mix]).violations
 

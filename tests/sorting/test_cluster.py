@@ -10,13 +10,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 from typing import Self
 
 import msgspec
 import pytest
 import trustme
 from tests.engines.certificates import certificate
-from tests.system import small_disks
+from tests.system import ordinary_user, small_disks
 from tests.waiting import until
 
 import quorate
@@ -56,7 +57,16 @@ def records(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(tmp_path_factory.mktemp("cluster"), 3, 0)
+    yield from running(LocalCluster(tmp_path_factory.mktemp("cluster"), 3, 0))
+
+
+@pytest.fixture
+def unprivileged() -> Iterator[LocalCluster]:
+    with ordinary_user.directory() as directory:
+        yield from running(ordinary_user.drop_root(LocalCluster(directory, 3, 0)))
+
+
+def running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
         asyncio.run(cluster.ready())
@@ -242,11 +252,14 @@ def test_a_flipped_bit_on_a_node_is_detected(
     until(lambda: not directories(cluster))
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
 @pytest.mark.slow
 def test_a_full_disk_on_a_node_is_reported(
-    cluster: LocalCluster, records: Path, tmp_path: Path
+    unprivileged: LocalCluster, records: Path, tmp_path: Path
 ) -> None:
+    cluster = unprivileged
+    until(lambda: all(any(node.directory.glob("sorts/*")) for node in cluster.nodes))
     roots = [next(node.directory.glob("sorts/*")) for node in cluster.nodes]
     for root in roots:
         small_disks.mount(root, "size=16m")
@@ -323,7 +336,7 @@ def test_a_node_refuses_tasks_that_name_its_own_files() -> None:
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "TLS"])
 def test_reading_from_another_machine_needs_the_secret(tmp_path: Path, *, encrypted: bool) -> None:
     tls = certificate(trustme.CA(), tmp_path, "sorter") if encrypted else None
-    rows = os.urandom(3 * MIB)
+    rows = Random(1).randbytes(3 * MIB)
     (tmp_path / "run").write_bytes(rows)
 
     class Shelf:

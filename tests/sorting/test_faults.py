@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from tests.seeds import rest_in_soak
 from tests.system import small_disks
-from tests.turns import in_turns
 
 import quorate
 from quorate.errors import ConfigurationError, DiskFull, SortFailed
@@ -40,7 +40,7 @@ def records(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.parametrize("phase", rest_in_soak(PHASES, 1))
 @pytest.mark.slow
 def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phase: str) -> None:
     killed: list[int] = []
@@ -63,7 +63,7 @@ def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phas
     assert not left_beside(output)
 
 
-@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.parametrize("phase", rest_in_soak(PHASES, 1))
 @pytest.mark.slow
 def test_a_task_that_kills_every_worker_ends_the_sort(
     records: Path, tmp_path: Path, phase: str
@@ -119,6 +119,7 @@ def test_a_flipped_bit_on_the_disk_is_detected_before_the_output_appears(
     assert not left_beside(output)
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
 def test_a_disk_that_is_too_small_is_refused_before_anything_is_read(
     records: Path, tmp_path: Path
@@ -164,7 +165,7 @@ def interrupted(
 
 
 @pytest.mark.parametrize(
-    ("phase", "number"), in_turns([("runs", signal.SIGINT), ("buckets", signal.SIGTERM)], 1)
+    ("phase", "number"), rest_in_soak([("runs", signal.SIGINT), ("buckets", signal.SIGTERM)], 1)
 )
 def test_an_interrupted_sort_leaves_no_files(
     records: Path, tmp_path: Path, phase: str, number: signal.Signals
@@ -175,7 +176,7 @@ def test_an_interrupted_sort_leaves_no_files(
 
 
 @pytest.mark.parametrize(
-    ("phase", "number"), in_turns([("runs", signal.SIGINT), ("buckets", signal.SIGKILL)], 1)
+    ("phase", "number"), rest_in_soak([("runs", signal.SIGINT), ("buckets", signal.SIGKILL)], 1)
 )
 @pytest.mark.slow
 def test_an_interrupted_sort_can_be_resumed(

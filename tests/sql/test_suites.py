@@ -100,6 +100,7 @@ def any_match(patterns: list[str], test: str) -> bool:
 
 @pytest.mark.soak
 def test_cpython_has_the_same_expectations_of_sqlite3(tmp_path: Path) -> None:
+    pytest.importorskip("test.test_sqlite3", reason="CPython's tests are not here: make peers")
     done = subprocess.run(
         [sys.executable, "-m", "tests.sql.suites.cpython"],
         env=ENVIRONMENT,

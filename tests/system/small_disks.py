@@ -8,6 +8,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from tests.system import ordinary_user
+
 FILLER = "filler"
 PIECE_BYTES = 1024 * 1024
 
@@ -18,9 +20,10 @@ def mountable() -> bool:
 
 
 def mount(directory: Path, options: str) -> None:
-    """Mount a tmpfs; raises CalledProcessError where that is not allowed."""
+    """Mount a tmpfs for the ordinary user; raises CalledProcessError where that is not allowed."""
     command = ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(directory)]
     subprocess.run(command, check=True, capture_output=True)
+    ordinary_user.give(directory)
 
 
 def unmount(directory: Path) -> None:
@@ -31,6 +34,7 @@ def unmount(directory: Path) -> None:
 def fill(directory: Path) -> None:
     """Take all the room that is left."""
     with (directory / FILLER).open("ab", buffering=0) as file, suppress(OSError):
+        ordinary_user.give(directory / FILLER)
         while True:
             file.write(bytes(PIECE_BYTES))
 

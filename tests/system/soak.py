@@ -12,14 +12,13 @@ import argparse
 import asyncio
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 
-from tests.system import small_disks
+from tests.system import ordinary_user, small_disks
 from tests.system.namespaces import Network, cluster_in, inside, unavailable
 from tests.system.workloads import same_state
 
@@ -196,10 +195,10 @@ def soak(directory: Path, seconds: float, seed: int) -> tuple[list[str], Soak]:
             stack.callback(network.close)
             cluster = cluster_in(network, directory / "cluster")
             stack.enter_context(inside(network.hub))
+        ordinary_user.drop_root(cluster)
         small = small_disks.mountable()
         for node in cluster.nodes:
             if small:
-                node.directory.mkdir(parents=True)
                 small_disks.mount(node.directory, f"size={DISK},mode=0700")
                 stack.callback(small_disks.unmount, node.directory)
             stack.callback(node.kill)
@@ -214,8 +213,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=1)
     parsed = parser.parse_args(arguments)
-    with tempfile.TemporaryDirectory(prefix="quorate-soak-") as directory:
-        found, run = soak(Path(directory), 60 * parsed.minutes, parsed.seed)
+    with ordinary_user.directory() as directory:
+        found, run = soak(directory, 60 * parsed.minutes, parsed.seed)
     for each in found:
         print(each)
     print(

@@ -18,10 +18,11 @@ pytestmark = pytest.mark.system
 ACCOUNTS = 10
 BALANCE = 1_000
 BANKER = """
-import json, random, sys, time
+import json, os, random, sys, time
 import quorate
 
 url, who, seconds = sys.argv[1], int(sys.argv[2]), float(sys.argv[3])
+random.seed(f"{os.environ.get('QUORATE_TEST_SEED')} {who}")
 done = []
 with quorate.Client(url, timeout=30) as client:
     bank = client.database("bank")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import pty
 import select
@@ -96,13 +97,36 @@ def terminal(command: list[str], directory: Path) -> Iterator[Terminal]:
         made.close()
 
 
+@pytest.fixture
+def clone(tmp_path: Path) -> Path:
+    subprocess.run(["git", "clone", "--quiet", str(ROOT), str(tmp_path / "clone")], check=True)
+    return tmp_path / "clone"
+
+
+@pytest.mark.system
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_make_dev_serves_keys_maps_databases_and_files(clone: Path) -> None:
+    # On free ports, since other tests count on silence at the usual ones.
+    command = ["make", "--silent", "dev", "OPTIONS=--port 0 --json"]
+    with subprocess.Popen(
+        command, cwd=clone, env=environment(), stdout=subprocess.PIPE, process_group=0
+    ) as make:
+        try:
+            cluster = json.loads(next(line for line in make.stdout if line.startswith(b"{")))
+            program = (clone / ".venv/bin/python", Path(__file__).with_name("every_kind.py"))
+            subprocess.run(
+                [*program, "write", cluster["url"], cluster["nodes"][0]["s3"]], check=True
+            )
+        finally:
+            os.killpg(make.pid, signal.SIGINT)
+
+
 @pytest.mark.system
 @pytest.mark.soak
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(any(map(taken, PORTS)), reason="something serves on the ports of `dev` here")
-def test_a_fresh_clone_serves_within_two_minutes(tmp_path: Path) -> None:
-    clone = tmp_path / "clone"
-    subprocess.run(["git", "clone", "--quiet", str(ROOT), str(clone)], check=True)
+def test_a_fresh_clone_serves_within_two_minutes(clone: Path) -> None:
     with terminal(["make", "dev"], clone) as shell:
         shell.read_until("The cluster serves at", PATIENCE_SECONDS)
         shell.read_until("healthy", 30)

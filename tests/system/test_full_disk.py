@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.system import small_disks
+from tests.system import ordinary_user, small_disks
 from tests.system.small_disks import mount, mountable, unmount
 from tests.system.workloads import lead, same_state, stale, until
 
@@ -22,6 +22,7 @@ from quorate.store.types import ReadConsistency
 
 pytestmark = [
     pytest.mark.system,
+    pytest.mark.root,
     pytest.mark.skipif(not mountable(), reason="only root may mount, with apt's mount"),
 ]
 COUNT = "SELECT count(*) FROM t"
@@ -44,8 +45,7 @@ def on_small_disk(tmp_path: Path) -> Iterator[Make]:
     made: list[LocalCluster] = []
 
     def make(nodes: int, *extra: str) -> LocalCluster:
-        cluster = LocalCluster(tmp_path / "cluster", nodes, 0)
-        cluster.nodes[0].directory.mkdir(parents=True)
+        cluster = ordinary_user.drop_root(LocalCluster(tmp_path / "cluster", nodes, 0))
         try:
             mount(cluster.nodes[0].directory, f"size={SMALL_DISK},mode=0700")
         except subprocess.CalledProcessError as error:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.system import ordinary_user
 from tests.system.namespaces import HUB, Network, cluster_in, inside, unavailable
 from tests.system.workloads import lead, same_state, until
 
@@ -15,7 +16,12 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 
 REASON = unavailable()
-pytestmark = [pytest.mark.system, pytest.mark.skipif(bool(REASON), reason=REASON), pytest.mark.slow]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.root,
+    pytest.mark.skipif(bool(REASON), reason=REASON),
+    pytest.mark.slow,
+]
 
 
 @dataclass(frozen=True)
@@ -43,7 +49,7 @@ class Place:
 @pytest.fixture
 def place(tmp_path: Path) -> Iterator[Place]:
     network = Network(3)
-    cluster = cluster_in(network, tmp_path / "cluster")
+    cluster = ordinary_user.drop_root(cluster_in(network, tmp_path / "cluster"))
     try:
         with inside(network.hub):
             cluster.start()

@@ -5,14 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.seeds import SEED
 from tests.system.soak import soak
 
-pytestmark = pytest.mark.system
+# Without root there would be no partitions and no full disks among the faults.
+pytestmark = [pytest.mark.system, pytest.mark.root]
 
 
 @pytest.mark.soak
 def test_real_nodes_keep_what_the_simulated_ones_promise(tmp_path: Path) -> None:
-    found, run = soak(tmp_path, 15, 1)
+    found, run = soak(tmp_path, 15, SEED + 1)
     assert not found
     assert run.history.operations
     assert run.history.holds
@@ -22,5 +24,5 @@ def test_real_nodes_keep_what_the_simulated_ones_promise(tmp_path: Path) -> None
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_real_nodes_keep_it_for_ten_minutes(tmp_path: Path) -> None:
-    found, _ = soak(tmp_path, 600, 2)
+    found, _ = soak(tmp_path, 600, SEED + 2)
     assert not found

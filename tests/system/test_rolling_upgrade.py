@@ -45,6 +45,9 @@ def source_of(version: str, directory: Path) -> str:
         pytest.skip(f"the history of this copy does not have {version}")
     directory.mkdir()
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    # As they were, these versions made the directories of tables so that only root could enter.
+    for module in directory.glob("src/quorate/runtime/*.py"):
+        module.write_text(module.read_text().replace("READERS, mode=0o600", "READERS, mode=0o700"))
     return str(directory / "src")
 
 

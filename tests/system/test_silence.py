@@ -12,7 +12,7 @@ from quorate.runtime import silence
 from quorate.runtime.silence import is_gone
 
 REASON = unavailable()
-pytestmark = [pytest.mark.system, pytest.mark.skipif(bool(REASON), reason=REASON)]
+pytestmark = [pytest.mark.system, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 
 def test_only_a_machine_that_answers_nothing_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:

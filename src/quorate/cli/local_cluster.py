@@ -61,6 +61,8 @@ class LocalNode:
         self._peers = peers
         self.options: tuple[str, ...] = ()
         """Further options of `quorate serve`."""
+        self.launcher: tuple[str, ...] = ()
+        """A command that executes the node's command in its own process, such as `setpriv`."""
         self.process: subprocess.Popen[bytes] | None = None
         self._log_start = 0
         self._complaint: str | None = None
@@ -90,7 +92,7 @@ class LocalNode:
             self._log_start = log.tell()
             self._complaint = None
             self.process = subprocess.Popen(  # noqa: S603  our own interpreter and module
-                [*command, *self.options, *extra],
+                [*self.launcher, *command, *self.options, *extra],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.dht.server.schedules import Schedule
-from tests.turns import in_turns
+from tests.seeds import rest_in_soak
 
 SEEDS = 10
 SOAK = 4_000
@@ -22,7 +22,7 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.parametrize("seed", in_turns(range(SEEDS), 3))
+@pytest.mark.parametrize("seed", rest_in_soak(range(SEEDS), 3))
 def test_random_schedules_keep_the_guarantees(seed: int) -> None:
     Schedule(seed).run()
 

@@ -12,7 +12,7 @@ import pytest
 pytestmark = pytest.mark.soak
 
 PROGRAM = """
-import io, os, sys
+import io, os, random, sys
 import boto3
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
@@ -21,7 +21,7 @@ address, bucket = sys.argv[1:]
 login = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "region_name": "us-east-1"}
 once = Config(retries={"total_max_attempts": 1})
 s3 = boto3.client("s3", endpoint_url=address, config=once, **login)
-data = os.urandom(11_000_000)
+data = random.Random(1).randbytes(11_000_000)
 parts = TransferConfig(multipart_threshold=5 * 1024**2, multipart_chunksize=5 * 1024**2)
 s3.put_object(Bucket=bucket, Key="at once", Body=data, Metadata={"x": "1"})
 s3.upload_fileobj(io.BytesIO(data), bucket, "in/parts", Config=parts)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import shutil
 import subprocess
 import sys
@@ -62,7 +63,7 @@ def test_a_file_is_copied_there_and_back(
     address: str, bucket: str, tmp_path: Path, name: str
 ) -> None:
     source, target, packages = (tmp_path / each for each in ("source", "target", "packages"))
-    source.write_bytes(os.urandom(11_000_000))
+    source.write_bytes(random.Random(1).randbytes(11_000_000))
     environment = {
         **os.environ,
         "AWS_ACCESS_KEY_ID": "any",

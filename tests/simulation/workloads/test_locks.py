@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from tests.seeds import seeds_of_run
 from tests.simulation.workloads.locks import ElementLog, SharedHold, check_queue, check_shares
 from tests.simulation.workloads.mixes import CLAIMS
-from tests.turns import fresh_seeds
 
 from quorate.recipes import Queue, ReadLock, Semaphore, WriteLock
 from quorate.recipes.claim import Place
@@ -29,7 +29,7 @@ def quiet() -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 def test_no_seed_has_a_violation() -> None:
-    for seed in fresh_seeds(2):
+    for seed in seeds_of_run(2):
         check(seed)
 
 
@@ -37,7 +37,7 @@ def test_no_seed_has_a_violation() -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("first", range(2, 42, 10))
 def test_no_seed_of_many_has_a_violation(first: int) -> None:
-    histories = [check(seed) for seed in fresh_seeds(10, first)]
+    histories = [check(seed) for seed in seeds_of_run(10, first)]
     assert sum(bool(hold.accesses) for each in histories for hold in each.logs(SharedHold)) > 50
     assert (
         sum(bool(element.finished) for each in histories for element in each.logs(ElementLog)) > 50

@@ -13,10 +13,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from pyarrow import csv, parquet
+from tests.seeds import rest_in_soak
 from tests.sorting.inline import left_beside
 from tests.sorting.processes import workers
 from tests.system import small_disks
-from tests.turns import in_turns
 
 import quorate
 from quorate.errors import DiskFull, SortFailed
@@ -73,7 +73,7 @@ def test_workers_end_before_the_files_are_deleted(
     assert working == [[]]
 
 
-@pytest.mark.parametrize("phase", in_turns(["unpack", "buckets", "join"], 1))
+@pytest.mark.parametrize("phase", rest_in_soak(["unpack", "buckets", "join"], 1))
 @pytest.mark.slow
 def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
     output, other = packed.with_name("out"), packed.with_name("other.gz")
@@ -94,7 +94,7 @@ def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
     assert not left_beside(output)
 
 
-@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.parametrize("phase", rest_in_soak(PHASES, 1))
 @pytest.mark.slow
 def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) -> None:
     output = packed.with_name("out")
@@ -119,8 +119,9 @@ def test_an_interrupted_sort_of_text_can_be_resumed(packed: Path, phase: str) ->
     assert not left_beside(output)
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
-@pytest.mark.parametrize("phase", in_turns(PHASES, 1))
+@pytest.mark.parametrize("phase", rest_in_soak(PHASES, 1))
 @pytest.mark.slow
 def test_a_disk_that_becomes_full_is_reported(packed: Path, phase: str) -> None:
     disk = packed.with_name("disk")
@@ -141,7 +142,7 @@ def test_a_disk_that_becomes_full_is_reported(packed: Path, phase: str) -> None:
         small_disks.unmount(disk)
 
 
-@pytest.mark.parametrize("place", in_turns([0.2, 0.364, 0.8], 1))
+@pytest.mark.parametrize("place", rest_in_soak([0.2, 0.364, 0.8], 1))
 def test_a_flipped_bit_on_the_disk_is_detected(path: Path, place: float) -> None:
     output = path.with_name("out")
 
@@ -159,6 +160,7 @@ def test_a_flipped_bit_on_the_disk_is_detected(path: Path, place: float) -> None
     assert list(path.parent.iterdir()) == [path]
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not small_disks.mountable(), reason="mounting takes root")
 @pytest.mark.slow
 def test_a_disk_that_large_columns_fill_is_reported(tmp_path: Path) -> None:

@@ -23,13 +23,15 @@ from tests.waiting import until
 from quorate.cli.local_cluster import free_ports
 
 HOW_TO_GET: Final = "the database servers are not installed: run `make peers`"
+MARIADBD: Final = shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin")
+"""Debian has it in a directory that is only on root's PATH."""
 LOCK_SECONDS: Final = 20
 """How long a statement waits for a lock. A test that forgets a branch fails, and does not hang."""
 
 
 def is_installed() -> bool:
     """Whether there are servers to start."""
-    return _postgres_programs() is not None and shutil.which("mariadbd") is not None
+    return _postgres_programs() is not None and MARIADBD is not None
 
 
 class Server(ABC):
@@ -169,7 +171,7 @@ class MariaDb(Server):
 
     def _command(self) -> Sequence[str]:
         return [
-            *("mariadbd", "--no-defaults", f"--datadir={self.directory}/data"),
+            *(str(MARIADBD), "--no-defaults", f"--datadir={self.directory}/data"),
             *(f"--port={self.port}", "--bind-address=127.0.0.1", "--skip-name-resolve"),
             *(f"--socket={self.directory}/socket", f"--innodb-lock-wait-timeout={LOCK_SECONDS}"),
             *(f"--lock-wait-timeout={LOCK_SECONDS}", "--innodb-flush-log-at-trx-commit=2"),

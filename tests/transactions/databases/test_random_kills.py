@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 import pytest
 from sqlalchemy import Engine, create_engine, text
+from tests.seeds import SEED
 from tests.transactions.databases.servers import (
     Server,
 )
@@ -39,15 +40,19 @@ def test_a_thousand_transfers_keep_the_sum(
             connection.execute(text("CREATE TABLE purse (id INT PRIMARY KEY, money INT)"))
             rows = [{"id": each} for each in range(ACCOUNTS)]
             connection.execute(text("INSERT INTO purse VALUES (:id, 100)"), rows)
-    program = [sys.executable, "-m", "tests.transactions.databases.transferring", cluster.url]
-    programs = [subprocess.Popen([*program, *urls]) for _ in range(3)]
-    chance = random.Random(1)
+    chance = random.Random(SEED + 1)
+
+    def start_program() -> subprocess.Popen[bytes]:
+        program = [sys.executable, "-m", "tests.transactions.databases.transferring"]
+        return subprocess.Popen([*program, str(chance.getrandbits(32)), cluster.url, *urls])
+
+    programs = [start_program() for _ in range(3)]
 
     def kill_program() -> None:
         victim = programs.pop(0)
         victim.kill()
         victim.wait()
-        programs.append(subprocess.Popen([*program, *urls]))
+        programs.append(start_program())
 
     def kill_database() -> None:
         server = chance.choice(servers)

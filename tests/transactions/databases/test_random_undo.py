@@ -12,9 +12,9 @@ from typing import Any, Final
 import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
+from tests.seeds import rest_in_soak
 from tests.transactions.databases.accounts import use
 from tests.transactions.databases.conftest import engine_for
-from tests.turns import in_turns
 
 from quorate.transactions.databases.connections import AnyEngine, autocommit, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo
@@ -204,7 +204,7 @@ async def allow(_number: int, _rows: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-@pytest.mark.parametrize("seed", in_turns(range(SEEDS), 2))
+@pytest.mark.parametrize("seed", rest_in_soak(range(SEEDS), 2))
 def test_the_tables_are_as_before(
     driver: str, seed: int, databases: Callable[[str], str], tmp_path: Path
 ) -> None:

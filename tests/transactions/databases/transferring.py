@@ -16,9 +16,10 @@ ACCOUNTS = 20
 ADD = text("UPDATE purse SET money = money + :amount WHERE id = :id")
 
 
-def main(url: str, *databases: str) -> None:
+def main(seed: str, url: str, *databases: str) -> None:
     """Move money in both ways of taking part."""
     logging.disable(logging.CRITICAL)
+    random.seed(seed)
     engines = [create_engine(each, pool_pre_ping=True) for each in databases]
     with Client(url) as client:
         moved = client.counter("moved")
