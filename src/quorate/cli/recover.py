@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from quorate.cli.options import add_json, new_parser
+from quorate.cli.ownership import keeping_owner
 from quorate.errors import ConfigurationError
 from quorate.node import data_directory
 from quorate.node.identity import Identity
@@ -74,11 +75,12 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     split_address(parsed.address)
     files = RealFiles()
-    unlock = data_directory.lock(files, parsed.data_dir)
-    try:
-        report = _recover(files, parsed)
-    finally:
-        unlock()
+    with keeping_owner(parsed.data_dir):
+        unlock = data_directory.lock(files, parsed.data_dir)
+        try:
+            report = _recover(files, parsed)
+        finally:
+            unlock()
     print(json.dumps(msgspec.structs.asdict(report)) if parsed.json else _text(report, parsed))
     return 0
 

@@ -17,6 +17,7 @@ from rich.progress import FileSizeColumn, Progress, TextColumn, TransferSpeedCol
 
 from quorate.cli.connection import cluster_store, with_client
 from quorate.cli.options import add_command, add_commands, add_connection, add_json, new_parser
+from quorate.cli.ownership import keeping_owner
 from quorate.client.async_client import AsyncClient
 from quorate.node.config import NodeConfig
 from quorate.node.data_directory import GROUP
@@ -150,7 +151,8 @@ def _restore(arguments: argparse.Namespace) -> int:
         peers=tuple(filter(None, arguments.peers.split(","))),
         token=arguments.token,
     )
-    identity = restore(RealFiles(), RealRandomness(), config, arguments.file)
+    with keeping_owner(arguments.data_dir):
+        identity = restore(RealFiles(), RealRandomness(), config, arguments.file)
     address = next(each.address for each in config.members if each.name == config.name)
     _tell(
         arguments,
