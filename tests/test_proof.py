@@ -33,7 +33,7 @@ def test_every_file_with_long_forms_is_in_a_part(proof: ModuleType) -> None:
     marked = {
         path
         for path in (ROOT / "tests").rglob("*.py")
-        if re.search(r"\bmark\.soak\b|\brest_in_soak\(", path.read_text())
+        if re.search(r"\bmark\.soak\b|\b(rest_in_soak|in_short)\(", path.read_text())
     } - {ROOT / "tests/seeds.py"}
     assert marked
     assert [path for path in marked if not covered & {path, *path.parents}] == []

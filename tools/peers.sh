@@ -18,15 +18,27 @@ command -v fusermount3 >/dev/null 2>&1 || missing="$missing fuse3"
 for program in fio git rsync rclone strace; do
     command -v "$program" >/dev/null 2>&1 || missing="$missing $program"
 done
-# CPython's tests of sqlite3, which run on our driver.
-/usr/bin/python3 -c 'import test.test_sqlite3' 2>/dev/null ||
-    missing="$missing lib$(basename "$(readlink -f /usr/bin/python3)")-testsuite"
+# A release has compiled modules.
+command -v gcc >/dev/null 2>&1 || missing="$missing gcc"
+[ -x /usr/bin/python3-config ] || missing="$missing python3-dev"
 command -v java >/dev/null 2>&1 || missing="$missing default-jre-headless"
 command -v node >/dev/null 2>&1 || missing="$missing nodejs"
 command -v chromium >/dev/null 2>&1 || missing="$missing chromium"
 for shell in zsh fish; do
     command -v "$shell" >/dev/null 2>&1 || missing="$missing $shell"
 done
+
+# Downloads from a release of Debian into $work, and leaves this machine's lists of packages alone.
+download() {
+    mkdir -p "$work/lists/partial"
+    keys=/usr/share/keyrings/debian-archive-keyring.gpg
+    echo "$1 [signed-by=$keys] http://deb.debian.org/debian $2 main" > "$work/sources"
+    command=$3
+    set -- -qq -o Dir::Etc::SourceList="$work/sources" -o Dir::Etc::SourceParts=/dev/null \
+        -o Dir::State::Lists="$work/lists" -o APT::Sandbox::User=root
+    # shellcheck disable=SC2086  the words of a command
+    (cd "$work" && apt-get "$@" update && apt-get "$@" $command)
+}
 
 # The oldest etcd that is supported, and a current one: programs of other releases of Debian, which
 # stay beside the installed ones. PyPI has etcd 3.5.1.
@@ -35,18 +47,30 @@ take_etcd() {
     place=/usr/local/lib/etcd/$release
     [ ! -x "$place/usr/bin/etcd" ] || return 0
     work=$(mktemp -d)
-    mkdir -p "$work/lists/partial" "$place"
-    keys=/usr/share/keyrings/debian-archive-keyring.gpg
-    echo "deb [signed-by=$keys] http://deb.debian.org/debian $release main" > "$work/sources"
-    set -- -qq -o Dir::Etc::SourceList="$work/sources" -o Dir::Etc::SourceParts=/dev/null \
-        -o Dir::State::Lists="$work/lists" -o APT::Sandbox::User=root
-    (cd "$work" && apt-get "$@" update && apt-get "$@" download etcd-server) &&
+    mkdir -p "$place"
+    download deb "$release" "download etcd-server" &&
         dpkg-deb --extract "$work"/etcd-server_*.deb "$place" ||
         echo "no etcd of Debian's $release: its tests will be skipped" >&2
     rm -r "$work"
 }
 take_etcd bookworm
 take_etcd forky
+
+# CPython's tests of sqlite3, which run on our driver. Debian has them only in its Python's source.
+take_sqlite3_tests() {
+    python=$(basename "$(readlink -f /usr/bin/python3)")
+    place=/usr/local/lib/cpython-tests/$python
+    [ ! -d "$place/test_sqlite3" ] || return 0
+    work=$(mktemp -d)
+    mkdir -p "$place"
+    release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+    download deb-src "$release" "source --download-only --only-source $python" &&
+        tar --extract --no-same-owner --file "$work"/*.orig.tar.?z --directory "$place" \
+            --strip-components 3 --wildcards '*/Lib/test/test_sqlite3' ||
+        echo "no source of $python: its tests of sqlite3 will be skipped" >&2
+    rm -r "$work"
+}
+take_sqlite3_tests
 
 # Helm and Docker Compose, which check what is in packaging/. Debian does not have them, conda-forge does.
 take_conda() {

@@ -84,7 +84,7 @@ def parts() -> Iterator[Part]:
     yield soak("more real nodes", 11, *others[half:], "test_documents.py")
     history = "tests/system/test_real_history.py"
     yield soak_as_root("partitions and full disks", 11, history)
-    yield soak_as_root("containers and mounts", 7, "tests", f"--ignore={history}")
+    yield soak_as_root("containers and mounts", 9, "tests", f"--ignore={history}")
     yield soak("services, alerts and commands", 4, "packaging", "monitoring", "cli")
     # One at a time, since they measure memory: beside others, Arrow gives it back late.
     yield soak("sorting", 5, "sorting", processes=1)

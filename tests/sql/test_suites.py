@@ -18,6 +18,7 @@ from uuid import uuid4
 
 import dbapi20
 import pytest
+from tests.sql.suites import cpython
 
 import quorate.sql.dbapi
 
@@ -100,7 +101,8 @@ def any_match(patterns: list[str], test: str) -> bool:
 
 @pytest.mark.soak
 def test_cpython_has_the_same_expectations_of_sqlite3(tmp_path: Path) -> None:
-    pytest.importorskip("test.test_sqlite3", reason="CPython's tests are not here: make peers")
+    if not cpython.find_tests():
+        pytest.skip("CPython's tests are not here: make peers")
     done = subprocess.run(
         [sys.executable, "-m", "tests.sql.suites.cpython"],
         env=ENVIRONMENT,

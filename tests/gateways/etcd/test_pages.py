@@ -9,6 +9,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from tests.engines.etcd_servers import NEWEST
 from tests.waiting import until
 
 from quorate.cli.local_cluster import LocalCluster
@@ -29,6 +30,9 @@ PAGES = [
     "/readyz/unknown",
 ]
 HEADERS = ("Access-Control-Allow-Origin", "Access-Control-Allow-Headers", "Allow")
+needs_current_etcd = pytest.mark.skipif(
+    not NEWEST.exists(), reason="etcd 3.5.1 has no /livez and /readyz: make peers"
+)
 
 
 def answer(
@@ -47,12 +51,14 @@ def answer(
         connection.close()
 
 
+@needs_current_etcd
 def test_health_is_told_as_by_etcd(etcd: str, single: str) -> None:
     for path in PAGES:
         assert answer(single, path) == answer(etcd, path), path
     assert answer(single, "/v3/kv/range", "OPTIONS") == answer(etcd, "/v3/kv/range", "OPTIONS")
 
 
+@needs_current_etcd
 @pytest.mark.parametrize("kind", [1, 2])
 def test_alarms_are_told_as_by_etcd(etcd: str, single: str, kind: int) -> None:
     for address in (etcd, single):

@@ -1,11 +1,13 @@
 """Runs CPython's tests of `sqlite3` on `quorate.sql`, and prints the outcomes as JSON.
 
-They are imported from the interpreter's own library, with `quorate.sql` in the place of `sqlite3`.
+They are imported from the interpreter's own library, or from where `tools/peers.sh` has put them,
+with `quorate.sql` in the place of `sqlite3`.
 """
 
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import json
 import os
 import sqlite3
@@ -25,6 +27,15 @@ from quorate.sql.dbapi.urls import DatabaseUrl
 
 MODULES = ("dbapi", "dump", "factory", "hooks", "regression", "transactions", "types")
 """The others are about copying files and about functions of Python, which nodes don't run."""
+
+
+def find_tests() -> bool:
+    """Make `test.test_sqlite3` importable, and return whether it is."""
+    if importlib.util.find_spec("test") is None:
+        return False
+    unpacked = "/usr/local/lib/cpython-tests/python{}.{}".format(*sys.version_info)
+    importlib.import_module("test").__path__.append(unpacked)
+    return importlib.util.find_spec("test.test_sqlite3") is not None
 
 
 def url_of(database: str) -> DatabaseUrl:
@@ -48,6 +59,7 @@ class ImpatientLink(ThreadLink):
 
 
 def main() -> None:
+    assert find_tests()
     warnings.simplefilter("ignore")
     vars(connections).update(parse_url=url_of, ThreadLink=ImpatientLink)
     ours = types.ModuleType("sqlite3")

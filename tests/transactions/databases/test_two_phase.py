@@ -14,7 +14,13 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.orm import Session
 from tests.transactions.databases.accounts import RAISE, balances, execute, use
 from tests.transactions.databases.conftest import engine_for, in_short
-from tests.transactions.databases.servers import MariaDb, PostgreSql, Server
+from tests.transactions.databases.servers import (
+    HOW_TO_GET,
+    MariaDb,
+    PostgreSql,
+    Server,
+    is_installed,
+)
 
 from quorate.errors import BranchLost, BranchRefused, ConfigurationError, InvalidRequest
 from quorate.transactions.databases.connections import AnyEngine, run, sync_engine
@@ -325,6 +331,7 @@ def test_prepared_branches_survive_the_death_of_the_server(server: Server) -> No
     use(engine, body)
 
 
+@pytest.mark.skipif(not is_installed(), reason=HOW_TO_GET)
 def test_servers_without_two_phase_commit_are_named(name: str) -> None:
     server = PostgreSql()
     server.start("-c", "max_prepared_transactions=0")
