@@ -28,10 +28,17 @@ VALUE_BYTES: Final = 16
 """What a value takes at least."""
 
 VACUUM: Final = re.compile(r"\s*vacuum\s*;?\s*", re.IGNORECASE)
-PRAGMA: Final = re.compile("pragma", re.IGNORECASE)
+NOT_CACHED: Final = re.compile(
+    r"\b(pragma|create|drop|alter|analyze|reindex)\b|pragma_|;\s*\S", re.IGNORECASE
+)
+"""Texts that are prepared anew for each run. What these statements do depends on the schema, and
+SQLite prepares a cached one again only after the rules have judged it. Run them in a transaction,
+so that the schema stays the same."""
+SEVERAL: Final = re.compile(r";\s*\S")
+"""Finds texts that may have several statements."""
 LOOK: Final = "SELECT 1 FROM main.sqlite_schema LIMIT 0"
-"""Lets a connection notice that others have changed the schema. PRAGMAs don't, and they answer when
-they are prepared."""
+"""Lets a connection notice that others have changed the schema. PRAGMAs and `IF EXISTS` don't,
+and they decide when they are prepared."""
 FREE_PAGES: Final = "PRAGMA incremental_vacuum"
 POSITION: Final = f"SELECT value FROM main.{STATE_TABLE} WHERE key = 0"  # noqa: S608  a constant
 TEMPORARY: Final = (
@@ -73,13 +80,16 @@ class UserConnection:
         add_functions(self.sqlite)
         self.sqlite.create_scalar_function("quorate_position", self._position, 0)
         self._allowed_version = 0
-        self._rules = Rules(self.sqlite, self._has_hidden_rowid)
+        self._rules = Rules(self.sqlite)
         self._cursor = self.sqlite.cursor()
         self._cursor.exec_trace = self._before
         self._columns: tuple[Any, ...] = ()
         self._settings: dict[str, int] = {} if foreign_keys else {"foreign_keys": 0}
         self._described: dict[str, int] = {}
         """The version of the schema when a statement's columns were looked at."""
+        self._running = ""
+        """The statement that was judged last."""
+        self._follows_ends = False
         self._is_slow = False
         self._is_ended = False
         self.limit(0)
@@ -101,9 +111,10 @@ class UserConnection:
         if VACUUM.fullmatch(statement.text):
             self._free_pages()
             return Rows((), [], 0, statement.last_row), 0
-        asks_schema = PRAGMA.search(statement.text) is not None
+        asks_schema = NOT_CACHED.search(statement.text) is not None
         if asks_schema:
             self.own(LOOK)
+        self._follow_ends(asks_schema and SEVERAL.search(statement.text) is not None)
         for parameters in statement.parameters:
             self._rules.forget()
             changed_before = self.sqlite.total_changes()
@@ -200,6 +211,21 @@ class UserConnection:
                 self.own(f"PRAGMA {name} = {int(value)}")
         self._settings = settings
 
+    def _follow_ends(self, wanted: bool) -> None:  # noqa: FBT001  a switch
+        """Let the rules forget what each statement of a script prepares while it runs.
+
+        A virtual table does that, and they would take it for a part of the next statement.
+        """
+
+        def ended(event: dict[str, Any]) -> None:
+            if event["sql"].strip() == self._running.strip():
+                self._rules.forget()
+
+        if wanted != self._follows_ends:
+            self._follows_ends = wanted
+            mask = apsw.SQLITE_TRACE_PROFILE if wanted else 0
+            self.sqlite.trace_v2(mask, ended if wanted else None)
+
     def _position(self, *_: Value) -> Value:
         """Return a value that changes with each log entry that the open transaction sees."""
         ((state,),) = self.own(POSITION)
@@ -212,10 +238,14 @@ class UserConnection:
     def _before(self, cursor: apsw.Cursor, text: str, bindings: Any) -> bool:
         """Decide about a prepared statement. SQLite runs it if this returns True."""
         self._end_schema_change(failed=False)
+        self._running = text
         is_new = self._rules.saw_statement
         verdict = self._rules.judge(text, is_readonly=cursor.is_readonly)
-        if verdict.refusal:
-            raise InvalidRequest(verdict.refusal)
+        for table in filter(self._has_hidden_rowid, verdict.rowids_read):
+            raise InvalidRequest(
+                f"{table} has a primary key of its own, so that its rowids differ between the "
+                "nodes: use the primary key"
+            )
         if verdict.temporary and not self.has_savepoints:
             raise InvalidRequest(
                 "a temporary table or view ends with its transaction: begin one before, or create "
@@ -322,6 +352,7 @@ class UserConnection:
 
     def _has_hidden_rowid(self, table: str) -> bool:
         """Return whether a table has a primary key that is not its rowid."""
+        self.own(LOOK)
         return bool(self.own("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", table))
 
     def own(self, text: str, *parameters: Value) -> list[tuple[Value, ...]]:

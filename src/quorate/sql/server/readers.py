@@ -19,6 +19,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.runtime.ports import Background
 from quorate.sql.requests import Statement, encode_results
 from quorate.sql.server.connection import (
+    NOT_CACHED,
     RESULT_BYTES_MAX,
     NeedsTurnError,
     TooSlowError,
@@ -83,8 +84,10 @@ class Reader:
     def _run_one(
         self, connection: UserConnection, query: Query, steps: int
     ) -> Outcome | TooSlowError:
-        # A single statement reads one state by itself.
-        shares = len(query.statements) > 1
+        # A single statement reads one state by itself, unless it is judged by the schema first.
+        shares = len(query.statements) > 1 or any(
+            NOT_CACHED.search(each.text) for each in query.statements
+        )
         try:
             if shares:
                 connection.own("BEGIN")

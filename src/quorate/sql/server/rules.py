@@ -7,7 +7,6 @@ statements are kept, so `Rules` remembers what it found by the text.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
 from typing import Final
 
 import apsw
@@ -51,8 +50,8 @@ class Verdict(msgspec.Struct, frozen=True):
     creates_table: bool = False
     from_query: bool = False
     """Whether the rows of the new table come from a query."""
-    refusal: str = ""
-    """Why it may not run."""
+    rowids_read: tuple[str, ...] = ()
+    """The tables whose rowids it reads. Whether it may do so changes with the schema."""
     temporary: bool = False
     """Whether it creates something that others can't see."""
 
@@ -118,15 +117,9 @@ _TEMPORARY: Final = "temp"
 
 
 class Rules:
-    """Watches the statements that a connection prepares.
+    """Watches the statements that a connection prepares."""
 
-    `has_hidden_rowid(table)` returns whether the rowids of a table may differ between the nodes.
-    """
-
-    def __init__(
-        self, connection: apsw.Connection, has_hidden_rowid: Callable[[str], bool]
-    ) -> None:
-        self._has_hidden_rowid = has_hidden_rowid
+    def __init__(self, connection: apsw.Connection) -> None:
         self._known: dict[str, Verdict] = {}
         self._kind = Kind.QUERY
         self._name = ""
@@ -158,16 +151,9 @@ class Rules:
 
     def _conclude(self, *, is_readonly: bool) -> Verdict:
         kind, name, selects, changes = self._kind, self._name, self._selects, self._changes
-        created, rowids = self._table_created, self._rowids_read
+        created, rowids = self._table_created, tuple(sorted(self._rowids_read))
         temporary = self._temporary
         self.forget()
-        for table in sorted(rowids):
-            if self._has_hidden_rowid(table):
-                return Verdict(
-                    kind,
-                    refusal=f"{table} has a primary key of its own, so that its rowids differ "
-                    "between the nodes: use the primary key",
-                )
         if kind is Kind.SCHEMA:
             return Verdict(
                 kind,
@@ -175,11 +161,12 @@ class Rules:
                 writes=True,
                 creates_table=bool(created),
                 from_query=bool(created) and selects,
+                rowids_read=rowids,
             )
         if kind is Kind.QUERY and changes:
-            return Verdict(Kind.CHANGE, writes=True)
+            return Verdict(Kind.CHANGE, writes=True, rowids_read=rowids)
         writes = kind is Kind.BEGIN and not is_readonly
-        return Verdict(kind, name, writes=writes, temporary=temporary)
+        return Verdict(kind, name, writes=writes, temporary=temporary, rowids_read=rowids)
 
     def forget(self) -> None:
         """Forget what was noted about a statement that could not be prepared."""
