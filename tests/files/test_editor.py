@@ -212,3 +212,64 @@ def test_copies_and_joined_files_keep_the_bytes_of_a_changed_one() -> None:
         assert [place.end for place in await files.locations("copy")][-1] == 10
 
     with_files(body)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_writers_keep_the_bytes_of_each_other_through_compactions(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reference is a bytearray that gets each writer's changes when it publishes them."""
+    monkeypatch.setattr(editing, "HELD_BYTES", 300)
+    monkeypatch.setattr(layout, "SLICES_MAX", 20)
+    monkeypatch.setattr(layout, "EXTENTS_MAX", 6)
+    monkeypatch.setattr(layout, "SMALL_BYTES", 16)
+
+    async def body(files: Files) -> None:
+        chance = random.Random(seed)
+        expected = bytearray(chance.randbytes(500))
+        await files.write("a", bytes(expected))
+        editors = [await files.editor("a") for _ in range(4)]
+
+        async def publish(
+            editor: editing.FileEditor, writes: list[tuple[bytes, int | None]]
+        ) -> None:
+            for data, start in writes:
+                await editor.write(data, start)
+            if chance.random() < 0.5:
+                await editor.finish()  # it compacts a version that may be old
+            await editor.publish()
+            for data, start in writes:
+                first = len(expected) if start is None else start
+                expected[first : first + len(data)] = data
+
+        for _ in range(100):
+            await asyncio.gather(
+                *(
+                    publish(
+                        editor,
+                        [
+                            (
+                                chance.randbytes(chance.randint(1, 90)),
+                                None if editor in editors[:2] else chance.randrange(400),
+                            )
+                            for _ in range(chance.randint(1, 3))
+                        ],
+                    )
+                    for editor in chance.sample(editors, chance.randint(1, 4))
+                )
+            )
+            assert await files.read("a") == expected
+        assert len((await files._file("a")).entry.extents) < 20
+
+    with_files(body)
+
+
+def test_two_programs_that_append_to_a_missing_file_keep_all_lines() -> None:
+    with quorate.Client("memory:") as client:
+        for number in range(80):
+            with client.files.open("log", "a") as first, client.files.open("log", "a") as second:
+                first.write(f"first {number}\n")
+                second.write(f"second {number}\n")
+        assert client.files.read("log").decode().splitlines() == [
+            f"{who} {number}" for number in range(80) for who in ("second", "first")
+        ]

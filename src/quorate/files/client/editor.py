@@ -57,6 +57,8 @@ class FileEditor:
     """It rises with each change of the bytes."""
     merges: int
     """How often the changes were put on a version that somebody else has written meanwhile."""
+    appends = False
+    """Whether to append to a file that somebody else creates first, and not raise PathExists."""
 
     def __init__(self, access: Access, path: Path, found: Found) -> None:
         self.path = path
@@ -88,6 +90,8 @@ class FileEditor:
         """Forget which changes have not appeared yet."""
         self._new: dict[int, None] = {HELD: None}
         """The extents that only this editor has."""
+        self._dirty = Layout()
+        """Has HELD where the user has written. After a compaction, new extents have more."""
         while self._unpublished:
             self._unpublished.pop().release()
         self._cut: int | None = None
@@ -160,7 +164,9 @@ class FileEditor:
             start = self.size if start is None else start
             view = memoryview(data)
             for begin in range(0, len(view), PIECE_BYTES):
-                await self._hold_more(start + begin, view[begin : begin + PIECE_BYTES])
+                place, piece = start + begin, view[begin : begin + PIECE_BYTES]
+                await self._hold_more(place, piece)
+                self._dirty.put(place, Slice(HELD, place, len(piece)))
             self.changes += 1
             self._written_ms = self._access.tree.now_ms
             return start + len(view)
@@ -181,6 +187,7 @@ class FileEditor:
             self._cut = size if self._cut is None else min(size, self._cut)
             self._only_appended = False
             self._layout.truncate(size)
+            self._dirty.truncate(size)
             self.changes += 1
             self._written_ms = self._access.tree.now_ms
 
@@ -196,6 +203,10 @@ class FileEditor:
     async def publish_as(self, adjust: Callable[[Entry], Entry]) -> int:
         """Publish an entry that `adjust` makes of the one with the changes."""
         async with self._lock:
+            if self.found.revision and any(crowded([part for _, part in self._layout])):
+                # Another writer may have compacted the file, so that the nodes delete old extents.
+                await self._end_upload()
+                self._merge(await self._access.tree.find(self.path))
             await self._finish()
             written = self.found.entry
 
@@ -319,31 +330,61 @@ class FileEditor:
 
     def _merge(self, found: Found | None) -> None:
         """Put the changes on the newest version, if others have changed the file meanwhile."""
-        if not self.found.revision:
+        is_file = found is not None and found.entry.kind is Kind.FILE
+        if not self.found.revision and not (is_file and self.appends and self._only_appended):
             return
-        if found is None or found.entry.kind is not Kind.FILE:
+        if found is None or not is_file:
             raise FileChanged(f"{shown(self.path)} was removed")
         if found.revision == self.found.revision:
             # Repairs may have moved its bytes, and a copy may share them since.
             self.found = found
             self._extents |= zip(self._numbered, found.entry.extents, strict=True)
             return
-        if identity_of(*found) != self.identity:
+        if self.found.revision and identity_of(*found) != self.identity:
             raise FileChanged(f"{shown(self.path)} was replaced by another file")
-        mine, size = [each for each in self._layout if each[1].extent in self._new], self.size
+        written = [(start, start + part.size) for start, part in self._dirty if part.extent == HELD]
+        mine = [each for span in written for each in self._layout.between(*span)]
+        size, copies = self.size, self._compacted()
         self.merges += 1
         before = self.found.entry.size
         own = {self._extents[each].id for each in self._new if each in self._extents}
         # After a commit whose outcome was unknown, the appended bytes may be there already.
         appends = self._only_appended and own.isdisjoint(each.id for each in found.entry.extents)
         self._follow(found)
+        self._use_compacted(copies)
         moved = self.size - before if appends else 0
+        self._dirty = Layout()
         if self._cut is not None:
             self._layout.truncate(min(self._cut, self.size))
         for start, part in mine:
             self._layout.put(start + moved, part)
+            self._dirty.put(start + moved, Slice(HELD, start + moved, part.size))
         if self._cut is not None:
             self._layout.truncate(size)
+
+    def _compacted(self) -> dict[bytes, Layout]:
+        """Return for old extents, by their ids, where this editor has copies of their bytes."""
+        copies: dict[bytes, Layout] = {}
+        base = Layout(self.found.entry.slices)
+        if self._cut is not None:
+            base.truncate(min(self._cut, base.size))
+        for start, part in self._dirty:
+            if part.extent == HELD:
+                base.put(start, Slice(HOLE, 0, part.size))
+        for start, old in base:
+            for place, part in self._layout.between(start, start + old.size):
+                if old.extent != HOLE and part.extent in self._new:
+                    extent = self.found.entry.extents[old.extent]
+                    copies.setdefault(extent.id, Layout()).put(old.first + place - start, part)
+        return copies
+
+    def _use_compacted(self, copies: dict[bytes, Layout]) -> None:
+        """Keep a compaction for a newer version. Otherwise a busy file would never get one."""
+        for start, old in list(self._layout):
+            copied = None if old.extent == HOLE else copies.get(self._extents[old.extent].id)
+            for place, part in copied.between(old.first, old.first + old.size) if copied else ():
+                if part.extent != HOLE:
+                    self._layout.put(start + place - old.first, part)
 
     def _entry(self) -> Entry:
         """Return the entry of the file as it is now."""
