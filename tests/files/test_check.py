@@ -22,7 +22,7 @@ def test_lost_and_damaged_copies_are_found() -> None:
 
             store = chunks_of(client)
             ids = {info: (await files._file(f"a/{info}")).entry.extents[0].id for info in NAMES}
-            store.lose(ids["lost"], 0)
+            store.drop([ids["lost"]])
             store._chunks[ids["rotten"], 0][PIECE_BYTES + 5] ^= 1
             quick, slow = await files.check("a"), await files.check("a", read=True)
             assert [problem.path for problem in quick.problems] == ["a/lost"]

@@ -252,3 +252,50 @@ def test_chunks_spread_over_disks_and_are_there_again_with_their_disk(tmp_path: 
 
     asyncio.run(run())
     assert not list(tmp_path.glob("*/*/*-0"))
+
+
+def test_a_start_deletes_only_unfinished_chunks(tmp_path: Path) -> None:
+    """The table is new, as after a restore, and the disk has files of others."""
+
+    async def run() -> None:
+        service = FileService(disk(tmp_path), lambda _: Here())
+        await ask(service, write(0, DATA[:PIECE], ends=True))
+        service.store.write(b"g" * 12, 0, 0, b"rest")
+        service.close()
+
+    asyncio.run(run())
+    shutil.rmtree(tmp_path / "table")
+    (tmp_path / "chunks" / "66" / "notes.txt").touch()
+    disk(tmp_path).close()
+    assert sorted(on_disk(tmp_path)) == [f"{FILE.hex()}-0", "notes.txt"]
+
+
+def test_a_chunk_whose_row_was_written_just_before_a_crash_is_there(tmp_path: Path) -> None:
+    async def run() -> None:
+        service = FileService(disk(tmp_path), lambda _: Here())
+        await ask(service, write(0, DATA[:PIECE], ends=True))
+        service.close()
+        chunk = tmp_path / "chunks" / FILE[:1].hex() / f"{FILE.hex()}-0"
+        chunk.rename(f"{chunk}.part")
+        again = FileService(disk(tmp_path), lambda _: Here())
+        assert await read(again, 0, PIECE) == DATA[:PIECE]
+        again.close()
+
+    asyncio.run(run())
+
+
+def test_a_damaged_chunk_stays_until_a_whole_copy_replaces_it(store: ChunkStore) -> None:
+    async def run() -> None:
+        service = FileService(store, lambda _: Here())
+        pieces = [write(at, DATA[at : at + PIECE], ends=at > 0) for at in (0, PIECE)]
+        for piece in pieces:
+            await ask(service, piece)
+        store.mark_damaged(FILE, 0)
+        for piece in pieces:
+            assert not store.has(FILE, 0)
+            assert await read(service, 0, 2 * PIECE) == DATA[: 2 * PIECE]
+            await ask(service, piece)
+        assert store.has(FILE, 0)
+        assert await read(service, 0, 2 * PIECE) == DATA[: 2 * PIECE]
+
+    asyncio.run(run())

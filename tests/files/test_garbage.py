@@ -12,9 +12,11 @@ import quorate
 from quorate.errors import PathExists, Unavailable
 from quorate.files.client import writers
 from quorate.files.client.files import Files
-from quorate.files.entries import ENTRIES
+from quorate.files.entries import ENTRIES, ROOT, key_of
 from quorate.files.memory import LocalRouter
 from quorate.files.server import garbage
+from quorate.files.server.chunk_store import Claim
+from quorate.files.server.copies import Copies
 from quorate.store.types import prefix_range
 
 Kept = Callable[[int], Awaitable[None]]
@@ -206,3 +208,19 @@ def test_an_upload_without_an_end_goes_with_its_lease(monkeypatch: pytest.Monkey
             assert await stays.files.read("a") == b"1"
 
     asyncio.run(run())
+
+
+def test_a_late_request_for_a_copy_does_not_delete_a_chunk_that_is_needed() -> None:
+    """The node that asks has an old version of the entry, since it lags or has just started."""
+
+    async def body(files: Files, kept: Kept) -> None:
+        version = await files.write("a", b"1")
+        (extent,) = (await files._file("a")).entry.extents
+        await files.rename("a", "b")
+        await kept(1)
+        copies = Copies(files._router._node.service, None, None)
+        assert await copies.fetch((extent.id, 0), 2, Claim(0, version, key_of(ROOT, "a")))
+        await kept(1)
+        assert await files.read("b") == b"1"
+
+    with_files(body)

@@ -15,6 +15,7 @@ from quorate.files.entries import ENTRIES, KEPT, OPEN
 from quorate.files.mount.file_system import FileSystem
 from quorate.files.mount.metadata import Owner
 from quorate.files.server import garbage
+from quorate.files.server.trash import next_step
 from quorate.store.types import prefix_range
 
 
@@ -122,5 +123,23 @@ def test_a_file_that_was_open_in_a_mounted_directory_comes_back() -> None:
                     await asyncio.sleep(0.001)
             await files.restore("a/file")
             assert await files.read("a/file") == b"1" * 100_000
+
+    asyncio.run(run())
+
+
+def test_a_directory_that_is_restored_while_its_time_ends_keeps_its_files() -> None:
+    async def run() -> None:
+        async with quorate.AsyncClient("memory:") as client:
+            files, machine = client.files, client.store.machine
+            await files.write("a/deep/one", b"1")
+            await files.keep_removed("a", 3_600)
+            await files.remove("a/deep", recursive=True)
+            planned = next_step(machine, now_ms=1 << 62)
+            assert planned
+            await files.restore("a/deep")
+            await client.store.commit(then=planned)
+            while steps := next_step(machine, now_ms=0):
+                await client.store.commit(then=steps)
+            assert await files.read("a/deep/one") == b"1"
 
     asyncio.run(run())

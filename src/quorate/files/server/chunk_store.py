@@ -2,21 +2,24 @@
 
 A table has a row for each chunk, with its checksums. Chunks of one block are in the table too, so
 that a million small files need no million files here; larger ones have a file each. Law: a row is
-written after the bytes that it promises are on disk. A file without a row is the rest of a write
-that never ended, and is deleted at the next start.
+written after the bytes that it promises are on disk. Until then the name of the chunk's file ends
+with `.part`. A start deletes only such files, which no client was told about. Other files without a
+row stay: the table may be a new one, after a restore.
 """
 
 from __future__ import annotations
 
 import abc
 import os
+import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.errors import StorageFailed
+from quorate.errors import StorageError, StorageFailed
 from quorate.files.entries import BLOCK_BYTES
 from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import File, Files, Space, Table
@@ -27,6 +30,8 @@ ID_BYTES: Final = 12
 FOLDERS: Final = 256
 """How many directories share the chunks: some file systems are slow with very many in one."""
 PAGE: Final = 1_000
+PART: Final = ".part"
+_NAME: Final = re.compile(r"([0-9a-f]{24})-([0-9]{1,9})(\.part)?")
 ROWS: Final = b"r"
 """Keys of rows begin with it. The data of small chunks is apart, so that rows are quick to read."""
 DATA: Final = b"d"
@@ -77,6 +82,8 @@ class ChunkStore(abc.ABC):
 
     def __init__(self, table: Table) -> None:
         self._table = table
+        self._damaged: set[bytes] = set()
+        """The keys of the chunks that have to be copied from another node."""
 
     @abc.abstractmethod
     def write(self, file: bytes, chunk: int, offset: int, data: bytes) -> None:
@@ -88,7 +95,11 @@ class ChunkStore(abc.ABC):
 
     @abc.abstractmethod
     def forget(self, file: bytes, chunk: int) -> None:
-        """Delete the pieces of a chunk."""
+        """Delete the pieces of a chunk that were written since its last `add`."""
+
+    @abc.abstractmethod
+    def _delete(self, file: bytes, chunk: int) -> None:
+        """Delete the bytes of a chunk that is not in its row."""
 
     @abc.abstractmethod
     def _read(self, file: bytes, chunk: int, offset: int, size: int) -> bytes:
@@ -104,6 +115,7 @@ class ChunkStore(abc.ABC):
                 noted = msgspec.structs.replace(row, data=b"")
             changes.append((key, _encode(noted)))
         self._table.write(changes)
+        self._damaged.difference_update([_key(file, chunk) for file, chunk, _ in rows])
 
     def read(self, file: bytes, chunk: int, offset: int, size: int) -> tuple[bytes, bytes] | None:
         """Return some blocks and their checksums, or None if this node does not have the chunk.
@@ -127,14 +139,15 @@ class ChunkStore(abc.ABC):
 
     def has(self, file: bytes, chunk: int) -> bool:
         """Return whether this node has a chunk."""
-        return self._table.get(_key(file, chunk)) is not None
-
-    def lose(self, file: bytes, chunk: int) -> None:
-        """Delete one chunk, because it is damaged."""
         key = _key(file, chunk)
-        encoded = self._table.get(key)
-        if encoded is not None:
-            self._remove([(key, encoded)])
+        return key not in self._damaged and self._table.get(key) is not None
+
+    def mark_damaged(self, file: bytes, chunk: int) -> None:
+        """Count a chunk as missing until a good copy replaces it.
+
+        Its bytes stay, since they may be the last copy, and the error may pass.
+        """
+        self._damaged.add(_key(file, chunk))
 
     def drop(self, files: Iterable[bytes]) -> None:
         """Delete all chunks of some files."""
@@ -149,9 +162,11 @@ class ChunkStore(abc.ABC):
         large = [key for key, encoded in rows if _decode(encoded).data is None]
         small = {key for key, _ in rows}.difference(large)
         gone = [*(key for key, _ in rows), *map(_data_key, small)]
-        self._table.write([(key, None) for key in gone])
+        # The files first: one without a row would stay for ever.
         for key in large:
-            self.forget(_file_in(key), _number_in(key))
+            self._delete(_file_in(key), _number_in(key))
+        self._table.write([(key, None) for key in gone])
+        self._damaged.difference_update(gone)
 
     def stored(self) -> Iterator[Stored]:
         """Return all chunks that are on disk."""
@@ -194,10 +209,14 @@ class DiskChunks(ChunkStore):
         self._used = directories[:count]
         self._open: dict[tuple[bytes, int], tuple[str, File]] = {}
         """The chunks that are being written, with their paths."""
+        self._finished: dict[tuple[bytes, int], str] = {}
+        """The paths of the chunks that are on disk, and wait for their rows."""
+        self.unknown: Counter[str] = Counter()
+        """How many chunks without a row each directory had at the start."""
         found = set()
         for directory in directories:
             with disk_errors(directory):
-                found |= self._clean(directory)
+                found |= self._scan(directory)
         self._absent = {
             key for key, row in self._rows() if row.data is None and _name_of(key) not in found
         }
@@ -210,8 +229,22 @@ class DiskChunks(ChunkStore):
 
     def add(self, rows: Sequence[tuple[bytes, int, Row]]) -> None:
         """Note chunks whose bytes are on disk. Raises DiskFull and StorageFailed."""
-        super().add(rows)
-        self._absent.difference_update([_key(file, chunk) for file, chunk, _ in rows])
+        paths = {each[:2]: self._finished.pop(each[:2], "") for each in rows}
+        self._absent.update([_key(*place) for place, path in paths.items() if path])
+        try:
+            super().add(rows)
+        except StorageError:
+            for place in paths:
+                self.forget(*place)
+            raise
+        for place, path in paths.items():
+            if path:
+                # The file is missing if its writer has given it up meanwhile.
+                with disk_errors(path), suppress(FileNotFoundError):
+                    self._files.rename(path, path.removesuffix(PART))
+                    # A damaged copy on another disk would be read instead of this one.
+                    self._remove_files(*place, but=path.removesuffix(PART))
+                self._absent.discard(_key(*place))
 
     def stored(self) -> Iterator[Stored]:
         """Return all chunks that are on disk."""
@@ -236,16 +269,25 @@ class DiskChunks(ChunkStore):
             finally:
                 opened.close()
             self._files.sync_directory(path.rpartition("/")[0])
+        self._finished[file, chunk] = path
 
     def forget(self, file: bytes, chunk: int) -> None:
-        """Delete the pieces of a chunk."""
+        """Delete the pieces of a chunk that were written since its last `add`."""
         if (file, chunk) in self._open:
             self._open.pop((file, chunk))[1].close()
+        self._finished.pop((file, chunk), None)
+        self._remove_files(file, chunk, suffix=PART)
+
+    def _delete(self, file: bytes, chunk: int) -> None:
+        self._remove_files(file, chunk)
+
+    def _remove_files(self, file: bytes, chunk: int, *, suffix: str = "", but: str = "") -> None:
+        # A disk that was away may have a second copy.
         for directory in self._directories:
-            # A disk that was away may have a second copy.
-            path = _path_in(directory, file, chunk)
-            with disk_errors(path):
-                self._files.remove(path)
+            path = _path_in(directory, file, chunk) + suffix
+            if path != but:
+                with disk_errors(path):
+                    self._files.remove(path)
 
     def _read(self, file: bytes, chunk: int, offset: int, size: int) -> bytes:
         path = self._path(file, chunk)
@@ -268,7 +310,7 @@ class DiskChunks(ChunkStore):
         with disk_errors(directory):
             if len(self._used) > 1:
                 directory = max(self._used, key=lambda each: self._files.space(each).free)
-            path = _path_in(directory, file, chunk)
+            path = _path_in(directory, file, chunk) + PART
             self._files.make_directory(path.rpartition("/")[0])
             self._open[file, chunk] = path, self._files.create(path)
         return self._open[file, chunk]
@@ -278,18 +320,27 @@ class DiskChunks(ChunkStore):
         paths = [_path_in(directory, file, chunk) for directory in self._directories]
         return next(filter(self._files.exists, paths[:-1]), paths[-1])
 
-    def _clean(self, directory: str) -> set[str]:
-        """Delete the files of chunks that have no row. Return the names of the others."""
+    def _scan(self, directory: str) -> set[str]:
+        """End the writes that a crash has interrupted. Return the names of the known chunks."""
         self._files.make_directory(directory)
         found = set()
-        for folder in range(FOLDERS):
-            for name in self._files.list(f"{directory}/{folder:02x}"):
-                file, _, chunk = name.partition("-")
-                if self._table.get(_key(bytes.fromhex(file), int(chunk))) is None:
-                    self._files.remove(f"{directory}/{folder:02x}/{name}")
+        for folder in (f"{directory}/{number:02x}" for number in range(FOLDERS)):
+            for name in filter(None, map(_NAME.fullmatch, self._files.list(folder))):
+                path = f"{folder}/{name[0]}"
+                row = self._table.get(_key(bytes.fromhex(name[1]), int(name[2])))
+                if name[3] and (row is None or self._size_of(path) != _decode(row).size):
+                    self._files.remove(path)
+                elif row is None:
+                    self.unknown[directory] += 1
                 else:
-                    found.add(name)
+                    if name[3]:
+                        self._files.rename(path, path.removesuffix(PART))
+                    found.add(name[0].removesuffix(PART))
         return found
+
+    def _size_of(self, path: str) -> int:
+        with closing(self._files.open(path)) as opened:
+            return opened.size()
 
 
 class MemoryChunks(ChunkStore):
@@ -310,7 +361,11 @@ class MemoryChunks(ChunkStore):
         """Do nothing: memory needs no sync."""
 
     def forget(self, file: bytes, chunk: int) -> None:
-        """Delete the pieces of a chunk."""
+        """Delete the pieces of a chunk that has no row."""
+        if self._table.get(_key(file, chunk)) is None:
+            self._delete(file, chunk)
+
+    def _delete(self, file: bytes, chunk: int) -> None:
         self._chunks.pop((file, chunk), None)
 
     def space(self) -> Space:

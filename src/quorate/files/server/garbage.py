@@ -8,7 +8,7 @@ What was replaced or deleted stays for some seconds, for those who are just read
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from itertools import groupby, islice, takewhile
 from operator import attrgetter
 from typing import Final
@@ -39,22 +39,28 @@ class Garbage:
     """Follows the store's changes on one node. Call `begin`, and `close` at the end.
 
     `commit` changes the store, or returns False if another node has to do it. `now_ms` is the Unix
-    time in milliseconds.
+    time in milliseconds. `lost_revisions` are the ranges that a restore or recovery has skipped.
+    The store knows nothing of what was written then, so it can't tell that this is garbage.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the last two only on a cluster
         self,
         node: int,
         machine: Callable[[], KeyValueMachine],
         service: FileService,
         commit: Callable[[list[Operation]], Awaitable[bool]],
         now_ms: Callable[[], int],
+        *,
+        members: Callable[[], Sequence[int]] = tuple,
+        lost_revisions: Sequence[tuple[int, int]] = (),
     ) -> None:
         self._node = node
         self._machine = machine
         self._service = service
         self._commit = commit
         self._now_ms = now_ms
+        self._members = members
+        self._lost_revisions = lost_revisions
         self._seen = -1
         """The revision up to which all changes were looked at; -1 before the first sweep."""
         self._sweeping = False
@@ -63,8 +69,8 @@ class Garbage:
         self._sweep_at = 0.0
         """When to sweep again, by the loop's clock; 0: no need."""
         self._recounted_at = 0.0
-        self._copied: dict[bytes, None] = {}
-        """What removed files had that may have copies: the next sweep finds out."""
+        self._suspects: dict[bytes, None] = {}
+        """Bytes that one entry gave up, but another one may have: the next sweep finds out."""
         self.on_change: Callable[[KeyValue], None] = lambda _: None
         """Called with every file and directory that is new, changed or removed."""
         self._task: asyncio.Task[None] | None = None
@@ -92,7 +98,8 @@ class Garbage:
         loop = asyncio.get_running_loop()
         self._recounted_at = loop.time()
         while True:
-            if self._has_missed() or 0 < self._sweep_at <= loop.time():
+            # The history may be compacted during a sweep.
+            while self._has_missed() or 0 < self._sweep_at <= loop.time():
                 self._sweep_at, self._sweeping = 0.0, True
                 await self._sweep()
                 self._sweeping = False
@@ -134,10 +141,10 @@ class Garbage:
             seen = changes[-1].mod_revision
         del pin
         self._seen = machine.revision
-        copied, self._copied = self._copied, {}
-        self._service.drop([file for file in copied if file not in needed])
+        suspects, self._suspects = self._suspects, {}
+        self._drop_unclaimed(file for file in suspects if file not in needed)
         for count, stored in enumerate(self._service.store.stored(), 1):
-            if stored.file not in needed:
+            if stored.file not in needed and not self._is_unknown(stored.claim):
                 self._service.unpublished.setdefault(stored.file, stored.claim)
             if not count % SLICE:
                 await asyncio.sleep(0)
@@ -171,22 +178,38 @@ class Garbage:
             return ()
         if not _is_shared(version):
             return self._extents_of(version)
-        self._copied |= dict.fromkeys(self._extents_of(version))
+        for file in self._extents_of(version):
+            self._suspect(file)
+        return ()
+
+    def _suspect(self, file: bytes) -> None:
+        self._suspects[file] = None
         if not self._sweep_at:
             self._sweep_at = asyncio.get_running_loop().time() + SWEEP_SECONDS
-        return ()
+
+    def _drop_unclaimed(self, files: Iterable[bytes]) -> None:
+        """Delete chunks, unless a repair has asked for them again."""
+        self._service.drop([file for file in files if file not in self._service.unpublished])
 
     def _drop_replaced(self) -> None:
         now = asyncio.get_running_loop().time()
         due = [file for file, _ in takewhile(lambda each: each[1] <= now, self._waiting.items())]
         for file in due:
             del self._waiting[file]
-        self._service.drop(due)
+        self._drop_unclaimed(due)
 
     def _drop_abandoned(self) -> None:
         """Delete what no name can get any more."""
         unpublished = self._service.unpublished
-        self._service.drop([file for file, claim in unpublished.items() if self._has_ended(claim)])
+        ended = [file for file, claim in unpublished.items() if self._has_ended(claim)]
+        for file in ended:
+            if unpublished.pop(file).entry:
+                # The entry has changed since the copy was asked for, but may well list this node.
+                self._suspect(file)
+        self._service.drop([file for file in ended if file not in self._suspects])
+
+    def _is_unknown(self, claim: Claim) -> bool:
+        return any(first <= claim.birth <= last for first, last in self._lost_revisions)
 
     def _has_ended(self, claim: Claim) -> bool:
         machine = self._machine()
@@ -198,10 +221,18 @@ class Garbage:
         return entry is None or entry.mod_revision != claim.birth
 
     def _extents_of(self, version: KeyValue) -> tuple[bytes, ...]:
-        """Return the ids of the bytes behind a key that this node is to have."""
+        """Return the ids of the bytes behind a key that this node is to have.
+
+        If no member is listed for some, as after a restore with other ids, a copy on this node may
+        be the last one.
+        """
         entry = entry_in(version)
         extents = () if entry is None else entry.extents
-        return tuple(extent.id for extent in extents if self._node in extent.nodes)
+        return tuple(
+            extent.id
+            for extent in extents
+            if self._node in extent.nodes or set(extent.nodes).isdisjoint(self._members())
+        )
 
 
 async def all_entries(history: History) -> AsyncIterator[list[KeyValue]]:

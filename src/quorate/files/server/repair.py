@@ -71,7 +71,7 @@ class Repair:
         self._machine = machine
         self._service = service
         self._copies = copies
-        copies.on_damage = self._lose
+        copies.on_damage = self._replace_damaged
         self._lacking: dict[bytes, None] = {}
         """The keys of files that lack a copy, or have one in the wrong place."""
         self._holders: tuple[int, ...] = ()
@@ -235,13 +235,13 @@ class Repair:
                 for offset in range(0, stored.size, PIECE_BYTES):
                     begun = loop.time()
                     if not await self._is_good(place, offset):
-                        self._lose(place)
+                        self._replace_damaged(place)
                         break
                     await asyncio.sleep((loop.time() - begun) * SCRUB_PAUSE)
 
-    def _lose(self, place: Place) -> None:
-        """Delete a damaged copy. The next look finds that it is missing, and gets another one."""
-        self._service.store.lose(*place)
+    def _replace_damaged(self, place: Place) -> None:
+        """Let the next scan find that a copy is missing, and get a good one."""
+        self._service.store.mark_damaged(*place)
         self._looked_for = ()
 
     async def _is_good(self, place: Place, offset: int) -> bool:

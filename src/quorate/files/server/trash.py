@@ -53,10 +53,20 @@ def next_step(machine: KeyValueMachine, now_ms: int) -> list[Operation]:
         entry = decode_entry(removed.value)
         top = entry.attributes.get(COUNTED_IN, b"")
         if found := _first(machine, entry.id, AT_ONCE):
-            return _throw_away(machine, found, top)
-        return _counted(machine, [Delete(removed.key)], {top: use_of(entry)})
+            return _if_unchanged([removed, *found], _throw_away(machine, found, top))
+        steps = _counted(machine, [Delete(removed.key)], {top: use_of(entry)})
+        return _if_unchanged([removed], steps)
     over = [kept for kept in _first(machine, KEPT, AT_ONCE) if _end_ms(kept) <= now_ms]
-    return _throw_away(machine, over)
+    return _if_unchanged(over, _throw_away(machine, over)) if over else []
+
+
+def _if_unchanged(versions: list[KeyValue], steps: list[Operation]) -> list[Operation]:
+    """Make steps depend on what they were planned for: a client may restore it meanwhile."""
+    conditions = tuple(
+        Compare(each.key, CompareTarget.MOD_REVISION, CompareOperator.EQUAL, each.mod_revision)
+        for each in versions
+    )
+    return [Commit(conditions, tuple(steps))]
 
 
 def _throw_away(
