@@ -7,7 +7,8 @@ has used.
 
 Law: a node with an empty disk takes part when all other members answered that they never relied on
 it. Two answers are enough earlier: a majority has empty disks (the cluster is new), or the node has
-no vote. Even then it first hears every member that can be reached.
+no vote. Even then it first hears every member that can be reached. If the cluster only
+seemed new, `quorate.node.lineage` keeps the two histories apart.
 
 An older copy of the disk, such as a restored backup, is noticed by the first heartbeat of a leader
 that knows what the node has acknowledged.
@@ -19,9 +20,7 @@ import enum
 from collections.abc import Collection
 from typing import Any, Final
 
-import msgspec
-
-from quorate.errors import ConfigurationError
+from quorate.node.json_files import read_json, write_json
 from quorate.protocol.raft import Raft
 from quorate.protocol.raft.messages import (
     AppendReply,
@@ -69,19 +68,11 @@ class ReliedOn:
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
-        self._directory = directory
-        self._members: set[int] = set()
-        if files.exists(f"{directory}/{FILE}"):
-            file = files.open(f"{directory}/{FILE}")
-            try:
-                self._members = msgspec.json.decode(file.read(0, file.size()), type=set[int])
-            except msgspec.MsgspecError as error:
-                raise ConfigurationError(
-                    f"{directory}/{FILE} is damaged: {error}; restore it from a backup, or empty "
-                    "the directory and add this member anew (quorate member add)"
-                ) from error
-            finally:
-                file.close()
+        self._path = f"{directory}/{FILE}"
+        self._members: set[int] = read_json(files, self._path, set[int]) or set()
+
+    def __bool__(self) -> bool:
+        return bool(self._members)
 
     def __contains__(self, member: int) -> bool:
         return member in self._members
@@ -95,15 +86,7 @@ class ReliedOn:
         if member in self._members or not _is_promise(message):
             return
         members = {*self._members, member}
-        path = f"{self._directory}/{FILE}"
-        file = self._files.create(path + ".new")
-        try:
-            file.write(0, msgspec.json.encode(sorted(members)))
-            file.sync()
-        finally:
-            file.close()
-        self._files.rename(path + ".new", path)
-        self._files.sync_directory(self._directory)
+        write_json(self._files, self._path, sorted(members))
         self._members = members
 
 
@@ -135,6 +118,8 @@ class Admission:
     def __init__(self, others: Collection[int]) -> None:
         self._others = frozenset(others)
         self._answers: dict[int, Known] = {}
+        self.has_met_entries = False
+        """Set when a member with entries has connected, which may not have answered yet."""
 
     def heard(self, member: int, known: Known) -> None:
         """Note what a member knows."""
@@ -154,6 +139,7 @@ class Admission:
         is_new = 2 * (len(answers) + 1) > len(self._others) + 1 and all(
             known & Known.EMPTY for known in answers
         )
+        is_new &= not self.has_met_entries
         return is_new or not self.missing or all(known & Known.NO_VOTE for known in answers)
 
     @property

@@ -28,6 +28,10 @@ class Copies:
         name = f"{group}-{copy}" if copy else f"{group}"
         return f"{self._directory}/{name}", group | copy << SHIFT
 
+    def exists(self, group: int) -> bool:
+        """Return whether the current copy was ever opened."""
+        return self._files.exists(self.current(group)[0])
+
     def begin_next(self, group: int) -> None:
         """Note durably that the current copy is given up."""
         copy = self._number(group) + 1

@@ -2,7 +2,8 @@
 
 The file is the state up to its last checkpoint, and the log has the rest, so no snapshots are
 written while all members keep up. A member that needs older entries than the leader's log has
-gets a copy of the file, which is made then.
+gets a copy of the file, which is made then. So does every new member: after a recovery, the file
+has rows that no entry of the log has.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ from quorate.kv.requests import Failed
 from quorate.node.data_directory import SNAPSHOTS, raft_from
 from quorate.protocol.raft import Message, RaftConfig, Role, SnapshotIdentity
 from quorate.protocol.raft.membership import (
+    AddLearner,
     Configuration,
     bootstrap,
     decode_configuration,
+    encode_configuration,
 )
 from quorate.protocol.raft.messages import EntryKind
 from quorate.protocol.raft.snapshots import sends_snapshot
@@ -39,11 +42,12 @@ from quorate.sql.catalogue import Place
 from quorate.sql.members import member_of, next_change
 from quorate.sql.requests import DatabaseRequest
 from quorate.sql.server.replica import (
-    SUFFIX,
     Base,
     Replica,
     Sync,
+    file_in,
     newest_file,
+    next_file,
     read_parts,
     remove,
     write_base,
@@ -233,7 +237,6 @@ class HostedDatabase:
         mailbox: RaftMailbox,
         ports: Ports,
         bulk: Background,
-        scope: TaskScope,
         raft: RaftConfig,
         address_of: Callable[[int], str],
         older: Collection[int],
@@ -243,24 +246,30 @@ class HostedDatabase:
         on_broken: Callable[[], None],
         on_joining: Callable[[], None],
         on_left: Callable[[], None],
+        on_fatal: Callable[[BaseException], None],
     ) -> None:
         self.place = place
         self.directory = ports.local.directory(directory)
         """Where the files of SQLite are."""
         self._directory = directory
+        self._founders = place.founders
         self.trouble = "the database is being opened: try again"
         """Why it can't be used now; empty if it can."""
         self.is_broken = False
         """Whether this copy has to be made anew."""
         self.group: RaftGroup
         self.service: DatabaseService
+        self._snapshots: DatabaseSnapshots
+        self._file = ""
+        """The path of the SQLite file."""
         self._node = node
         self._recovered = recovered
         self._journal = journal
         self._mailbox = mailbox
         self._ports = ports
         self._bulk = bulk
-        self._scope = scope
+        self._scope = TaskScope(lambda _, error: None if self._closed else on_fatal(error))
+        """The tasks of this copy. They must end before its files are deleted."""
         self._raft = raft
         self._address_of = address_of
         self._older = older
@@ -277,8 +286,11 @@ class HostedDatabase:
         self._changing: asyncio.TimerHandle | None = None
         self._closed = False
 
-    async def open(self) -> None:
-        """Open the file, and take part in the group. If that fails, `trouble` says why."""
+    def open(self) -> None:
+        """Begin to open the file and to take part in the group. `trouble` says if that fails."""
+        self._scope.spawn(self._try_to_open(), name="open-database")
+
+    async def _try_to_open(self) -> None:
         try:
             await self._open()
         except (QuorateError, OSError) as error:
@@ -382,10 +394,15 @@ class HostedDatabase:
             self.group.close()
             self.service.close()
 
+    async def end_tasks(self) -> None:
+        """Cancel the snapshots and copies that are being made. Call it after `close`."""
+        await self._scope.close()
+
     async def delete(self) -> None:
         """Close the database, and delete its files and its part of the log."""
         logger.info("this node has no copy of the database of group %d any more", self.place.group)
         self.close()
+        await self.end_tasks()
         await self._bulk.run(partial(shutil.rmtree, ignore_errors=True), self.directory)
         last = self._last_entry()
         if last is not None:
@@ -414,6 +431,10 @@ class HostedDatabase:
         )
         if change is None:
             self._change_later()
+        elif isinstance(change, AddLearner) and not core.log.base_index:
+            # Otherwise the new member would build its copy from the log alone.
+            self._snapshots.drop_log_start()
+            self._change_later()
         else:
             self._joining.discard(getattr(change, "id", 0))
             self.group.change(change, lambda _: self._change_later())
@@ -429,7 +450,7 @@ class HostedDatabase:
 
     async def replace_file(self, meta: SnapshotMeta, parts: Iterable[bytes]) -> None:
         """Go on with the file of another node. Raises SnapshotDamaged and StorageError."""
-        path = self._path(meta.index)
+        path = next_file(self._file, meta.index)
         base = Base(meta.index, meta.term, meta.configuration)
         sync = self._ports.local.sync
         await self._bulk.run(_write_file, path, base, parts, sync)
@@ -438,8 +459,7 @@ class HostedDatabase:
         self._serve_from(replica)
 
     async def _open(self) -> None:
-        path = await self._bulk.run(newest_file, self.directory) or self._path(0)
-        replica = await self._bulk.run(Replica, path, self._ports.local.sync, self._cluster)
+        replica = await self._bulk.run(self._open_file)
         base = replica.base
         raft, note = raft_from(
             self._recovered,
@@ -449,7 +469,7 @@ class HostedDatabase:
             at=self._ports.clock.monotonic(),
             jitter=partial(self._ports.randomness.uniform, 0.0, 1.0),
             config=self._raft,
-            configuration=self._configuration(base),
+            configuration=_configuration(base),
             snapshot=_promise(base, replica.size_bytes) if base.index else None,
         )
         self._recovered = None
@@ -466,7 +486,7 @@ class HostedDatabase:
             log_number=self._log_number,
         )
         group.applied_term = base.term
-        group.snapshots = DatabaseSnapshots(
+        group.snapshots = self._snapshots = DatabaseSnapshots(
             self,
             SnapshotStore(self._ports.files, f"{self._directory}/{SNAPSHOTS}"),
             journal=self._journal,
@@ -496,18 +516,29 @@ class HostedDatabase:
 
     def _ask_to_join(self) -> None:
         """Tell the members that this node is there, until they know it."""
-        if not self.trouble and not self.group.raft.configuration.members:
+        if self.trouble or self.group.raft.configuration.members:
+            return
+        if self._node in self.place.nodes:
             self._on_joining()
             asyncio.get_running_loop().call_later(CHANGE_SECONDS, self._ask_to_join)
+        elif not self.group.raft.core.log.last_index:
+            self._on_left()  # the catalogue gave this copy up before it got any data
 
-    def _configuration(self, base: Base) -> Configuration:
-        if base.index:
-            return decode_configuration(base.configuration)
-        # A node that joins later learns the members from them.
-        founded = self._node in self.place.founders
-        return bootstrap(map(member_of, self.place.founders if founded else ()))
+    def _open_file(self) -> Replica:
+        """Open the newest file, or create the first one. This blocks."""
+        self._ports.files.make_directory(self._directory)
+        remove(f"{self.directory}/{COPY}")
+        path = newest_file(self.directory) or file_in(self.directory, 0)
+        replica = Replica(path, self._ports.local.sync, self._cluster)
+        if not replica.base.configuration and self._node in self._founders:
+            # The catalogue forgets founders that leave, but the log begins with all of them.
+            members = bootstrap(map(member_of, self._founders))
+            replica.base = Base(configuration=encode_configuration(members))
+            write_base(path, replica.base, self._ports.local.sync)
+        return replica
 
     def _serve_from(self, replica: Replica) -> None:
+        self._file = replica.path
         self.service = self._machine.service = DatabaseService(
             replica,
             GroupLog(self.group, self._journal, self._address_of, self._older),
@@ -517,9 +548,6 @@ class HostedDatabase:
             on_broken=self._broken,
         )
 
-    def _path(self, index: int) -> str:
-        return f"{self.directory}/{index:016x}{SUFFIX}"
-
     def _broken(self, error: BaseException) -> None:
         """Stop this copy. The other nodes go on without it."""
         logger.error("a copy of a database stops: %s", error, exc_info=error)
@@ -527,6 +555,11 @@ class HostedDatabase:
         self.trouble = f"this node's copy of the database can't be used: {error}"
         self.is_broken = True
         self._on_broken()
+
+
+def _configuration(base: Base) -> Configuration:
+    # A node that joins later learns the members from them.
+    return decode_configuration(base.configuration) if base.configuration else bootstrap(())
 
 
 def _promise(base: Base, size: int) -> SnapshotIdentity:

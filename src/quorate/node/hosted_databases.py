@@ -16,12 +16,12 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem
-from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.node.database_copies import Copies
 from quorate.node.hosted_database import FIGURES, HostedDatabase
 from quorate.node.leadership import internal_envelope
+from quorate.node.replay import Replay
 from quorate.protocol.raft import Message, RaftConfig
 from quorate.protocol.raft.messages import VoteRequest
 from quorate.runtime.host import Journal, ProposalFailed, RaftGroup, RaftMailbox, ReadAnswer
@@ -107,7 +107,7 @@ class HostedDatabases:
         node: int,
         directory: str,
         store: RaftGroup,
-        machine: KeyValueMachine,
+        replay: Replay,
         recovered: dict[int, RecoveredGroup],
         *,
         journal: Journal,
@@ -120,10 +120,11 @@ class HostedDatabases:
         may_hold: Callable[[int], bool],
         snapshot_entries: int,
         cluster: int,
+        on_fatal: Callable[[BaseException], None],
     ) -> None:
         self._node = node
         self._store = store
-        self._machine = machine
+        self._replay = replay
         self._recovered = recovered
         self._journal = journal
         self._mailbox = mailbox
@@ -135,6 +136,7 @@ class HostedDatabases:
         self._may_hold = may_hold
         self._snapshot_entries = snapshot_entries
         self._cluster = cluster
+        self._on_fatal = on_fatal
         self._version = 0
         self._catalogue = Catalogue()
         self._wanted: dict[str, None] = {}
@@ -156,12 +158,12 @@ class HostedDatabases:
 
     def update(self) -> None:
         """Take over a new catalogue. Call it after every applied entry, and changes of the role."""
-        version, encoded = self._machine.system(REGISTER) or (0, b"")
+        version, encoded = self._replay.register(REGISTER)
         if version != self._version:
-            self._version = version
-            # It is empty after a recovery, which keeps only the store.
+            is_first, self._version = not self._version, version
+            # It is empty after a restore, which keeps only the store.
             self._catalogue = decode_catalogue(encoded) if encoded else Catalogue()
-            self._open_new()
+            self._open_new(at_start=is_first)
         if self._wanted or self._catalogue.places:
             self._advance()
 
@@ -230,18 +232,20 @@ class HostedDatabases:
         for hosted in self._hosted.values():
             hosted.left(owner)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close all databases."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
         for hosted in self._hosted.values():
             hosted.close()
+        for hosted in list(self._hosted.values()):
+            await hosted.end_tasks()
 
     def dismissed(self, _: int, message: Dismissed) -> None:
         """Delete this node's copy of a database that others hold now."""
         place = next((e for e in self._catalogue.places.values() if e.group == message.group), None)
-        if place is None or self._node not in place.nodes:
+        if place is not None and self._node not in place.nodes:
             self._delete(message.group)
 
     def broken(self, sender: int, message: Broken) -> None:
@@ -331,14 +335,17 @@ class HostedDatabases:
                 ],
             )
 
-    def _open_new(self) -> None:
+    def _open_new(self, *, at_start: bool = False) -> None:
+        if self._closed:
+            return
         for name, place in self._catalogue.places.items():
             self._wanted.pop(name, None)
             if place.group in self._hosted:
                 self._hosted[place.group].move(place)
                 if self._hosted[place.group].is_broken and self._node not in place.nodes:
                     self._delete(place.group)
-            elif self._node in place.nodes:
+            elif self._node in place.nodes or (at_start and self._copies.exists(place.group)):
+                # A node that is giving its copy away still votes, until the group has removed it.
                 logger.info("this node holds the database %r", name)
                 directory, log_number = self._copies.current(place.group)
                 hosted = self._hosted[place.group] = HostedDatabase(
@@ -350,7 +357,6 @@ class HostedDatabases:
                     mailbox=self._mailbox,
                     ports=self._ports,
                     bulk=self._bulk,
-                    scope=self._scope,
                     raft=self._raft,
                     address_of=self._address_of,
                     older=self._older.keys(),
@@ -360,8 +366,9 @@ class HostedDatabases:
                     on_broken=partial(self._report_broken, place.group),
                     on_joining=partial(self._report_joining, place.group),
                     on_left=partial(self._delete, place.group),
+                    on_fatal=self._on_fatal,
                 )
-                self._scope.spawn(hosted.open(), name="open-database")
+                hosted.open()
 
     def _send(self, node: int, message: DatabaseMessage) -> None:
         if node not in (self._node, 0):

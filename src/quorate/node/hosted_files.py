@@ -23,6 +23,7 @@ from quorate.files.server.service import FileService, Tell
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import Failed
+from quorate.node.data_directory import FILES
 from quorate.runtime.ports import Ports
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import prefix_end
@@ -30,6 +31,7 @@ from quorate.store.types import prefix_end
 CHUNKS: Final = "chunks"
 TABLE: Final = "table"
 MILLISECOND: Final = 1_000_000
+REPLAY_POLL_SECONDS: Final = 0.1
 LOOK_SECONDS: Final = 5.0
 """How often a node without files looks whether the cluster has some."""
 
@@ -37,9 +39,13 @@ logger: logging.Logger = logging.getLogger("quorate.files")
 
 
 class HostedFiles:
-    """The files of a node. `directory` is where their chunks are."""
+    """The files of a node. `directory` is where their chunks are.
 
-    def __init__(
+    `is_replayed` returns whether the store has applied the log that the node started with.
+    `lost_revisions` are those of `Identity`.
+    """
+
+    def __init__(  # noqa: PLR0913  assembled in one place, `Node`
         self,
         directory: str,
         machine: KeyValueMachine,
@@ -47,12 +53,16 @@ class HostedFiles:
         scope: TaskScope,
         *,
         cluster: Cluster,
+        is_replayed: Callable[[], bool],
+        lost_revisions: Sequence[tuple[int, int]],
         post: Callable[[int, FileMessage], None],
     ) -> None:
         self._directory = directory
         self.disks: Sequence[str] = ()
         """Existing directories for large chunks, if they are not to be in that of the node."""
         self._cluster = cluster
+        self._is_replayed = is_replayed
+        self._lost_revisions = lost_revisions
         self._post = post
         self._machine = machine
         self._ports = ports
@@ -63,6 +73,7 @@ class HostedFiles:
         self._repair: Repair | None = None
         self._departures: Departures | None = None
         self._opening: asyncio.Task[None] | None = None
+        self._starting: asyncio.Task[None] | None = None
         self._waiting: list[tuple[FileRequest, Tell]] = []
         """Requests that came while the storage was opened."""
         self._early: list[tuple[int, FileMessage]] = []
@@ -109,6 +120,8 @@ class HostedFiles:
         """Stop, and close the storage."""
         if self._opening is not None:
             await self._opening
+        if self._starting is not None:
+            self._starting.cancel()
         for part in (self._departures, self._garbage, self._repair, self._service):
             if part is not None:
                 part.close()
@@ -157,8 +170,15 @@ class HostedFiles:
             refusal = Refusal(refusal.code, f"{refusal.message}: {error}")
             self._opening = None
         else:
+            for disk, count in store.unknown.items():
+                logger.warning(
+                    "%s has %d chunks that %s does not list, and they are left alone: to use them "
+                    "after a restore, stop the node and move the old %s directory here",
+                    *(disk, count, directory, FILES),
+                )
             self._service = FileService(store, self._ports.background)
-            self._begin_work(self._service)
+            self._begin_copies(self._service)
+            self._starting = self._scope.spawn(self._begin_work(self._service), "files-start")
         finally:
             thread.close()
         waiting, self._waiting = self._waiting, []
@@ -168,15 +188,25 @@ class HostedFiles:
             else:
                 tell(Failed(request.id, refusal))
 
-    def _begin_work(self, service: FileService) -> None:
-        """Start what a node does for files by itself."""
+    def _begin_copies(self, service: FileService) -> None:
         self._copies = Copies(service, self._post, self._scope)
+        early, self._early = self._early, []
+        for sender, message in early:
+            self._copies.received(sender, message)
+
+    async def _begin_work(self, service: FileService) -> None:
+        """Start garbage collection and repair, which must not act on old states of the store."""
+        while not self._is_replayed():  # noqa: ASYNC110  this happens once, at the start
+            await asyncio.sleep(REPLAY_POLL_SECONDS)
+        assert self._copies is not None
         self._garbage = Garbage(
             self._cluster.node,
             lambda: self._machine,
             service,
             self._cluster.commit,
             lambda: self._ports.clock.wall() // MILLISECOND,
+            members=self._cluster.members,
+            lost_revisions=self._lost_revisions,
         )
         self._repair = Repair(self._cluster, lambda: self._machine, service, self._copies)
         self._garbage.on_change = self._repair.changed
@@ -186,6 +216,3 @@ class HostedFiles:
             self._cluster, self._machine, self._garbage, self._repair, self._scope
         )
         self._departures.begin()
-        early, self._early = self._early, []
-        for sender, message in early:
-            self._copies.received(sender, message)

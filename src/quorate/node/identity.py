@@ -11,6 +11,7 @@ import msgspec
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
+from quorate.node.json_files import read_json, write_json
 from quorate.protocol.raft.membership import Configuration, Member, bootstrap
 from quorate.runtime.ports import Files, Ports
 
@@ -21,7 +22,8 @@ FILE = "identity.json"
 class Identity(msgspec.Struct, frozen=True):
     """A node's ids, and the members with which its log starts (none if the node joined).
 
-    `contacts` are the members known to a joining node until its log lists them.
+    `contacts` are the members known to a joining node until its log lists them. `lost_revisions`
+    are the ranges that a restore or recovery skipped: the old cluster may have used them.
     """
 
     format: int
@@ -30,23 +32,15 @@ class Identity(msgspec.Struct, frozen=True):
     name: str
     configuration: Configuration
     contacts: tuple[Member, ...] = ()
+    lost_revisions: tuple[tuple[int, int], ...] = ()
 
 
 def load_identity(files: Files, directory: str) -> Identity | None:
     """Read the identity from a data directory; None if the directory is new."""
     path = f"{directory}/{FILE}"
-    if not files.exists(path):
+    identity = read_json(files, path, Identity)
+    if identity is None:
         return None
-    file = files.open(path)
-    try:
-        identity = msgspec.json.decode(file.read(0, file.size()), type=Identity)
-    except msgspec.MsgspecError as error:
-        raise ConfigurationError(
-            f"{path} is damaged: {error}; restore it from a backup, or empty the directory and "
-            "add this member anew (quorate member add)"
-        ) from error
-    finally:
-        file.close()
     if identity.format != FORMAT:
         raise ConfigurationError(
             f"{path} has format {identity.format}, this version reads {FORMAT}"
@@ -68,16 +62,7 @@ def first_identity(config: NodeConfig) -> Identity:
 
 def save_identity(files: Files, directory: str, identity: Identity) -> None:
     """Write an identity and sync it to disk."""
-    path = f"{directory}/{FILE}"
-    data = msgspec.json.format(msgspec.json.encode(identity), indent=2)
-    file = files.create(path + ".new")
-    try:
-        file.write(0, data)
-        file.sync()
-    finally:
-        file.close()
-    files.rename(path + ".new", path)
-    files.sync_directory(directory)
+    write_json(files, f"{directory}/{FILE}", identity)
 
 
 def corrected_identity(files: Files, config: NodeConfig, identity: Identity) -> Identity:

@@ -20,7 +20,7 @@ from quorate.dht.functions import Allowed
 from quorate.dht.messages import MESSAGES as MAP_MESSAGES
 from quorate.dht.requests import REQUESTS as MAP_REQUESTS
 from quorate.dht.requests import MapRequest
-from quorate.errors import ConfigurationError, MembershipRefused
+from quorate.errors import ConfigurationError, HandshakeRefused, MembershipRefused
 from quorate.files.entries import left_key
 from quorate.files.messages import FILE_MESSAGES, ReplaceEntry
 from quorate.files.requests import (
@@ -81,10 +81,13 @@ from quorate.node.identity import (
     new_address,
 )
 from quorate.node.leadership import Leadership, internal_envelope
+from quorate.node.lineage import UNNAMED, Lineage, different_histories, second_history
 from quorate.node.peer_inbox import PeerInbox
 from quorate.node.peer_outbox import PeerOutbox
 from quorate.node.peers import KnownPeers, PeerAuthenticator
+from quorate.node.placement import REGISTER as RING
 from quorate.node.placement import Begin, PlacementDriver, PlacementRequests, Prepared
+from quorate.node.replay import Replay
 from quorate.node.request_metrics import RequestMetrics
 from quorate.node.service import Service
 from quorate.node.start_errors import address_error, directory_error
@@ -110,6 +113,9 @@ from quorate.runtime.transport.handshake import (
     Answer,
     ConnectionLimits,
     Hello,
+    Origin,
+    Refusal,
+    RefusalCode,
     Role,
     Welcome,
     check_hello,
@@ -119,6 +125,7 @@ from quorate.runtime.transport.listener import Listener, ListenerEvents
 from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
+from quorate.sql.catalogue import REGISTER as CATALOGUE
 from quorate.sql.requests import SQL_REQUESTS, SqlRequest
 from quorate.sql.server.allowed_functions import ALLOWED
 from quorate.store.port import Limits
@@ -257,7 +264,7 @@ class Node:
             self._service.close()
             await self.maps.close()
             await self.files.close()
-            self.databases.close()
+            await self.databases.close()
             await self._listener.close()
             await self._links.close()
             await self.http.close()
@@ -360,10 +367,11 @@ class Node:
         if GROUP not in groups and not self._files.list(snapshots):
             self._identity = corrected_identity(self._files, self.config, self._identity)
         store = SnapshotStore(self._files, snapshots)
+        recovered = groups.pop(GROUP, None)
         raft, applied = restored(
             self._identity,
             self._machine,
-            groups.pop(GROUP, None),
+            recovered,
             store,
             self._wal,
             config=msgspec.structs.replace(self._tuning.raft, cache_bytes=self._tuning.log_bytes),
@@ -381,6 +389,8 @@ class Node:
             clock=self._clock,
             applied_index=applied,
         )
+        entries = () if recovered is None else recovered.entries
+        self._replay = Replay(group, self._machine, entries, (RING, CATALOGUE))
         self._snapshots = GroupSnapshots(
             group,
             store,
@@ -405,8 +415,11 @@ class Node:
         self._known_peers.update(raft.configuration.members, raft.core.configuration_index)
         self._relied_on = ReliedOn(self._files, directory)
         others = self._known_peers.addresses.keys() - {self._identity.node_id}
+        self._lineage = Lineage(self._ports, directory, raft, had_data=bool(self._relied_on))
         if others and is_empty(raft):
             self._admission = Admission(others)
+        elif is_empty(raft):
+            self._lineage.begin()
         self._place_maps(groups.pop(MAPS_GROUP, None))
         self._place_databases(groups)
         self._open_files()
@@ -505,7 +518,7 @@ class Node:
         self.ring = PlacementDriver(
             self._identity.node_id,
             self._group,
-            self._machine,
+            self._replay,
             lambda node, message: self._outbox.post(node, GROUP, message),
             partitions=self._tuning.maps.partitions,
         )
@@ -533,7 +546,7 @@ class Node:
             self._identity.node_id,
             f"{self.config.data_dir}/{DATABASES}",
             self._group,
-            self._machine,
+            self._replay,
             recovered,
             journal=self._journal,
             mailbox=self._outbox,
@@ -545,6 +558,7 @@ class Node:
             may_hold=self.ring.may_hold,
             snapshot_entries=self.config.snapshot_entries,
             cluster=self._identity.cluster_id,
+            on_fatal=self._fail,
         )
         self._service.why_stay = self._why_stay
         self._service.on_left = self._note_left
@@ -567,6 +581,8 @@ class Node:
             self._ports,
             self._scope,
             cluster=cluster,
+            is_replayed=self._replay.is_over,
+            lost_revisions=self._identity.lost_revisions,
             post=lambda node, message: self._outbox.post(node, GROUP, message),
         )
         self.files.disks = [f"{disk}/quorate-{self.config.name}" for disk in self.config.file_disks]
@@ -614,8 +630,9 @@ class Node:
         self._group.propose(internal_envelope([command]), lambda _: None)
 
     async def _commit(self, operations: list[Operation]) -> bool:
-        """Change the store if this node leads it."""
-        if self._group.raft.leader != self._identity.node_id:
+        """Change the store if this node leads it, and has all entries of earlier leaders."""
+        raft = self._group.raft
+        if not raft.ready or self._group.applied_index < raft.core.term_start:
             return False
         propose = partial(self._group.propose, internal_envelope([Commit((), tuple(operations))]))
         return not isinstance(await result_of(propose), ProposalFailed)
@@ -627,24 +644,27 @@ class Node:
             ReloadingContext.for_client(tls) if tls else None,
             ConnectionLimits(frame_bytes=FRAME_BYTES_MAX),
         )
-        hello = Hello(
-            PROTOCOL_VERSION,
-            Role.PEER,
-            self._identity.cluster_id,
-            self._identity.node_id,
-            address=self.config.address,
-        )
         events = LinkEvents(
             on_up=self._met,
             on_down=self._lost_peer,
             on_error=lambda _, error: self._fail(error),
         )
-        links = PeerLinks(dialer, hello, self._randomness, events)
+        links = PeerLinks(dialer, self._hello, self._randomness, events)
         outbox.connect(links)
         self.gossip.connect(links)
         self.maps.connect(links)
         links.update(self._known_peers.addresses)
         return links
+
+    def _hello(self) -> Hello:
+        return Hello(
+            PROTOCOL_VERSION,
+            Role.PEER,
+            self._identity.cluster_id,
+            self._identity.node_id,
+            address=self.config.address,
+            origin=self._lineage.origin(),
+        )
 
     def _create_listener(self) -> Listener:
         events = ListenerEvents(
@@ -679,6 +699,8 @@ class Node:
         )
         if refusal is None:
             refusal = self._peer_authenticator.check(hello, connection)
+        if refusal is None and hello.role is not Role.CLIENT:
+            refusal = self._check_history(hello.node_id, hello.origin)
         if refusal is not None:
             if hello.role is Role.PEER:
                 self._log.warning(f"refused the node at {hello.address}: {refusal.message}")
@@ -696,7 +718,35 @@ class Node:
             tuple(member.address for member in self._group.raft.configuration.members)
             if hello.role is not Role.CLIENT or self._authenticator.knows(connection)
             else (),
+            self._lineage.origin() if hello.role is Role.PEER else None,
         )
+
+    def _check_history(
+        self, node: int, origin: Origin | None, known: Known | None = None
+    ) -> Refusal | None:
+        """Refuse a node of another history, and stop if this one's is the younger.
+
+        `known` is what the node has answered, if this one has connected to it.
+        """
+        is_empty = None if known is None else bool(known & Known.EMPTY)
+        try:
+            if origin is not None:
+                fits = self._lineage.meet(node, origin)
+            else:
+                founded = self._identity.configuration.member(node) is not None
+                fits = self._lineage.meet_older_release(node, founded=founded, is_empty=is_empty)
+        except OSError as error:
+            return Refusal(RefusalCode.BUSY, f"{self.config.name} can't write its disk: {error}")
+        if fits:
+            if self._admission is not None and origin is not None and not origin.is_empty:
+                self._admission.has_met_entries = True
+            return None
+        name, other = self.config.name, self._named(node)
+        # The hello of an older release does not show whether it has any history.
+        is_certain = origin is not None or known is not None
+        if is_certain and self._lineage.yields_to(origin or UNNAMED):
+            self._fail(second_history(name, other))
+        return Refusal(RefusalCode.CLUSTER, different_histories(name, other))
 
     def _take_part(self) -> None:
         """Take part in elections and the log, unless the others have to be asked first."""
@@ -716,6 +766,12 @@ class Node:
                 # A member that runs may know that this one had data. So hear it before, or that it
                 # can't be reached.
                 self._hear_more()
+                return
+            try:
+                if self._lineage.begin():
+                    self._links.reconnect()
+            except OSError as error:
+                self._fail(directory_error(self.config.data_dir, error))
                 return
             self._admission = None
             self._inbox.takes_part = True
@@ -773,6 +829,8 @@ class Node:
         self._log.warning(f"messages of {self._named(sender)} {trouble}")
 
     def _met(self, node: int, welcome: Welcome) -> None:
+        if refusal := self._check_history(node, welcome.origin, Known(welcome.features)):
+            raise HandshakeRefused(refusal.message)
         self.databases.met(node, prepares=bool(Known.PREPARES & welcome.features))
         if self._admission is not None:
             self._admission.heard(node, Known(welcome.features))

@@ -15,10 +15,10 @@ import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem
-from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import AskRing, Done, Failed, PlaceNode, RingView, encode
 from quorate.node.leadership import internal_envelope
+from quorate.node.replay import Replay
 from quorate.protocol.placement import (
     PlacedNode,
     View,
@@ -67,7 +67,7 @@ class PlacementDriver:
         self,
         node: int,
         group: RaftGroup,
-        machine: KeyValueMachine,
+        replay: Replay,
         post: Callable[[int, RingMessage], None],
         *,
         partitions: int,
@@ -80,7 +80,7 @@ class PlacementDriver:
         """Called with each new view. It has to call `ready` once the node has its data."""
         self._node = node
         self._group = group
-        self._machine = machine
+        self._replay = replay
         self._post = post
         self._partitions = partitions
         self._version = 0
@@ -102,7 +102,7 @@ class PlacementDriver:
 
         Call it after every applied entry and each change of role or members.
         """
-        version, encoded = self._machine.system(REGISTER) or (0, b"")
+        version, encoded = self._replay.register(REGISTER)
         if version != self._version:
             self._version, self.encoded = version, encoded
             self.view = decode_view(encoded) if encoded else None

@@ -24,6 +24,8 @@ from quorate.node.config import NodeConfig
 from quorate.node.data_directory import GROUP, MAPS_GROUP, SNAPSHOTS, WAL
 from quorate.node.database_copies import Copies
 from quorate.node.identity import FORMAT, Identity, first_identity, load_identity
+from quorate.node.placement import REGISTER as RING
+from quorate.protocol.placement import PlacedNode, decode_view, encode_view, first_view
 from quorate.protocol.raft.membership import Member, bootstrap
 from quorate.protocol.raft.messages import Entry, EntryKind, HardState
 from quorate.runtime.backup_file import chunks_of, verify_file
@@ -240,12 +242,15 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     directory = config.data_dir
     _check_empty(files, directory)
     meta, machine = load_backup(path)
+    lost = _skipped_revisions(machine)
     machine.reset_for_new_cluster(data_directory.REVISION_RAISE)
     files.make_directory(directory)
     unlock = data_directory.lock(files, directory)
     try:
         _check_empty(files, directory)
-        identity = msgspec.structs.replace(identity, cluster_id=_new_cluster_id(config, meta))
+        identity = msgspec.structs.replace(
+            identity, cluster_id=_new_cluster_id(config, meta), lost_revisions=(lost,)
+        )
         data_directory.build(
             files,
             directory,
@@ -258,6 +263,11 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     finally:
         unlock()
     return identity
+
+
+def _skipped_revisions(machine: KeyValueMachine) -> tuple[int, int]:
+    """Return the first and the last revision that a new cluster with this state leaves out."""
+    return machine.revision + 1, machine.revision + data_directory.REVISION_RAISE
 
 
 def _new_cluster_id(config: NodeConfig, meta: SnapshotMeta) -> int:
@@ -313,10 +323,10 @@ def begin_new_cluster(
         old.node_id,
         old.name,
         bootstrap([Member(old.node_id, old.name, address)]),
+        lost_revisions=(*old.lost_revisions, _skipped_revisions(found.machine)),
     )
-    found.machine.reset_for_new_cluster(
-        data_directory.REVISION_RAISE, {REGISTER: encode_catalogue(catalogue)}
-    )
+    registers = {REGISTER: encode_catalogue(catalogue), RING: _sole_owner(found)}
+    found.machine.reset_for_new_cluster(data_directory.REVISION_RAISE, registers)
     data_directory.build(
         files,
         directory,
@@ -326,6 +336,23 @@ def begin_new_cluster(
         randomness,
     )
     return identity, data_directory.put_in_place(files, directory)
+
+
+def _sole_owner(found: StoppedNode) -> bytes:
+    """Return the placement that gives all maps to this node, or b"" if the cluster had none.
+
+    A first placement that is made after members were added would take them for owners of data
+    that they never got.
+    """
+    version, encoded = found.machine.system(RING) or (0, b"")
+    if not encoded:
+        return b""
+    view = first_view(
+        [PlacedNode(found.identity.node_id)],
+        epoch=version + data_directory.REVISION_RAISE,
+        partitions=decode_view(encoded).partitions,
+    )
+    return encode_view(view)
 
 
 def _settle_database(ports: Ports, database: StoppedDatabase, cluster: int) -> bool:

@@ -40,7 +40,7 @@ class Links:
         self.dice = Dice()
         self.links = PeerLinks(
             Dialer(RealNetwork()),
-            hello(Role.PEER, node_id=2),
+            lambda: hello(Role.PEER, node_id=2),
             self.dice,
             LinkEvents(
                 lambda node, _: self.up.put_nowait(node),

@@ -307,11 +307,12 @@ class RaftGroup:
         if applies and not self._announces:
             # After the answers, because clients wait for those.
             self._announces = True
-            self._loop.call_soon(self._announce)
+            self._loop.call_soon(self.announce)
         if self._gathered:
             self._schedule_flush()
 
-    def _announce(self) -> None:
+    def announce(self) -> None:
+        """Call `on_applied`, because the state machine has changed."""
         self._announces = False
         if not self._closed:
             self.on_applied()

@@ -72,6 +72,7 @@ class GroupSnapshots:
         self._due_index = 0
         """Before this index, the number of entries is no reason for a snapshot."""
         self._catch_up = min(CATCH_UP_ENTRIES, after_entries)
+        self._keeps_start = True
         self._taking = False
         self._grown_bytes = 0
         self._receiver: SnapshotReceiver | None = None
@@ -99,8 +100,17 @@ class GroupSnapshots:
         self._grown_bytes += len(entry.data) + OBJECT_BYTES
         may_be_due = entry.index >= self._due_index or self._grown_bytes >= SNAPSHOT_AFTER_BYTES
         if may_be_due and not self._taking and self._is_due(entry.index):
-            self._taking = True
-            self._scope.spawn(self._take(), name="snapshot-take")
+            self._begin_snapshot()
+
+    def drop_log_start(self) -> None:
+        """Begin a snapshot that replaces the first entry of the log, however short that is."""
+        self._keeps_start = False
+        if not self._taking and self._group.applied_index:
+            self._begin_snapshot()
+
+    def _begin_snapshot(self) -> None:
+        self._taking = True
+        self._scope.spawn(self._take(), name="snapshot-take")
 
     def _free_segments(self) -> None:
         """Let the log delete old segments, which it keeps only because this group writes little."""
@@ -110,8 +120,7 @@ class GroupSnapshots:
         if self._group.applied_index < log.evicted_index:
             return  # a snapshot could not replace the evicted entries yet
         if self._grown_bytes > CATCH_UP_BYTES or log.evicted_index > log.base_index:
-            self._taking = True
-            self._scope.spawn(self._take(), name="snapshot-take")
+            self._begin_snapshot()
         elif entries := log.between(log.first_index, log.last_index):
             self._journal.append_again(self._group.log_number, entries)
 
@@ -166,6 +175,8 @@ class GroupSnapshots:
         group, log = self._group, self._group.raft.core.log
         tail = log.tail_of(taken.index, CATCH_UP_BYTES)
         keep_from = max(taken.index + 1 - self._catch_up, tail, log.evicted_index + 1)
+        if not self._keeps_start:
+            keep_from = max(keep_from, 2)
         group.step(SnapshotTaken(group.now, identity_of(taken), keep_from))
         await self._journal.mark(group.log_number, taken.index, taken.term)
         await self._journal.release(group.log_number, group.raft.core.log.first_index)
@@ -235,6 +246,7 @@ class GroupSnapshots:
             group.step(ChunkStored(group.now, store.sender, store.snapshot, 0))
             return
         group.step(SnapshotInstalled(group.now, store.sender, store.snapshot))
+        group.announce()  # no entry may follow for a long time
 
     async def _restore(self, meta: SnapshotMeta) -> None:
         """Load a received snapshot, unless the state is newer. Raises SnapshotDamaged."""

@@ -38,6 +38,17 @@ class Role(enum.IntEnum):
     BULK = 2
 
 
+class Origin(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Which history of its cluster a node has. Nodes of older releases don't send it."""
+
+    disk: Natural
+    """The id of the node's disk."""
+    founders: tuple[Natural, ...]
+    """The ids of the disks that founded its history; none while it waits for its admission."""
+    is_empty: bool
+    """Whether its log has no entries."""
+
+
 class Hello(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The client's first message. Only clients may send the `cluster_id` 0, for unknown."""
 
@@ -48,6 +59,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, gc=False):
     features: Natural = 0
     address: str = ""
     credential: bytes = b""
+    origin: Origin | None = None
 
     def __repr__(self) -> str:
         # Without the credential, which must not appear in logs and tracebacks.
@@ -68,6 +80,8 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     leader_address: str
     members: tuple[str, ...] = ()
     """The addresses of all members that this node knows."""
+    origin: Origin | None = None
+    """Only other nodes get it."""
 
 
 class RefusalCode(enum.IntEnum):

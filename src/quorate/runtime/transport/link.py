@@ -7,6 +7,8 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import msgspec
+
 from quorate.errors import HandshakeRefused, TransportError, Unavailable
 from quorate.runtime.ports import Randomness
 from quorate.runtime.transport.connection import Connection, ignore_loss, logger
@@ -63,17 +65,17 @@ class Link:
             self.task.cancel()
 
     def up(self, welcome: Welcome) -> None:
-        """Called when the link opened."""
+        """Called when the link opened. It may raise HandshakeRefused, which closes it."""
 
     def down(self) -> None:
         """Called when the link ended."""
 
-    async def run(self, dialer: Dialer, hello: Hello, randomness: Randomness) -> None:
-        """Keep the link open until the task is cancelled."""
+    async def run(self, dialer: Dialer, hello: Callable[[], Hello], randomness: Randomness) -> None:
+        """Keep the link open until the task is cancelled. `hello` is called for each attempt."""
         failures = 0
         while True:
             try:
-                await self._session(dialer, hello)
+                await self._session(dialer, msgspec.structs.replace(hello(), role=self.role))
                 failures = 0
             except (TransportError, Unavailable) as error:
                 failures += 1

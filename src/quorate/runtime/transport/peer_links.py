@@ -8,9 +8,7 @@ connection for sending. Messages from other nodes arrive at the `Listener`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
-
-import msgspec
+from collections.abc import Callable, Mapping
 
 from quorate.runtime.ports import Randomness
 from quorate.runtime.tasks import TaskScope
@@ -21,13 +19,17 @@ from quorate.runtime.transport.link import BulkLink, Link, LinkEvents, PeerLink
 
 
 class PeerLinks:
-    """Keeps a Raft link and a bulk link to every other member."""
+    """Keeps a Raft link and a bulk link to every other member.
+
+    `hello` returns the first message of a new connection.
+    """
 
     def __init__(
-        self, dialer: Dialer, hello: Hello, randomness: Randomness, events: LinkEvents
+        self, dialer: Dialer, hello: Callable[[], Hello], randomness: Randomness, events: LinkEvents
     ) -> None:
         self._dialer = dialer
         self._hello = hello
+        self._node = hello().node_id
         self._randomness = randomness
         self._events = events
         self._scope = TaskScope(events.on_error)
@@ -45,7 +47,7 @@ class PeerLinks:
         wanted = {
             node_id: address
             for node_id, address in sorted(members.items())
-            if node_id != self._hello.node_id
+            if node_id != self._node
         }
         for address in wanted.values():
             split_address(address)
@@ -57,6 +59,12 @@ class PeerLinks:
         for node_id, address in wanted.items():
             if node_id not in self._peers:
                 self._open(node_id, address)
+
+    def reconnect(self) -> None:
+        """Open all links again, so that the members get a new hello."""
+        members = {node_id: link.address for node_id, link in self._peers.items()}
+        self.update({})
+        self.update(members)
 
     def send(self, node_id: int, payload: bytes) -> bool:
         """Send to a member. Return False if the message was dropped.
@@ -108,8 +116,7 @@ class PeerLinks:
         self._peers[node_id] = peer
         self._bulks[node_id] = bulk
         for link in (peer, bulk):
-            hello = msgspec.structs.replace(self._hello, role=link.role)
             link.task = self._scope.spawn(
-                link.run(self._dialer, hello, self._randomness),
+                link.run(self._dialer, self._hello, self._randomness),
                 f"{link.role.name.lower()} link to node {node_id}",
             )

@@ -8,6 +8,7 @@ broken, and says so.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -39,7 +40,9 @@ from quorate.sql.server.functions import add_functions
 from quorate.sql.server.rules import STATE_TABLE
 
 SUFFIX: Final = ".db"
-"""A file's name is the entry whose snapshot it came from, 0 for the first one."""
+NAME_DIGITS: Final = 16
+"""A file's name is a hexadecimal number: 0 for the first one, and higher for each later one."""
+_OWN_NAME: Final = re.compile(r"[0-9a-f]{16}\.db(-wal|-shm|-journal|-base)?(\.unfinished)?")
 STATE_FORMAT: Final = 1
 STATE_KEY: Final = 0
 """The key of the state. Higher ones are those of the clients' sessions."""
@@ -421,10 +424,22 @@ def _read_base(path: str) -> Base:
         return Base()
 
 
+def file_in(directory: str, number: int) -> str:
+    """Return the path of a database's file."""
+    return f"{directory}/{number:0{NAME_DIGITS}x}{SUFFIX}"
+
+
+def next_file(path: str, index: int) -> str:
+    """Return the path for a file that replaces `path`, and comes from a snapshot at `index`."""
+    directory, _, name = path.rpartition("/")
+    # After a recovery, the old name may be above all indexes of the new log.
+    return file_in(directory, max(index, int(name[:NAME_DIGITS], 16) + 1))
+
+
 def newest_file(directory: str) -> str | None:
     """Return the path of the newest database file, and delete what is older or unfinished."""
     make_private_directory(Path(directory))
-    names = sorted(path.name for path in Path(directory).iterdir() if path.is_file())
+    names = sorted(filter(_OWN_NAME.fullmatch, (path.name for path in Path(directory).iterdir())))
     complete = [name for name in names if name.endswith(SUFFIX)]
     for name in names:
         if not complete or not name.startswith(complete[-1]):

@@ -1,0 +1,107 @@
+"""After restarts, changes of members and recoveries, a cluster has all that was written."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+import pytest
+from tests.node.procedures import Cluster, Written, until, with_cluster
+
+from quorate.files.server import departures, garbage, repair
+from quorate.node import hosted_files
+from quorate.runtime.host import raft_group
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every state of a replay is seen, as with a long log. Garbage is deleted at once."""
+    monkeypatch.setattr(raft_group, "APPLY_SLICE_NS", -1)
+    for module in (garbage, repair, hosted_files):
+        monkeypatch.setattr(module, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(departures, "LOOK_SECONDS", 0.5)
+    monkeypatch.setattr(garbage, "GRACE_SECONDS", 0.02)
+    monkeypatch.setattr(garbage, "SWEEP_SECONDS", 0.02)
+
+
+def test_a_restart_after_all_members_were_replaced_deletes_nothing(tmp_path: Path) -> None:
+    async def body(cluster: Cluster) -> None:
+        written = Written(cluster)
+        await written.more()
+        await cluster.add("b")
+        await cluster.remove("a")
+        await cluster.restart("b")
+        await written.check()
+
+    with_cluster(tmp_path, "a", body)
+
+
+def test_a_drained_founder_does_not_bring_back_an_empty_database(tmp_path: Path) -> None:
+    async def body(cluster: Cluster) -> None:
+        written = Written(cluster)
+        await written.more()
+        await cluster.add("b")
+        async with cluster.client() as client:
+            await client.store.place_node(cluster.nodes["a"].status(0).node_id, weight=0)
+            await client.store.transfer_leadership(cluster.nodes["b"].status(0).node_id)
+        copies = tmp_path / "a" / "databases"
+        await until(lambda: not any(each.is_dir() for each in copies.iterdir()))
+        await cluster.restart("a")
+        await written.check()
+        assert not list(copies.glob("*/*.db"))
+
+    with_cluster(tmp_path, "a", body)
+
+
+@pytest.mark.parametrize("snapshot_entries", [5, 10_000])
+def test_members_that_are_added_after_a_recovery_get_all_data(
+    tmp_path: Path, snapshot_entries: int
+) -> None:
+    async def body(cluster: Cluster) -> None:
+        cluster.snapshot_entries = snapshot_entries
+        await cluster.restart("a")
+        written = Written(cluster)
+        await written.more()
+        await cluster.recover("a")
+        for name in "bc":
+            await cluster.add(name)
+        await cluster.remove("a")
+        await written.check()
+
+    with_cluster(tmp_path, "a", body)
+
+
+PROCEDURES = ("add", "add", "remove", "remove", "restart one", "restart all", "recover")
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=pytest.mark.slow if seed < 2 else pytest.mark.soak)
+        for seed in range(12)
+    ],
+)
+def test_drawn_procedures_lose_nothing(tmp_path: Path, seed: int) -> None:
+    chance = Random(seed)
+
+    async def body(cluster: Cluster) -> None:
+        cluster.snapshot_entries = chance.choice([5, 10_000])
+        written, names = Written(cluster), iter("defghijklmnop")
+        await written.more()
+        for _ in range(10):
+            procedure, name = chance.choice(PROCEDURES), chance.choice(cluster.members)
+            print(procedure, name, cluster.members)  # noqa: T201  shown if the test fails
+            if procedure == "add" and len(cluster.members) < 5:
+                await cluster.add(next(names))
+            elif procedure == "remove" and len(cluster.members) > 1:
+                await cluster.remove(name)
+            elif procedure == "recover" and len(cluster.members) == 1:
+                await cluster.recover(name)
+            else:
+                await cluster.restart(name if procedure == "restart one" else cluster.members)
+            if chance.random() < 0.7:
+                await written.check()
+                await written.more()
+        await written.check()
+
+    with_cluster(tmp_path, chance.choice(["a", "abc"]), body)
