@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from random import Random
 
+import uvloop
+
 from quorate import AsyncClient
 from quorate.cli.local_cluster import free_ports
 from quorate.dht.server.service import MapTuning
@@ -173,7 +175,8 @@ def with_cluster(
         finally:
             await cluster.stop(list(cluster.nodes))
 
-    asyncio.run(run())
+    # As nodes do. The stock loop also leaks a socket that is accepted while its server closes.
+    uvloop.run(run())
 
 
 class Written:

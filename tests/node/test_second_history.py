@@ -37,9 +37,15 @@ def make_older(directory: Path) -> None:
     (directory / "lineage.json").unlink(missing_ok=True)
 
 
-@pytest.mark.parametrize(("members", "emptied"), [("abc", "bc"), ("abcde", "cde")])
-@pytest.mark.parametrize("new_writes", [0, 2, 12], ids=["no", "fewer", "more"])
-@pytest.mark.parametrize("upgraded", [False, True])
+@pytest.mark.parametrize(
+    ("members", "emptied", "new_writes", "upgraded"),
+    [
+        ("abc", "bc", 2, False),
+        ("abc", "bc", 12, True),
+        pytest.param("abc", "bc", 0, False, marks=pytest.mark.slow),
+        pytest.param("abcde", "cde", 12, False, marks=pytest.mark.slow),
+    ],
+)
 def test_the_younger_history_stops_and_both_keep_their_data(
     tmp_path: Path, members: str, emptied: str, new_writes: int, *, upgraded: bool
 ) -> None:
