@@ -299,3 +299,14 @@ def test_a_damaged_chunk_stays_until_a_whole_copy_replaces_it(store: ChunkStore)
         assert await read(service, 0, 2 * PIECE) == DATA[: 2 * PIECE]
 
     asyncio.run(run())
+
+
+def test_a_late_chunk_does_not_put_the_other_chunks_of_its_file_at_risk(store: ChunkStore) -> None:
+    async def body() -> None:
+        service = FileService(store, lambda _: Here())
+        await ask(service, write(0, b"first", ends=True))
+        service.unpublished.clear()  # its name is published
+        await ask(service, WriteChunk(1, FILE, 1, 0, sums_of(b"late"), True, 1, 1, b"late"))
+        assert not service.unpublished
+
+    asyncio.run(body())

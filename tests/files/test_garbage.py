@@ -12,7 +12,7 @@ import quorate
 from quorate.errors import PathExists, Unavailable
 from quorate.files.client import writers
 from quorate.files.client.files import Files
-from quorate.files.entries import ENTRIES, ROOT, key_of
+from quorate.files.entries import ENTRIES, ROOT, WRITERS, key_of
 from quorate.files.memory import LocalRouter
 from quorate.files.server import garbage
 from quorate.files.server.chunk_store import Claim
@@ -222,5 +222,28 @@ def test_a_late_request_for_a_copy_does_not_delete_a_chunk_that_is_needed() -> N
         assert await copies.fetch((extent.id, 0), 2, Claim(0, version, key_of(ROOT, "a")))
         await kept(1)
         assert await files.read("b") == b"1"
+
+    with_files(body)
+
+
+def test_a_file_that_is_published_just_before_a_sweep_keeps_its_bytes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A compaction makes the node sweep instead of following the changes."""
+    monkeypatch.setattr(writers, "PERMIT_SECONDS", 0.01)
+
+    async def body(files: Files, kept: Kept) -> None:
+        store = files.access.tree.store
+        writer = files.writer("a")
+        await writer.write(b"1")
+        await writer.finish()
+        await kept(1)
+        await writer.publish()
+        await store.compact(await store.put(b"other", b""))
+        async with asyncio.timeout(20):
+            while (await store.range(prefix_range(WRITERS))).count:  # noqa: ASYNC110  as above
+                await asyncio.sleep(0.001)
+        await kept(1)
+        assert await files.read("a") == b"1"
 
     with_files(body)

@@ -16,7 +16,7 @@ from quorate import AsyncClient
 from quorate.cli.local_cluster import free_ports
 from quorate.dht.server.service import MapTuning
 from quorate.engines.cluster import ClusterStore
-from quorate.errors import MembershipRefused
+from quorate.errors import MembershipRefused, OutcomeUnknown
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
 from quorate.node.recovery import begin_new_cluster, read_stopped_node
@@ -94,9 +94,9 @@ class Cluster:
 
     async def add(self, name: str) -> None:
         member = Member(next(self._identifiers), name, self.address(name))
-        await self._change(AddLearner(member))
+        await self._change(AddLearner(member), name, "learner")
         await self.start(name)
-        await self._change(Promote(member.id))
+        await self._change(Promote(member.id), name, "voter")
         self.members.append(name)
         await self.moved()
 
@@ -107,7 +107,7 @@ class Cluster:
             await store.place_node(identifier, weight=0)
         await until(lambda: not any(each.ring.may_hold(identifier) for each in self.nodes.values()))
         await self.moved()
-        await self._change(Remove(identifier))
+        await self._change(Remove(identifier), name, None)
         self.members.remove(name)
         await self.lose(name)
 
@@ -144,16 +144,20 @@ class Cluster:
             )
 
         await until(lambda: self.failures() or all(map(is_moved, self.nodes.values())))
-        assert not self.failures()
+        assert not self.failures(), self.failures()
 
     def failures(self) -> list[BaseException]:
         return [each.failed.result() for each in self.nodes.values() if each.failed.done()]
 
-    async def _change(self, change: Change) -> None:
+    async def _change(self, change: Change, name: str, part: str | None) -> None:
+        """Retry a change until a member has this part: it may be refused, or meet an election."""
         async with self._store() as store, asyncio.timeout(TIMEOUT_SECONDS):
             while True:
-                with contextlib.suppress(MembershipRefused):
+                with contextlib.suppress(MembershipRefused, OutcomeUnknown):
                     return await store.change_members(change)
+                parts = {each.name: each.part for each in (await store.members()).members}
+                if parts.get(name) == part:
+                    return None
                 await asyncio.sleep(0.02)
 
     @contextlib.asynccontextmanager
@@ -171,7 +175,7 @@ def with_cluster(
         try:
             await cluster.start(founders)
             await body(cluster)
-            assert not cluster.failures()
+            assert not cluster.failures(), cluster.failures()
         finally:
             await cluster.stop(list(cluster.nodes))
 

@@ -65,6 +65,7 @@ class HostedMaps:
         self._storage: LoggedStorage | None = None
         self._maps: MapService | None = None
         self._retry: asyncio.TimerHandle | None = None
+        self._closed = False
         self._trouble = "the cluster has not placed its maps yet: try again"
         """Why clients have to wait for the maps."""
         self.on_begun: Callable[[MapService], None] = lambda _: None
@@ -79,6 +80,8 @@ class HostedMaps:
 
         If the disk is full, they start once it has space again.
         """
+        if self._closed:
+            return
         if self._maps is None:
             try:
                 self._maps = self._begin()
@@ -119,6 +122,7 @@ class HostedMaps:
 
     async def close(self) -> None:
         """Stop the maps and close their storage."""
+        self._closed = True
         if self._retry is not None:
             self._retry.cancel()
         if self._maps is not None:

@@ -142,6 +142,10 @@ class ChunkStore(abc.ABC):
         key = _key(file, chunk)
         return key not in self._damaged and self._table.get(key) is not None
 
+    def has_any(self, file: bytes) -> bool:
+        """Return whether the table lists a chunk of a file."""
+        return bool(self._table.scan(_key(file, 0), _key(file, CHUNKS_MAX), 1))
+
     def mark_damaged(self, file: bytes, chunk: int) -> None:
         """Count a chunk as missing until a good copy replaces it.
 

@@ -63,8 +63,8 @@ class Copies:
 
     async def fetch(self, place: Place, source: int, claim: Claim) -> bool:
         """Get a chunk from another node. Return whether it is here then."""
+        self._service.unpublished[place[0]] = claim
         if self._service.store.has(*place):
-            self._service.unpublished[place[0]] = claim
             return True
         offset = 0
         piece = await self._piece(place, source, offset)

@@ -141,6 +141,10 @@ class Garbage:
             seen = changes[-1].mod_revision
         del pin
         self._seen = machine.revision
+        # `_follow` will not see what was published before the end of this sweep.
+        for waiting in (self._service.unpublished, self._waiting):
+            for file in needed.intersection(waiting):
+                del waiting[file]
         suspects, self._suspects = self._suspects, {}
         self._drop_unclaimed(file for file in suspects if file not in needed)
         for count, stored in enumerate(self._service.store.stored(), 1):

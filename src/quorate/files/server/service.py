@@ -134,13 +134,12 @@ class FileService:
 
         For the last piece that means that the whole chunk is on disk.
         """
+        # A piece that comes late must neither put a published file at risk nor damage a chunk.
+        if place[0] in self.unpublished or not self.store.has_any(place[0]):
+            self.unpublished[place[0]] = claim
         if place not in self._unfinished and self.store.has(*place):
-            # A piece that comes late must neither damage the chunk nor put its file at risk.
-            if place[0] in self.unpublished:
-                self.unpublished[place[0]] = claim
             done(None)
             return
-        self.unpublished[place[0]] = claim
         if ends and not offset and len(data) <= BLOCK_BYTES:
             self.add(*place, Row(len(data), claim, sums, data), done)
             return
