@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import ast
+import os
+import re
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -35,6 +38,30 @@ def functions() -> Iterator[tuple[str, ast.FunctionDef | ast.AsyncFunctionDef]]:
         for node in nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 yield name, node
+
+
+def project_files() -> list[Path]:
+    """Return the tracked files. In a copy without Git: all but those in the tools' directories."""
+    root = Path(__file__).parents[1]
+    if (root / ".git").exists() and shutil.which("git"):
+        listed = subprocess.run(
+            ["git", "ls-files", "-z"], cwd=root, capture_output=True, check=False
+        )
+        if listed.stdout:
+            return [root / os.fsdecode(name) for name in listed.stdout.split(b"\0")]
+    found: list[Path] = []
+    for directory, inner, names in os.walk(root):
+        inner[:] = [name for name in inner if name == ".ci" or not name.startswith((".", "__"))]
+        found += (Path(directory, name) for name in names)
+    return found
+
+
+def test_no_file_has_merge_conflict_markers() -> None:
+    # Not the line of equal signs, which also underlines headings.
+    marker = re.compile(rb"^(<{7}|>{7}|\|{7})( |\r?$)", re.MULTILINE)
+    files = [path for path in project_files() if path.is_file()]
+    assert Path(__file__) in files
+    assert not [str(path) for path in files if marker.search(path.read_bytes())]
 
 
 def test_a_function_fits_a_screen() -> None:

@@ -48,6 +48,16 @@ def test_help_says_what_a_command_does_with_an_example(parser: argparse.Argument
 
 
 @pytest.mark.parametrize("parser", PARSERS)
+def test_every_command_and_subcommand_prints_its_help(
+    parser: argparse.ArgumentParser, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for option in ("--help", "-h"):
+        with pytest.raises(SystemExit, match=r"^0$"):
+            here(capsys, *parser.prog.split()[1:], option)
+        assert capsys.readouterr() == (parser.format_help(), "")
+
+
+@pytest.mark.parametrize("parser", PARSERS)
 def test_the_reference_names_every_command_and_option(parser: argparse.ArgumentParser) -> None:
     text = REFERENCE.read_text()
     assert parser.prog in text

@@ -181,6 +181,8 @@ def run_while_held(
     """
     arguments, command = split_command(arguments)
     if not command:
+        if {"-h", "--help"}.intersection(arguments):
+            parser.parse_args(["--help"])
         parser.error(
             f'write "--" before the command to run: {parser.prog} NAME -- COMMAND ARGUMENT...'
         )
