@@ -342,7 +342,7 @@ def test_the_url_of_a_directory_names_the_database(tmp_path: Path) -> None:
     ("url", "reason"),
     [
         ("shop.db", "is no URL of a database"),
-        ("quorate://me:secret@127.0.0.1:7400", "^'quorate://127.0.0.1:7400' names no database"),
+        ("quorate://me:secret@127.0.0.1:7400", "^'quorate://me@127.0.0.1:7400' names no database"),
         ("memory:a/b?mode=ro", "unknown option 'mode'"),
     ],
 )

@@ -18,6 +18,7 @@ from quorate.client.async_client import parse_addresses, resolve_url
 from quorate.doctor.examination import examine_cluster, examine_node
 from quorate.doctor.finding import Finding, State, problem
 from quorate.errors import ConfigurationError
+from quorate.store.credentials import without_password
 
 SCHEME = "quorate://"
 
@@ -52,7 +53,9 @@ async def _examine(parsed: argparse.Namespace) -> list[Finding]:
     if parsed.url or not (parsed.config or parsed.name or parsed.data_dir):
         url = resolve_url(parsed.url)
         if not url.startswith(SCHEME):
-            raise ConfigurationError(f"{url} is not a cluster: write {SCHEME}host:port,...")
+            raise ConfigurationError(
+                f"{without_password(url)} is not a cluster: write {SCHEME}host:port,..."
+            )
         return await examine_cluster(
             parse_addresses(url.removeprefix(SCHEME).rpartition("@")[2]), tls_of(parsed)
         )

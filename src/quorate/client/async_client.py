@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import socket
 from collections.abc import Callable
 from importlib import import_module
@@ -45,7 +44,7 @@ from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.accounts import Accounts, HasAccounts
 from quorate.store.arguments import checked, checked_when_made
 from quorate.store.connection import HasConnection
-from quorate.store.credentials import Credentials
+from quorate.store.credentials import Credentials, without_password
 from quorate.store.home import Home
 from quorate.store.port import Store
 
@@ -407,11 +406,6 @@ def resolve_url(url: str | None) -> str:
     return url or os.environ.get("QUORATE_URL") or DEFAULT_URL
 
 
-def without_password(url: str) -> str:
-    """Return a URL without its password, to show it."""
-    return re.sub(r"://([^:@/]*):[^@/]*@", r"://\1@", url)
-
-
 def open_store(
     url: str,
     *,
@@ -456,8 +450,8 @@ def open_store(
         )
         return in_nodes
     raise InvalidRequest(
-        f"{url!r} names no engine: use memory:, file:PATH, quorate://host:port,host:port, "
-        "etcd://host:port or zookeeper://host:port/root"
+        f"{without_password(url)!r} names no engine: use memory:, file:PATH, "
+        "quorate://host:port,host:port, etcd://host:port or zookeeper://host:port/root"
     )
 
 
@@ -503,6 +497,6 @@ def parse_addresses(text: str, default_port: int = DEFAULT_PORT) -> list[str]:
         if not colon:
             host, port = part, str(default_port)
         if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            raise InvalidRequest(f"{part!r} is not an address: write host:port")
+            raise InvalidRequest(f"{without_password(part)!r} is not an address: write host:port")
         addresses.append(f"{host}:{port}")
     return addresses

@@ -25,6 +25,7 @@ from quorate.sorting.open_files import descriptor_of, open_file
 from quorate.sorting.pool import StoppedError
 from quorate.sorting.report import OnProgress, SortReport
 from quorate.sorting.workspace import MANIFEST, manifest_of
+from quorate.store.credentials import without_password
 
 BLOCK_BYTES: Final = 1 << 20
 SortTo = Callable[[str], SortReport]
@@ -160,7 +161,7 @@ def _scratch_directory(address: str) -> Iterator[Path]:
         yield directory
     except BlockingIOError:
         raise ConfigurationError(
-            f"another sort is writing {address}: wait for it, or name another output"
+            f"another sort is writing {without_password(address)}: wait for it, or name another output"
         ) from None
     finally:
         os.close(descriptor)

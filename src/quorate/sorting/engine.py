@@ -17,7 +17,7 @@ from quorate.sorting.plan import Plan
 from quorate.sorting.pool import Pool
 from quorate.sorting.tasks import Answer, SortRun, Task
 from quorate.sorting.workspace import Workspace
-from quorate.store.credentials import Credentials
+from quorate.store.credentials import Credentials, without_password
 
 LOCAL: Final = "local"
 CLUSTER: Final = "quorate://"
@@ -30,6 +30,10 @@ class Cluster(msgspec.Struct, frozen=True):
     url: str
     tls: TlsConfig | None = None
     credentials: Credentials | None = None
+
+    def __repr__(self) -> str:
+        url = without_password(self.url)
+        return f"Cluster(url={url!r}, tls={self.tls!r}, credentials={self.credentials!r})"
 
 
 class Workers(Protocol):
@@ -67,8 +71,8 @@ def parse_engine(engine: Engine) -> Engine:
     if SYSTEMS.fullmatch(engine):
         return engine
     raise ConfigurationError(
-        f"{engine!r} is not an engine: use {LOCAL}, {CLUSTER}HOST:PORT, dask://HOST:PORT, ray or "
-        "spark"
+        f"{without_password(engine)!r} is not an engine: use {LOCAL}, {CLUSTER}HOST:PORT, "
+        "dask://HOST:PORT, ray or spark"
     )
 
 

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, Final, cast
 
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
 from quorate.sorting.plan import Input
+from quorate.store.credentials import without_password
 
 ADDRESS: Final = re.compile(r"[a-z][a-z0-9+.-]+://", re.IGNORECASE)
 IDENTITY: Final = ("ETag", "etag", "LastModified", "mtime", "updated", "last_modified", "created")
@@ -95,7 +96,9 @@ def upload(output: Path, address: str, on_done: Callable[[int], None]) -> None:
         _naming_address(address, system.put_file)(str(file), target, callback=callback)
         size = _naming_address(address, system.info)(target)["size"]
         if size != file.stat().st_size:
-            raise SortFailed(f"{address} has {size:,} bytes instead of {file.stat().st_size:,}")
+            raise SortFailed(
+                f"{without_password(address)} has {size:,} bytes instead of {file.stat().st_size:,}"
+            )
     if output.is_dir():
         system.invalidate_cache()
         names = {file.name for file in files}
@@ -117,12 +120,14 @@ def _system(address: str) -> tuple[Any, str]:
         core = importlib.import_module("fsspec.core")
     except ImportError as error:
         raise ConfigurationError(
-            f"{address} needs fsspec: pip install 'quorate[sort,fsspec]'"
+            f"{without_password(address)} needs fsspec: pip install 'quorate[sort,fsspec]'"
         ) from error
     try:
         system, path = core.url_to_fs(address)
     except Exception as error:  # each file system has its own errors
-        raise ConfigurationError(f"{address} can't be reached: {error}") from error
+        raise ConfigurationError(
+            _hidden(address, f"{address} can't be reached: {error}")
+        ) from error
     return system, path
 
 
@@ -133,6 +138,13 @@ def _naming_address(address: str, function: Callable[..., Any]) -> Callable[...,
         try:
             return function(*arguments, **named)
         except Exception as error:  # each file system has its own errors
-            raise InvalidRequest(f"{address}: {type(error).__name__}: {error}") from error
+            raise InvalidRequest(
+                _hidden(address, f"{address}: {type(error).__name__}: {error}")
+            ) from error
 
     return call
+
+
+def _hidden(address: str, message: str) -> str:
+    """Return a message without the password of an address, which a library's error may repeat."""
+    return message.replace(address, without_password(address))

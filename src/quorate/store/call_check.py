@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.errors import InvalidRequest
+from quorate.store.credentials import without_password
 from quorate.store.home import Home
 
 SHOWN: Final = 60
@@ -72,7 +73,7 @@ class CallCheck:
                 home.check()
 
     def _refusal(self, parameter: Parameter, value: object) -> InvalidRequest:
-        text = repr(value)
+        text = without_password(repr(value)) if parameter.name == "url" else repr(value)
         shown = text if len(text) <= SHOWN else f"{text[:SHOWN]}..."
         return InvalidRequest(
             f"{self._name}(): {parameter.name} must be {parameter.kind}, not {shown}"

@@ -1,8 +1,9 @@
-"""A client's login: user and password, or a token."""
+"""A client's login: user and password, or a token. Hides passwords in URLs."""
 
 from __future__ import annotations
 
 import os
+import re
 
 import msgspec
 
@@ -27,6 +28,10 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
         # Passwords and tokens must not get into logs or tracebacks.
         return f"Credentials(user={self.user!r})" if self.user else "Credentials(token=...)"
 
+    def __rich_repr__(self) -> list[tuple[str, str]]:
+        # Rich, which prints tracebacks with their variables, prefers this to `repr`.
+        return [("user", self.user)]
+
     @classmethod
     def of_environment(cls) -> Credentials | None:
         """Read QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN; None if neither is set."""
@@ -34,3 +39,16 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
         if not user and not token:
             return None
         return cls(user=user, password=os.environ.get("QUORATE_PASSWORD", ""), token=token)
+
+
+def without_password(url: str) -> str:
+    """Return a URL without its password, to show it. The URL may be malformed.
+
+    A password may contain any character, so it reaches up to the last "@".
+    """
+    login, _, hosts = url.rpartition("@")
+    if login and not re.match(r"(file|memory):(?!//[^/])", url):
+        scheme = re.match(r"[^:]*://", login)
+        start = scheme.end() if scheme else 0
+        url = f"{login[:start]}{login[start:].partition(':')[0]}@{hosts}"
+    return re.sub(r"([?&;]password=).*", r"\1...", url, flags=re.IGNORECASE | re.DOTALL)

@@ -13,6 +13,7 @@ import msgspec
 
 from quorate.errors import InvalidRequest, ServiceRefused
 from quorate.runtime.ports import Randomness
+from quorate.store.credentials import without_password
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.functions import (
     Function,
@@ -93,7 +94,8 @@ def target_of(function: Function | str) -> str:
     if not isinstance(function, str):
         return path_of(function)
     if not is_url(function):
-        raise InvalidRequest(f"{function!r} is neither a function nor the http:// URL of a service")
+        shown = without_password(function)
+        raise InvalidRequest(f"{shown!r} is neither a function nor the http:// URL of a service")
     return function
 
 

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
+from quorate.store.credentials import without_password
 from quorate.transactions.call import Call
 from quorate.transactions.tracing import span, trace_headers
 
@@ -37,17 +38,19 @@ class Services:
         Raises ServiceRefused, and ServiceFailed if it may have acted.
         """
         http = import_module("aiohttp")  # most transactions call no service
+        shown = without_password(url)
         if len(arguments) > 1:
-            raise InvalidRequest(f"{url} gets one argument as JSON, not {len(arguments)}")
+            raise InvalidRequest(f"{shown} gets one argument as JSON, not {len(arguments)}")
         self._session = self._session or http.ClientSession()
         value = arguments[0] if arguments else None
-        with span(call, url):
+        with span(call, shown):
             headers = {**call.headers, **trace_headers()}
             try:
                 async with self._session.post(url, json=value, headers=headers) as response:
-                    return await _result(url, response)
+                    return await _result(shown, response)
             except (http.ClientError, ValueError) as error:
-                raise ServiceFailed(f"{url} gave no valid answer: {error!r}") from error
+                cause = repr(error).replace(url, shown)
+                raise ServiceFailed(f"{shown} gave no valid answer: {cause}") from error
 
     async def close(self) -> None:
         """Close the connections."""
