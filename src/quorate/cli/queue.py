@@ -8,7 +8,7 @@ import sys
 
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser
-from quorate.cli.run_command import RunningCommand, split_command
+from quorate.cli.run_command import EXIT_LOST, SupervisedCommand, split_command
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.recipes import Element
@@ -129,9 +129,12 @@ async def _take(client: AsyncClient, arguments: argparse.Namespace, command: lis
 
 async def _work(command: list[str], element: Element) -> None:
     environment = {"QUORATE_FENCING_TOKEN": str(element.token)}
-    running = await RunningCommand.start(command, environment, given=True)
-    code = running if isinstance(running, int) else await running.wait(element.value)
-    if not isinstance(running, int) and running.stopped:
+    running = SupervisedCommand(command, environment, element)
+    code = await running.run(element.value)
+    if element.lost:
+        print("quorate: the element was lost, so the command was stopped", file=sys.stderr)
+        raise _CommandStopped(EXIT_LOST)
+    if running.stopped:
         raise _CommandStopped(code)
     if code:
         raise _CommandFailed(code)

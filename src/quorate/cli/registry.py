@@ -15,7 +15,7 @@ from quorate.cli.options import (
     add_connection,
     new_parser,
 )
-from quorate.cli.run_command import RunningCommand, split_command
+from quorate.cli.run_command import SupervisedCommand, split_command
 from quorate.client.async_client import AsyncClient
 from quorate.recipes import Instance
 
@@ -115,8 +115,7 @@ async def _register(client: AsyncClient, arguments: argparse.Namespace, command:
         arguments.address, metadata=metadata, weight=arguments.weight
     ) as own:
         names = {"QUORATE_SERVICE": arguments.name, "QUORATE_INSTANCE": own.id}
-        running = await RunningCommand.start(command, names)
-        return running if isinstance(running, int) else await running.wait()
+        return await SupervisedCommand(command, names).run()
 
 
 def _line(instance: Instance) -> str:

@@ -1,44 +1,38 @@
 """Runs the command after "--" as a process, also while a lock or another claim is held.
 
 A command that runs under a claim finds the fencing token in QUORATE_FENCING_TOKEN. If the claim is
-lost, the command gets SIGTERM, and SIGKILL after `LOST_SECONDS`.
+lost, the command gets SIGTERM, and SIGKILL after `supervisor.LOST_SECONDS`.
 
-Law: the command never outlives the claim. SIGTERM, SIGHUP and SIGINT go to the command, and the
-claim is released when it has ended. If this process is killed, Linux kills the command, too.
+Invariant: no process of the command outlives the claim. They all run below a `supervisor`, which
+ends when the last of them has. Signals are passed on to them, and the claim is released afterwards.
+If this process is killed, or suspended until the claim expires, the supervisor ends them.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import ctypes
 import os
 import signal
 import sys
-from asyncio.subprocess import PIPE, Process
+from asyncio.subprocess import PIPE
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
+from quorate.cli import supervisor
 from quorate.cli.connection import with_client
 from quorate.cli.options import DEADLINE_SECONDS, add_cluster, new_parser
 from quorate.client.async_client import AsyncClient
 from quorate.errors import LockTimeout
 from quorate.recipes import Claim, HeldLock
+from quorate.recipes.leases import MARGIN, Hold
 
 EXIT_LOST: Final = 75
 """The claim was lost. The other codes are those of shells."""
-EXIT_NOT_FOUND: Final = 127
-EXIT_NOT_RUN: Final = 126
-LOST_SECONDS: Final = 2.0
-"""How long a command may take to end once its claim is lost: another client may have it."""
 GRACE_SECONDS: Final = 8.0
 """How long a command may take to end after a signal. Docker kills everything after ten."""
-LOOK_SECONDS: Final = 0.05
-SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
-PARENT_DEATH_SIGNAL: Final = 1
-"""An option of Linux's prctl(2)."""
-_prctl: Final = ctypes.CDLL(None).prctl
+SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)
 
 
 def split_command(arguments: list[str]) -> tuple[list[str], list[str]]:
@@ -49,97 +43,97 @@ def split_command(arguments: list[str]) -> tuple[list[str], list[str]]:
     return arguments[:place], arguments[place + 1 :]
 
 
-class RunningCommand:
-    """A command that runs. It gets the signals that this process gets."""
+class SupervisedCommand:
+    """A command, which gets the signals that this process gets. It is stopped if `hold` is lost."""
 
-    def __init__(self, process: Process) -> None:
-        self._process = process
-        self._kill: asyncio.TimerHandle | None = None
+    def __init__(
+        self, command: list[str], environment: Mapping[str, str], hold: Hold | None = None
+    ) -> None:
+        self._command = command
+        self._environment = {**os.environ, **environment}
+        self._hold = hold
+        self._orders = -1
+        self._shares_group = False
         self.stopped = False
         """Whether it was asked to end."""
 
-    @classmethod
-    async def start(
-        cls, command: list[str], environment: Mapping[str, str], *, given: bool = False
-    ) -> RunningCommand | int:
-        """Start a command. If it can't be started, print why and return a shell's exit code.
+    async def run(self, given: bytes | None = None) -> int:
+        """Run it until all of its processes have ended, and return its exit code as shells do.
 
-        With `given`, `wait` writes to its standard input.
+        `given` is written to its standard input.
         """
-        try:
-            process = await asyncio.create_subprocess_exec(
-                *command,
-                env={**os.environ, **environment},
-                stdin=PIPE if given else None,
-                preexec_fn=_prepare,
-            )
-        except OSError as error:
-            print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr)
-            return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_RUN
-        return cls(process)
-
-    async def wait(self, given: bytes | None = None) -> int:
-        """Wait until the command has ended, and return its exit code as shells do."""
         loop = asyncio.get_running_loop()
-        heeded = [each for each in SIGNALS if signal.getsignal(each) is not signal.SIG_IGN]
-        for number in heeded:
-            loop.add_signal_handler(number, self._pass_on, number)
-        try:
-            await self._process.communicate(given)
-            if self.stopped:
-                await self._end_children()
-        finally:
-            if self._kill is not None:
-                self._kill.cancel()
-            for number in heeded:
-                loop.remove_signal_handler(number)
-        code = self._process.returncode or 0
-        return code if code >= 0 else 128 - code
+        with ExitStack() as stack:
+            orders, self._orders = os.pipe()
+            stack.callback(os.close, orders)
+            stack.callback(os.close, self._orders)
+            os.set_blocking(self._orders, False)
+            for number in SIGNALS:
+                if signal.getsignal(number) is not signal.SIG_IGN:
+                    loop.add_signal_handler(number, self._pass_on, number)
+                    stack.callback(loop.remove_signal_handler, number)
+            if self._hold is not None:
+                stack.callback(asyncio.ensure_future(self._watch(self._hold)).cancel)
+            # If the supervisor is killed, its orphans come here.
+            others = supervisor.descendants()
+            supervisor.adopt_orphans(enabled=True)
+            stack.callback(supervisor.adopt_orphans, enabled=False)
+            code = await self._supervise(orders, given)
+            if code < 0:
+                await _kill_orphans(others)
+            return supervisor.exit_code(code)
 
-    def end(self, number: signal.Signals, seconds: float) -> None:
-        """Send a signal, and kill the command if it has not ended some seconds later."""
+    async def _supervise(self, orders: int, given: bytes | None) -> int:
+        # Only the terminal's foreground group may read from it, and gets Ctrl-C and Ctrl-Z.
+        group = os.getpgrp() if given is None and os.isatty(0) else 0
+        os.set_inheritable(orders, True)  # noqa: FBT003  it takes no keyword
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-I", "-S", supervisor.__file__, str(orders), str(group)),
+            *self._command,
+            env=self._environment,
+            stdin=None if given is None else PIPE,
+            close_fds=False,
+        )
+        self._shares_group = bool(group)
+        await process.communicate(given)
+        return process.returncode or 0
+
+    async def _watch(self, hold: Hold) -> None:
+        """Tell the supervisor when the claim expires, and stop the command if it is lost."""
+        # The client distrusts a lease this much before its end, so it usually acts first.
+        margin = hold.lease.ttl * MARGIN
+        while not hold.lost:
+            self._order(0, hold.remaining + margin / 2)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(margin / 4):
+                    await hold.wait_lost()
         self.stopped = True
-        self._send(number)
-        if self._kill is None:
-            loop = asyncio.get_running_loop()
-            self._kill = loop.call_later(seconds, self._send, signal.SIGKILL)
+        self._order(signal.SIGTERM, supervisor.LOST_SECONDS)
 
     def _pass_on(self, number: signal.Signals) -> None:
-        if number is signal.SIGINT and _has_terminal():
-            # Ctrl-C went to the command as well: only wait for it.
-            self.stopped = True
-            return
-        self.end(number, GRACE_SECONDS)
+        self.stopped = True
+        # Ctrl-C went to the command as well: only wait for it.
+        if not (number is signal.SIGINT and self._shares_group and _is_in_foreground()):
+            self._order(number, GRACE_SECONDS)
 
-    def _send(self, number: signal.Signals) -> None:
-        with suppress(ProcessLookupError):
-            if _has_terminal():
-                os.kill(self._process.pid, number)
-            else:
-                os.killpg(self._process.pid, number)
-
-    async def _end_children(self) -> None:
-        """Wait for the processes that the command started, and kill those that don't end."""
-        if _has_terminal():
-            return
-        deadline = asyncio.get_running_loop().time() + LOST_SECONDS
-        with suppress(ProcessLookupError):
-            while True:
-                late = asyncio.get_running_loop().time() > deadline
-                os.killpg(self._process.pid, signal.SIGKILL if late else 0)
-                await asyncio.sleep(LOOK_SECONDS)
+    def _order(self, number: int, seconds: float) -> None:
+        with suppress(BlockingIOError):  # the supervisor is suspended, and the pipe is full
+            os.write(self._orders, b"%d %f\n" % (number, supervisor.now() + seconds))
 
 
-def _has_terminal() -> bool:
-    """Return True if a person at a terminal sees the command, which then shares our signals."""
-    return sys.stdin is not None and sys.stdin.isatty()
+async def _kill_orphans(others: Mapping[int, bool]) -> None:
+    """Kill what a dead supervisor has left: all descendants but `others` and their children."""
+    while not all((left := supervisor.descendants(without=others)).values()):
+        supervisor.send(left, signal.SIGKILL)
+        await asyncio.sleep(supervisor.POLL_SECONDS)
 
 
-def _prepare() -> None:
-    """Prepare the new process. Without a terminal, its children can be signalled together."""
-    _prctl(PARENT_DEATH_SIGNAL, signal.SIGKILL)
-    if not os.isatty(0):
-        os.setpgid(0, 0)
+def _is_in_foreground() -> bool:
+    """Return True if this process gets the signals of the keys of a terminal."""
+    try:
+        return os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return False
 
 
 def held_command_parser(
@@ -206,17 +200,7 @@ async def _run_held(
     kind: str, held: HeldLock, command: list[str], variables: Mapping[str, str]
 ) -> int:
     environment = {**variables, "QUORATE_FENCING_TOKEN": str(held.token)}
-    running = await RunningCommand.start(command, environment)
-    if isinstance(running, int):
-        return running
-    lost = asyncio.ensure_future(held.wait_lost())
-    lost.add_done_callback(
-        lambda done: None if done.cancelled() else running.end(signal.SIGTERM, LOST_SECONDS)
-    )
-    try:
-        code = await running.wait()
-    finally:
-        lost.cancel()
+    code = await SupervisedCommand(command, environment, held).run()
     if held.lost:
         message = f"quorate: the {kind} {held.name!r} was lost, so the command was stopped"
         print(message, file=sys.stderr)
