@@ -46,8 +46,9 @@ def sort_inline(
     inputs = [input_of(name, kind) for name in names]
     room = 1 << 20
     workers = LastFirst(room)
+    template = b""
     if isinstance(kind, Columns):
-        kind, inputs = surveyed(kind, inputs, workers)
+        kind, inputs, template = surveyed(kind, inputs, workers)
     plan = Plan(
         format=kind,
         inputs=tuple(inputs),
@@ -57,6 +58,7 @@ def sort_inline(
         samples=samples,
         heading=output_heading(names[0], kind),
         unique=unique,
+        template=template,
     )
     workspace = Workspace(str(output))
     workspace.begin(plan, plan.size)

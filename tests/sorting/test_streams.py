@@ -17,6 +17,7 @@ from tests.cli.commands import here
 
 import quorate
 from quorate.errors import ConfigurationError, DiskFull
+from quorate.sorting import generate_records
 
 COMMAND = [sys.executable, "-m", "quorate", "sort"]
 
@@ -128,3 +129,22 @@ def test_options_of_lines_work_for_files_with_columns(
     assert here(capfd, "sort", "-rn", "--key", "b", str(path)).out == "a,b\n1,10\n2,9\n"
     assert here(capfd, "sort", "-r", "--key", "b:desc", str(path)).out == "a,b\n2,9\n1,10\n"
     assert "-f, -V and -b are for lines" in here(capfd, "sort", "-f", "--key", "b", str(path)).error
+
+
+@pytest.mark.parametrize("name", ["link", "/dev/./stdout", "/proc/thread-self/fd/1", "all"])
+def test_a_file_that_standard_output_appends_to_is_never_replaced(
+    tmp_path: Path, name: str
+) -> None:
+    (tmp_path / "in").write_text("b\na\n")
+    (tmp_path / "all").write_text("before\n")
+    (tmp_path / "link").symlink_to("/dev/stdout")
+    with (tmp_path / "all").open("a") as file:
+        subprocess.run([*COMMAND, "in", "-o", name], stdout=file, cwd=tmp_path, check=True)
+    assert (tmp_path / "all").read_text() == "before\na\nb\n"
+
+
+def test_records_are_appended_to_an_open_file(tmp_path: Path) -> None:
+    (tmp_path / "all").write_text("before")
+    with (tmp_path / "all").open("a") as file:
+        assert generate_records(f"/dev/fd/{file.fileno()}", 2) == 200
+    assert (tmp_path / "all").stat().st_size == 206

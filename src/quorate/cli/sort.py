@@ -47,6 +47,7 @@ from quorate.sorting import (
 from quorate.sorting.engine import LOCAL, Cluster, Engine, parse_engine
 from quorate.sorting.formats import Format
 from quorate.sorting.line_keys import parse_line_key
+from quorate.sorting.open_files import is_standard_output
 from quorate.sorting.report import OnProgress, SortReport
 
 FORMATS: Final = ("lines", "records", "csv", "jsonl", "parquet", "arrow")
@@ -146,7 +147,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _sort(inputs: list[str], parsed: argparse.Namespace) -> int:
-    output = STDOUT if parsed.output == "-" else parsed.output
+    output = STDOUT if parsed.output == "-" or is_standard_output(parsed.output) else parsed.output
     # Nothing else may stand between the sorted rows.
     printed = sys.stderr if output == STDOUT else sys.stdout
     try:

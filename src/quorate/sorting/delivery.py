@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
 from quorate.sorting.file_systems import remove, upload
-from quorate.sorting.open_files import descriptor_of, open_file
+from quorate.sorting.open_files import is_open_file, is_standard_output, open_file
 from quorate.sorting.pool import StoppedError
 from quorate.sorting.report import OnProgress, SortReport
 from quorate.sorting.workspace import MANIFEST, manifest_of
@@ -40,11 +40,11 @@ class _Finished(msgspec.Struct, frozen=True):
 
 
 def goes_to_stream(output: str) -> bool:
-    """Return whether an output is an open file of this process, a pipe or a device.
+    """Return whether an output is an open file of a process, a pipe or a device.
 
     These must stay what they are: a file with the same name would replace them.
     """
-    if descriptor_of(output) is not None:
+    if is_open_file(output) or is_standard_output(output):
         return True
     try:
         mode = Path(output).stat().st_mode
@@ -62,7 +62,7 @@ def deliver_to_stream(output: str, sort_to: SortTo, on_progress: OnProgress) -> 
         try:
             with (
                 local.open("rb") as source,
-                os.fdopen(open_file(output, os.O_WRONLY), "wb") as target,
+                os.fdopen(open_file(output, os.O_WRONLY | os.O_APPEND), "wb") as target,
             ):
                 while block := source.read(BLOCK_BYTES):
                     target.write(block)
@@ -161,7 +161,8 @@ def _scratch_directory(address: str) -> Iterator[Path]:
         yield directory
     except BlockingIOError:
         raise ConfigurationError(
-            f"another sort is writing {without_password(address)}: wait for it, or name another output"
+            f"another sort is writing {without_password(address)}: wait for it, or name another "
+            "output"
         ) from None
     finally:
         os.close(descriptor)

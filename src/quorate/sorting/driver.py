@@ -238,6 +238,7 @@ class SortDriver:
                 path if in_place else self._workspace.part_path(number),
                 offset if in_place else None,
                 self._plan.unique,
+                template=self._plan.template,
             )
             for number, (segments, offset) in enumerate(
                 zip(division.buckets, self._bucket_offsets(division), strict=False)
@@ -313,6 +314,7 @@ class SortDriver:
                 tuple(parts[number * buckets // files : (number + 1) * buckets // files]),
                 str(Path(workspace.output_path, name)),
                 self._plan.heading,
+                self._plan.template,
             )
             for number, name in enumerate(names)
         ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import unicodedata
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
@@ -21,6 +22,8 @@ BLOCK_BYTES: Final = 64 << 10
 HEADING_BYTES_MAX: Final = 16 << 20
 TITLE_ROWS_MAX: Final = 30
 """The names of the columns are searched in so many rows."""
+COMPARED_ROWS: Final = 10
+"""So many rows below a header show whether its delimiter splits the file into a table."""
 DELIMITERS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 DECIMAL: Final = re.compile(r"\d,\d")
 """A comma in a number. In a row with semicolons, it separates no fields."""
@@ -42,6 +45,8 @@ class _Header(NamedTuple):
     line: int
     names: tuple[str, ...]
     delimiter: str
+    fold: bool = False
+    """Whether it names the keys only in another case."""
 
 
 def with_columns(kind: Csv, paths: Sequence[str]) -> Csv:
@@ -55,7 +60,9 @@ def with_columns(kind: Csv, paths: Sequence[str]) -> Csv:
     if found.line > 1:
         LOG.info("line %d names the columns; those above it stay at the top", found.line)
     keys = tuple(
-        msgspec.structs.replace(key, column=_column_named(found.names, key.column) or key.column)
+        msgspec.structs.replace(
+            key, column=_column_named(found.names, key.column, fold=found.fold) or key.column
+        )
         for key in kind.keys
     )
     kind = msgspec.structs.replace(kind, keys=keys, columns=found.names, delimiter=found.delimiter)
@@ -90,6 +97,9 @@ def _explain_missing(kind: Csv, path: str, column: str) -> str:
     if not kind.header:
         return f"{found}numbered from 1 to {len(names)}"
     found += ", ".join(names)
+    parts = re.split(r"[,;|\t]", column)
+    if len(parts) > 1 and all(_column_named(names, part.partition(":")[0]) for part in parts):
+        return f"{found}; to sort by several, write --key {' --key '.join(map(str.strip, parts))}"
     if len(names) == 1:
         return (
             f"{found}; if its fields are not separated by {_name_of(kind.delimiter)}, set "
@@ -100,40 +110,128 @@ def _explain_missing(kind: Csv, path: str, column: str) -> str:
     return f"{found}; if its first line is a row, add --no-header, and number the columns from 1"
 
 
-def _column_named(names: tuple[str, ...], wanted: str) -> str | None:
-    """Return the column with a name, whatever spaces are around it."""
+def _column_named(names: tuple[str, ...], wanted: str, *, fold: bool = True) -> str | None:
+    """Return the column with a name, whatever spaces are around it; with `fold`, in any case."""
     if wanted in names:
         return wanted
     similar = [name for name in names if name.strip() == wanted.strip()]
+    if not similar and fold:
+        similar = [name for name in names if _folded(name) == _folded(wanted)]
     return similar[0] if len(similar) == 1 else None
 
 
+def _folded(name: str) -> str:
+    return unicodedata.normalize("NFC", name.strip()).casefold()
+
+
 def _find_header(path: str, kind: Csv) -> _Header:
-    """Find the first row that names all keys, or all columns if they are known.
+    """Find the row that names all keys, or all columns if they are known.
 
     There can be another delimiter, and a title above. If no row fits, it is the first one. Without
     a header, the columns of the first row are numbered.
     """
-    quotes = kind.quotes is not False
-    rows = _first_rows(_beginning(path), quotes=quotes)
-    delimiters = [kind.delimiter, *(each for each in DELIMITERS if each != kind.delimiter)]
-    above: dict[str, list[tuple[str, ...]]] = {delimiter: [] for delimiter in delimiters}
-    tried: list[_Header] = []
-    for row in islice(rows, TITLE_ROWS_MAX if kind.header else 1):
-        for delimiter in delimiters:
-            names = tuple(next(fields_of(row.text, delimiter, quotes=quotes), ()))
-            if not kind.header:
-                if delimiter == "," and ";" in row.text and "," not in DECIMAL.sub("", row.text):
-                    continue
-                names = tuple(str(number) for number in range(1, len(names) + 1))
-            end = row.end if kind.header else row.begin
-            tried.append(_Header(end, row.line, names, delimiter))
-            if _names_columns(kind, names, above[delimiter]):
-                return tried[-1]
+    start = _Start(path, kind)
+    if not kind.header:
+        return _numbered(start, kind)
+    exact = (
+        all(_column_named(start.fields(row, each), key.column, fold=False) for key in kind.keys)
+        for row in range(min(len(start.rows), TITLE_ROWS_MAX))
+        for each in start.delimiters
+    )
+    fold = not any(exact)
+    found = _candidates(start, kind, fold=fold)
+    if (best := next(found, None)) is not None:
+        if not kind.columns and not (start.is_table(*best) and start.fields(*best)[-1].strip()):
+            # It may be a title that has the name of a key, or be split at the wrong delimiter.
+            best = next((each for each in found if _is_better(start, each, best)), best)
+        return start.header(*best)._replace(fold=fold)
+    widths = {
+        each: (start.is_table(0, each), len(start.fields(0, each))) for each in start.delimiters
+    }
+    return start.header(0, max(widths, key=widths.__getitem__))
+
+
+class _Start:
+    """The first rows of a file, as each delimiter would split them."""
+
+    def __init__(self, path: str, kind: Csv) -> None:
+        self._quotes = kind.quotes is not False
+        rows = _first_rows(_beginning(path), quotes=self._quotes)
+        self.rows = list(islice(rows, TITLE_ROWS_MAX + COMPARED_ROWS))
+        self.delimiters = [kind.delimiter, *(each for each in DELIMITERS if each != kind.delimiter)]
+
+    def fields(self, row: int, delimiter: str) -> tuple[str, ...]:
+        return tuple(next(fields_of(self.rows[row].text, delimiter, quotes=self._quotes), ()))
+
+    def header(self, row: int, delimiter: str) -> _Header:
+        names = self.fields(row, delimiter)
+        return _Header(self.rows[row].end, self.rows[row].line, names, delimiter)
+
+    def is_table(self, row: int, delimiter: str) -> bool:
+        """Return whether a row has several fields, and most of the next rows have as many."""
+        width = len(self.fields(row, delimiter))
+        below = (place for place in range(row + 1, len(self.rows)) if self.rows[place].text.strip())
+        fit = [len(self.fields(each, delimiter)) == width for each in islice(below, COMPARED_ROWS)]
+        return width > 1 and (not fit or 2 * sum(fit) > len(fit))
+
+
+def _candidates(start: _Start, kind: Csv, *, fold: bool) -> Iterator[tuple[int, str]]:
+    """Yield the rows and delimiters that could name the columns."""
+    above: dict[str, list[tuple[str, ...]]] = {delimiter: [] for delimiter in start.delimiters}
+    for place, row in enumerate(start.rows[:TITLE_ROWS_MAX]):
+        for delimiter in start.delimiters:
+            names = start.fields(place, delimiter)
+            fits = _names_columns(kind, names, above[delimiter], fold=fold)
+            # The key "a,b" does not make a table one column of text, unless the user says so.
+            if fits and len(names) == 1 and not kind.columns and not _is_chosen(kind, delimiter):
+                fits = not any(start.is_table(place, each) for each in start.delimiters)
+            if fits:
+                yield place, delimiter
             above[delimiter].append(names)
             if not row.text.strip() or row.text.startswith("#"):
                 above[delimiter].clear()
-    return max(tried[: len(delimiters)], key=lambda header: len(header.names))
+
+
+def _is_chosen(kind: Csv, delimiter: str) -> bool:
+    """Return whether an option or the file's name chose a delimiter. A comma is the default."""
+    return delimiter == kind.delimiter != ","
+
+
+def _is_better(start: _Start, other: tuple[int, str], first: tuple[int, str]) -> bool:
+    """Return whether a later candidate names the columns of a table, and more than the first."""
+    names = start.fields(*other)
+    if not start.is_table(*other):
+        return False
+    if other[0] == first[0]:
+        return not start.is_table(*first)
+    return _sizes(names)[0] > _sizes(start.fields(*first))[0] and not any(map(_is_value, names))
+
+
+def _numbered(start: _Start, kind: Csv) -> _Header:
+    """Return the numbered columns of a file without a header, by the delimiter that fits best."""
+    row = start.rows[0]
+    # Commas are common in text, and tabs are not.
+    delimiters = sorted(
+        start.delimiters, key=lambda each: not _is_chosen(kind, each) and each != "\t"
+    )
+    if ";" in row.text and "," not in DECIMAL.sub("", row.text):
+        delimiters.remove(",")
+    tried = [
+        _Header(
+            row.begin, row.line, tuple(map(str, range(1, len(start.fields(0, each)) + 1))), each
+        )
+        for each in delimiters
+    ]
+    fitting = [each for each in tried if _names_columns(kind, each.names, (), fold=False)]
+    tables = (
+        each
+        for each in fitting
+        if _is_chosen(kind, each.delimiter) or start.is_table(0, each.delimiter)
+    )
+    if kind.columns or (best := next(tables, None)) is None:
+        usual = sorted(fitting, key=lambda each: each.delimiter != kind.delimiter)
+        return usual[0] if usual else max(tried, key=lambda header: len(header.names))
+    return best
 
 
 def has_header(text: str) -> bool:
@@ -168,11 +266,13 @@ def _first_rows(begin: bytes, *, quotes: bool) -> Iterator[_Row]:
         start = end
 
 
-def _names_columns(kind: Csv, names: tuple[str, ...], above: Sequence[tuple[str, ...]]) -> bool:
+def _names_columns(
+    kind: Csv, names: tuple[str, ...], above: Sequence[tuple[str, ...]], *, fold: bool
+) -> bool:
     """Return whether a row has the names of the columns, and the rows above are a title."""
     if kind.columns:
         return names == kind.columns
-    if not all(_column_named(names, key.column) for key in kind.keys):
+    if not all(_column_named(names, key.column, fold=fold) for key in kind.keys):
         return False
     # A typing error in a key can name a value in some row. A title has fewer fields, or words.
     filled, words = _sizes(names)

@@ -160,16 +160,18 @@ class SortJob(msgspec.Struct, kw_only=True):
         """Inspect the inputs, and plan the sort."""
         kind = detect_schema(kind, paths, unique=self.unique)
         inputs = [input_of(path, kind) for path in paths]
+        template = b""
         if isinstance(kind, Columns):
             # All workers start while one of them inspects the files.
             size = sum(each.size for each in inputs)
             pool.prepare(workers_for(size, self.workers_max), MIB, "columns.worker")
-            kind, inputs = surveyed(kind, inputs, pool)
+            kind, inputs, template = surveyed(kind, inputs, pool)
         return msgspec.structs.replace(
             make_plan(kind, inputs, self.memory, self.workers_max),
             heading=output_heading(paths[0], kind) if paths else b"",
             unique=self.unique,
             files=self.files,
+            template=template,
         )
 
 
@@ -191,18 +193,21 @@ def open_workers(engine: Engine, work: Work) -> AbstractContextManager[Workers]:
     return cast("Callable[..., AbstractContextManager[Workers]]", make)(engine, work)
 
 
-def surveyed(kind: Columns, inputs: list[Input], workers: Workers) -> tuple[Columns, list[Input]]:
-    """Return the format as the files need it, and the inputs with the sizes of their row groups."""
+def surveyed(
+    kind: Columns, inputs: list[Input], workers: Workers
+) -> tuple[Columns, list[Input], bytes]:
+    """Return the format that the files need, the inputs with their row groups, and the template."""
     answers: list[Surveyed] = []
     paths = tuple(each.path for each in inputs)
     workers.run([Survey(kind, paths)], lambda _, answer: answers.append(cast("Surveyed", answer)))
     (found,) = answers
     if found.microseconds:
         kind = msgspec.structs.replace(kind, microseconds=True)
-    return kind, [
+    sized = [
         msgspec.structs.replace(each, size=sum(groups), groups=groups)
         for each, groups in zip(inputs, found.groups, strict=True)
     ]
+    return kind, sized, found.template
 
 
 def run_tasks_of(plan: Plan, runs_path: str) -> list[SortRun]:

@@ -103,6 +103,8 @@ class Plan(msgspec.Struct, frozen=True):
     heading: bytes = b""
     unique: bool = False
     files: int = 1
+    template: bytes = b""
+    """The schema of an output with columns, unless it is plain: see `columns.output_schema`."""
     version: int = 4
 
     @property

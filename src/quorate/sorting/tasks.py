@@ -115,6 +115,8 @@ class SortBucket(msgspec.Struct, frozen=True, tag=True):
     output_offset: int | None
     unique: bool
     sources: tuple[str, ...] = ()
+    template: bytes = b""
+    """That of the `Plan`. Nodes of older releases skip it, and `Join` makes up for that."""
 
     @property
     def places(self) -> Iterator[tuple[str, Segment]]:
@@ -130,6 +132,7 @@ class Join(msgspec.Struct, frozen=True, tag=True):
     parts: tuple[str, ...]
     output_path: str
     heading: bytes
+    template: bytes = b""
 
 
 Task = Unpack | Survey | SampleRun | ChooseBounds | SortRun | SearchRun | SortBucket | Join
@@ -167,11 +170,12 @@ class Unpacked(msgspec.Struct, frozen=True, tag=True):
 class Surveyed(msgspec.Struct, frozen=True, tag=True):
     """The size of each row group of each file, in bytes.
 
-    `microseconds` is that of `Parquet`.
+    `microseconds` is that of `Parquet`, and `template` that of the `Plan`.
     """
 
     groups: tuple[tuple[int, ...], ...]
     microseconds: bool = False
+    template: bytes = b""
 
 
 class RunSampled(msgspec.Struct, frozen=True, tag=True):

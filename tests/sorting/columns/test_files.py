@@ -160,7 +160,7 @@ def test_views_with_data_after_a_short_text_are_refused(tmp_path: Path) -> None:
     refused(tmp_path, Arrow.by("a"), [tmp_path / "in"], "in is damaged in row group 0")
 
 
-def test_views_and_dictionaries_become_plain_values(tmp_path: Path) -> None:
+def test_views_and_dictionaries_are_sorted_by_their_values(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     words = ["x", None, "a"]
     view = pa.array(words, pa.string_view())

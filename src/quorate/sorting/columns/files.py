@@ -80,6 +80,9 @@ class ColumnFiles(Protocol):
     def sample(self, path: str, group: int, columns: list[str], count: int) -> Sampled:
         """Return the number of rows in a group, and about `count` of them."""
 
+    def dictionaries(self, path: str, group: int, place: int) -> Iterator[pa.Array]:
+        """Yield the dictionaries that the column at a place has in a group."""
+
     def writer(self, path: str, schema: pa.Schema) -> Writer:
         """Return a writer for a new file."""
 
@@ -167,6 +170,14 @@ class ParquetFiles:
                 if small:
                     return
 
+    def dictionaries(self, path: str, group: int, place: int) -> Iterator[pa.Array]:
+        """Yield the dictionaries that the column at a place has in a group."""
+        with self._open(path, pre_buffer=False, buffer_size=1 << 16) as file:
+            name = file.schema_arrow.names[place]
+            for batch in _batches(file, group, [name], READ_ROWS):
+                same_name = file.schema_arrow.names[:place].count(name)
+                yield batch.column(batch.schema.get_all_field_indices(name)[same_name]).dictionary
+
     def writer(self, path: str, schema: pa.Schema) -> Writer:
         """Return a writer for a new file."""
         metadata = dict(schema.metadata or {})
@@ -236,7 +247,9 @@ def _dictionary_columns(batch: pa.RecordBatch) -> list[str] | bool:
     return [
         field.name
         for field, column in zip(batch.schema, batch.columns, strict=True)
-        if _is_repetitive(column.take(places))
+        if pa.types.is_dictionary(field.type)
+        or field.type in VIEWS
+        or _is_repetitive(column.take(places))
     ]
 
 
@@ -317,6 +330,11 @@ class ArrowFiles:
                 begin += len(part)
 
         return Sampled(len(rows), samples())
+
+    def dictionaries(self, path: str, group: int, place: int) -> Iterator[pa.Array]:
+        """Yield the dictionary of a column with the first batch: all batches of a file share it."""
+        if not group:
+            yield _batch(path, group)[0].column(place).dictionary
 
     def writer(self, path: str, schema: pa.Schema) -> Writer:
         """Return a writer for a new file."""

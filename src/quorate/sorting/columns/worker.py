@@ -10,12 +10,14 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
 from quorate.sorting.columns.files import Writer, files_of
 from quorate.sorting.columns.hashes import hashes_of_rows
 from quorate.sorting.columns.old_times import needs_microseconds
+from quorate.sorting.columns.output_schema import TemplateWriter, conform, template_of
 from quorate.sorting.columns.packed_rows import LayoutMismatchError, Packer, Tallied, whole_schema
 from quorate.sorting.columns.reader import make_room, plain_schema, read_runs
 from quorate.sorting.columns.shuffle import choose_bounds, sample_run, shuffle_groups
@@ -77,7 +79,7 @@ def _dispatch(task: ColumnTask, room: int) -> Answer:
     assert isinstance(kind, Columns), "`Worker` does the other tasks for text"
     answer: Answer
     if isinstance(task, Survey):
-        answer = Surveyed(survey(kind, task.paths), needs_microseconds(kind, task.paths))
+        answer = _surveyed(kind, task.paths)
     elif isinstance(task, SampleRun):
         answer = sample_run(kind, task)
     elif isinstance(task, ChooseBounds):
@@ -85,9 +87,17 @@ def _dispatch(task: ColumnTask, room: int) -> Answer:
     elif isinstance(task, SortRun):
         answer = (shuffle_groups if task.bounds else sort_groups)(kind, task, room)
     else:
+        for part in task.parts if task.template else ():
+            conform(files_of(kind), part, task.template)
         ends = files_of(kind).join(task.parts, task.output_path)
         answer = Joined(task.number, (0, *ends))
     return answer
+
+
+def _surveyed(kind: Columns, paths: Sequence[str]) -> Surveyed:
+    groups, microseconds = survey(kind, paths), needs_microseconds(kind, paths)
+    files = files_of(msgspec.structs.replace(kind, microseconds=True) if microseconds else kind)
+    return Surveyed(groups, microseconds, template_of(files, paths))
 
 
 def survey(kind: Columns, paths: Sequence[str]) -> tuple[tuple[int, ...], ...]:
@@ -248,6 +258,8 @@ def _sort_bucket(task: SortBucket, room: int) -> Answer:
 def _writer(task: SortBucket, batches: list[pa.RecordBatch]) -> Writer:
     if not isinstance(task.format, Columns):
         return TextWriter(task.output_path)
+    if task.template:
+        return TemplateWriter(files_of(task.format), task.output_path, task.template)
     schema = whole_schema(batches[0].schema if batches else schema_of_runs(task.runs_path))
     return files_of(task.format).writer(task.output_path, schema)
 
