@@ -305,3 +305,17 @@ def test_the_blocking_client_has_the_same(url: str, name: str) -> None:
             election.proclaim("still me")
             assert next(election.observe()) == (held.token, b"still me")
         assert election.leader() is None
+
+
+@pytest.mark.every_engine
+def test_a_semaphore_refuses_another_number_of_permits_while_it_is_used(
+    url: str, name: str
+) -> None:
+    with quorate.Client(url) as one, quorate.Client(url) as two:
+        with one.semaphore(name, 2):
+            with pytest.raises(InvalidRequest, match="with 2 permits, not 5"):
+                two.semaphore(name, 5).acquire()
+            with two.semaphore(name, 2):
+                pass
+        with two.semaphore(name, 5):
+            pass

@@ -35,7 +35,7 @@ from quorate.recipes.election import Election
 from quorate.recipes.groups import Group
 from quorate.recipes.leases import LeaseKeeper
 from quorate.recipes.locks import Holds, Lock, ReadLock, ReentrantLock, Semaphore, WriteLock
-from quorate.recipes.queues import TRIES, Queue
+from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
 from quorate.runtime.ports import Ports
 from quorate.runtime.real_ports import real_ports
@@ -196,12 +196,20 @@ class AsyncClient:
         """Return a double barrier: `parties` clients enter together, and leave together."""
         return DoubleBarrier(self._context, name, parties, ttl=ttl)
 
-    def queue(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, tries: int = TRIES) -> Queue:
+    def queue(
+        self,
+        name: str,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        tries: int = TRIES,
+        backoff: float = BACKOFF_SECONDS,
+    ) -> Queue:
         """Return a queue. If a worker dies, another gets its element after `ttl` seconds.
 
-        An element on which `tries` workers failed or died is set aside; 0 means never.
+        An element on which `tries` workers failed or died is set aside; 0 means never. After its
+        second failure it waits for `backoff` seconds, and then twice as long each time.
         """
-        return Queue(self._context, name, ttl=ttl, tries=tries)
+        return Queue(self._context, name, ttl=ttl, tries=tries, backoff=backoff)
 
     def group(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> Group:
         """Return a group of members. A member that dies leaves it after `ttl` seconds."""

@@ -32,7 +32,7 @@ from quorate.dht.writes import MapWrites
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
-from quorate.recipes.queues import TRIES
+from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
 from quorate.store.accounts import AccountBook, Accounts, Permission
 from quorate.store.types import (
     CommitResult,
@@ -341,13 +341,21 @@ class ClientBase:
         return SyncDoubleBarrier(self._portal, made)
 
     def queue(
-        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, tries: int = TRIES
+        self,
+        name: str,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        tries: int = TRIES,
+        backoff: float = BACKOFF_SECONDS,
     ) -> SyncQueue:
         """Return a queue. If a worker dies, another gets its element after `ttl` seconds.
 
-        An element on which `tries` workers failed or died is set aside; 0 means never.
+        An element on which `tries` workers failed or died is set aside; 0 means never. After its
+        second failure it waits for `backoff` seconds, and then twice as long each time.
         """
-        made = self._portal.run(lambda: self._wrapped.queue(name, ttl=ttl, tries=tries))
+        made = self._portal.run(
+            lambda: self._wrapped.queue(name, ttl=ttl, tries=tries, backoff=backoff)
+        )
         return SyncQueue(self._portal, made)
 
     def group(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncGroup:

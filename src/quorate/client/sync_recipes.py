@@ -75,7 +75,8 @@ class SyncClaim(ClaimBody):
 class SyncSemaphore(SyncClaim):
     """A lock that `permits` clients can hold at once.
 
-    After a `resize`, the new number counts for all clients.
+    All clients must name the same number: while others hold it or wait for it with another one,
+    `acquire` raises InvalidRequest. After a `resize`, the new number counts for all clients.
     """
 
     def __init__(self, portal: Portal, wrapped: Semaphore) -> None:
@@ -253,6 +254,8 @@ class SyncQueue:
     """A queue, first in, first out. Elements with a lower priority number come first.
 
     An element on which `tries` workers failed or died is set aside: see `failed`. 0 means never.
+    After its first failure an element is free at once. After the second it waits for `backoff`
+    seconds, and then twice as long each time, up to 100 times as long.
     """
 
     def __init__(self, portal: Portal, wrapped: Queue) -> None:
@@ -279,9 +282,9 @@ class SyncQueue:
     def take(self, *, timeout: float | None = None) -> Iterator[Element]:
         """Wait for an element, and process it in the body. It is finished when the body ends.
 
-        If the body raises an exception, the element returns to its old position. Raises LockLost at
-        the end if another client may have the element: then it is not finished here. Raises
-        LockTimeout if no element was free within `timeout` seconds.
+        If the body raises an exception, the element returns to its old position, and is free after
+        its backoff. Raises LockLost at the end if another client may have the element: then it is
+        not finished here. Raises LockTimeout if no element was free within `timeout` seconds.
         """
         with entered(self._portal, self._wrapped.take(timeout=timeout)) as found:
             yield found

@@ -117,6 +117,17 @@ class Queued(msgspec.Struct, frozen=True, gc=False):
     """Whether the queue was empty before."""
 
 
+class BucketRead(NamedTuple):
+    """What a client's reads of a rate limit tell about its last write, in monotonic ns."""
+
+    revision: int
+    written_after: int | None
+    """The last read that did not see this revision, if there was one."""
+    written_before: int
+    """The first read that saw it."""
+    read_at: int
+
+
 class LocalTurns:
     """Makes the tasks of one client take turns when they use the same key for a lock."""
 
@@ -128,8 +139,8 @@ class LocalTurns:
         self.read_write: dict[bytes, tuple[bytes, object]] = {}
         """The key of each held read or write lock, with what it locks and its owner."""
 
-        self.looked: dict[bytes, int] = {}
-        """When this client last looked at each rate limit, in ns of the monotonic clock."""
+        self.buckets: dict[bytes, BucketRead] = {}
+        """The last read of each rate limit."""
 
     def number(self) -> int:
         """Return a number that is unique within this client."""
@@ -270,10 +281,11 @@ class Claim(abc.ABC):
     @property
     def held(self) -> HeldLock | None:
         """The lock that the caller holds, else one that another task holds, or None."""
-        for by, held in self._holds[:-1]:
+        holds = self._holds  # other threads read this while a release replaces the list
+        for by, held in holds[:-1]:
             if by() is current_owner():
                 return held
-        return self._holds[-1][1] if self._holds else None
+        return holds[-1][1] if holds else None
 
     async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  a deadline of the claim, with an error of its own
         """Wait for the lock and return it.
@@ -289,14 +301,15 @@ class Claim(abc.ABC):
             if lease is None:
                 lease = await self._answer_of(self._keeper.lease(self._ttl), until)
             key = self._key(lease)
-            if not self._turns.begin(key):
-                wait = self._in_time if self._turns.taken(key) else self._answer_of
-                await wait(self._turns.enter(key), until)
-            try:
-                held = await self._acquire_with(key, lease, until)
-            except BaseException:
-                self._give_up(key, lease)
-                raise
+            with lease:
+                if not self._turns.begin(key):
+                    wait = self._in_time if self._turns.taken(key) else self._answer_of
+                    await wait(self._turns.enter(key), until)
+                try:
+                    held = await self._acquire_with(key, lease, until)
+                except BaseException:
+                    self._give_up(key, lease)
+                    raise
             if held is not None:
                 return held
             self._turns.exit(key)

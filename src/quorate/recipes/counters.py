@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.errors import InvalidRequest, LockTimeout
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.claim import BucketRead, ClaimContext
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
@@ -19,8 +19,8 @@ from quorate.store.types import Compare, KeyValue, Put, Range
 
 BATCH: Final = 1000
 SECOND: Final = 1_000_000_000
-LOOKED_MAX: Final = 10_000
-"""Of how many rate limits a client remembers when it looked at them."""
+READS_MAX: Final = 10_000
+"""Of how many rate limits a client remembers the last read."""
 
 
 @checked
@@ -151,8 +151,9 @@ def _key(kind: str, name: str) -> bytes:
 # algorithm, ITU-T I.371). Taking tokens moves this time forward, and its distance from now gives
 # the time to wait. The times come from the clients' wall clocks, which may differ. So the key next
 # to it has the writer's time, and only the distance between the two counts: a clock that is ahead
-# does not make others wait. And no more time counts as passed than this client saw pass since it
-# looked before, or a clock that is ahead would get more tokens again and again.
+# does not make others wait. The client's own reads bound the time since the last write: it came
+# after the last read that did not see it, and before the first that did. Without these bounds, a
+# clock that is ahead would get more tokens again and again, and one that is behind would get none.
 
 
 @checked
@@ -171,7 +172,7 @@ class RateLimiter:
             )
         self._store = workshop.store
         self._clock = workshop.clock
-        self._looked = workshop.turns.looked
+        self._reads = workshop.turns.buckets
         self._key = f"{name}/rate".encode()
         self._interval = int(SECOND / rate)
         self._burst = burst
@@ -219,16 +220,24 @@ class RateLimiter:
 
     def _filling(self, found: KeyValue | None, written: KeyValue | None, now: int) -> int:
         """Return how many ns the bucket still needs to be full."""
-        before, looked = self._looked.pop(self._key, None), self._clock.monotonic()
-        self._looked[self._key] = looked
-        if len(self._looked) > LOOKED_MAX:
-            del self._looked[next(iter(self._looked))]
+        read = self._record_read(0 if found is None else found.mod_revision)
         if found is None:
             return 0
         if written is None or written.mod_revision != found.mod_revision:
             # An older release wrote it.
             return max(int(found.value) - now, 0)
-        passed = max(now - int(written.value), 0)
-        if before is not None:
-            passed = min(passed, looked - before)
+        passed = max(now - int(written.value), read.read_at - read.written_before)
+        if read.written_after is not None:
+            passed = min(passed, read.read_at - read.written_after)
         return max(int(found.value) - int(written.value) - passed, 0)
+
+    def _record_read(self, revision: int) -> BucketRead:
+        last, now = self._reads.pop(self._key, None), self._clock.monotonic()
+        if last is not None and last.revision == revision:
+            read = last._replace(read_at=now)
+        else:
+            read = BucketRead(revision, None if last is None else last.read_at, now, now)
+        self._reads[self._key] = read
+        if len(self._reads) > READS_MAX:
+            del self._reads[next(iter(self._reads))]
+        return read

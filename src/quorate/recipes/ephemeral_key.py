@@ -71,7 +71,8 @@ class EphemeralKey:
     @property
     def proven(self) -> bool:
         """Whether the key certainly exists: its lease lives, and nobody else deleted it."""
-        return self._hold is not None and not self._hold.lost
+        hold = self._hold  # other threads read this while the key is removed
+        return hold is not None and not hold.lost
 
     async def put(self, value: bytes) -> int:
         """Write the key, and return the revision. If this fails, no key is left.
@@ -84,14 +85,15 @@ class EphemeralKey:
             self.id = new_id(lease, self._turns)
             putting = self._put(self.key, value, lease.id)
             self._putting = self._scope.spawn(putting, name="own-key-put")
-            try:
-                result = await self._scope.wait(self._putting)
-            except BaseException:
-                self.remove_later()
-                raise
-            if isinstance(result, int):
-                self._hold = Hold(self.key, result, lease)
-                return result
+            with lease:
+                try:
+                    result = await self._scope.wait(self._putting)
+                except BaseException:
+                    self.remove_later()
+                    raise
+                if isinstance(result, int):
+                    self._hold = Hold(self.key, result, lease)
+                    return result
             if not isinstance(result, LeaseNotFound):
                 self.remove_later()
                 raise result
@@ -101,6 +103,7 @@ class EphemeralKey:
         """Delete the key. If this raises an error, the key may still exist for a while."""
         if self._putting is None:
             return
+        self.release()
         try:
             await asyncio.shield(self._putting)
             await self._store.delete(self.key)
@@ -111,9 +114,16 @@ class EphemeralKey:
 
     def remove_later(self) -> None:
         """Delete the key in the background."""
+        self.release()
         if self._putting is not None and self._lease is not None:
             removal = self._remove(self._putting, self.key, self._lease)
             self._scope.clean_up(removal, name="own-key-remove")
+
+    def release(self) -> None:
+        """Stop keeping the lease alive for this key."""
+        hold, self._hold = self._hold, None
+        if hold is not None:
+            hold.release()
 
     async def _put(self, key: bytes, value: bytes, lease: int) -> int | QuorateError:
         try:

@@ -80,8 +80,9 @@ class View:
 
     @property
     def members(self) -> list[Member]:
-        """The current members, sorted by id."""
-        return [self._members[name] for name in sorted(self._members)]
+        """The current members, sorted by id. Any thread may read them."""
+        members = self._members.copy()
+        return [members[name] for name in sorted(members)]
 
     def take(self, change: MemberChange) -> None:
         """Apply one change."""
@@ -118,7 +119,9 @@ class Group:
         try:
             yield membership
         finally:
-            if not membership.lost:
+            if membership.lost:
+                own.release()
+            else:
                 await own.remove()
 
     async def members(self) -> list[Member]:

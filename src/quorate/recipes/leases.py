@@ -5,7 +5,8 @@ the machine sleeps. It stops trusting the lease a bit earlier, so it always stop
 ends the lease.
 
 With each renewal it also looks whether the keys by which it holds something still exist: an
-operator may have deleted them. A lease that nothing needs any more is ended.
+operator may have deleted them. A lease that nothing needs any more is revoked after its ttl, or at
+once if the client has many such leases, as when it computes a ttl for each use.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -31,12 +33,19 @@ CLOSE_SECONDS: Final = 2.0
 """How long `close` waits for the store. After that the leases end by themselves."""
 LOOKS: Final = 100
 """The most keys that one renewal looks at. The others follow with the next ones."""
+SPARE_LEASES: Final = 8
+"""How many unused leases a client keeps for the next use of their ttl."""
+RETIRE_PAUSES: Final = (0.01, 0.1, 1.0, 0.0)
+"""The backoff while an unused lease still has keys: their deletion may be on its way."""
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 class SharedLease:
-    """A lease. `lost` is set, once, when the lease may have ended."""
+    """A lease. `lost` is set, once, when the lease may have ended.
+
+    `with lease:` marks it as in use while a caller has no `Hold` on it yet.
+    """
 
     def __init__(self, identifier: int, ttl: float, sent_at: int, clock: Clock) -> None:
         self.id = identifier
@@ -46,9 +55,29 @@ class SharedLease:
         """When a part of the client last asked for the lease, in nanoseconds."""
         self.holds: WeakValueDictionary[bytes, Hold] = WeakValueDictionary()
         """What the client holds with this lease, by key."""
+        self.on_unused: Callable[[], None] | None = None
+        """Called when its last use has ended."""
+        self._users = 0
         self._clock = clock
         self._trusted_until = 0
         self.renewed(sent_at, ttl)
+
+    def __enter__(self) -> None:
+        self._users += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._users -= 1
+        self.report_if_unused()
+
+    @property
+    def in_use(self) -> bool:
+        """Whether the client holds something with it, or is about to."""
+        return self._users > 0 or len(self.holds) > 0
+
+    def report_if_unused(self) -> None:
+        """Call `on_unused` unless the lease is in use."""
+        if self.on_unused is not None and not self.in_use:
+            self.on_unused()
 
     @property
     def remaining(self) -> float:
@@ -126,6 +155,7 @@ class Hold:
         self.abandoned = None
         if self.lease.holds.get(self._key) is self:
             del self.lease.holds[self._key]
+            self.lease.report_if_unused()
         self.end()
 
     def end(self, *, deleted: bool = False) -> None:
@@ -145,18 +175,22 @@ class LeaseKeeper:
         self._clock = clock
         self._scope = scope
         self._leases: dict[float, SharedLease] = {}
-        self._granting: dict[float, asyncio.Lock] = {}
+        self._granting: WeakValueDictionary[float, asyncio.Lock] = WeakValueDictionary()
+        self._spare: dict[float, SharedLease] = {}
+        """The unused leases, the least recently used first."""
 
     async def lease(self, ttl: float) -> SharedLease:
         """Return the client's lease with this ttl. Grant one if there is none."""
         if (lease := self.living(ttl)) is not None:
             return lease
-        async with self._granting.setdefault(ttl, asyncio.Lock()):
+        granting = self._granting.setdefault(ttl, asyncio.Lock())
+        async with granting:
             if (lease := self.living(ttl)) is not None:
                 return lease
             sent_at = self._clock.monotonic()
             grant = await self._store.grant(ttl)
             lease = SharedLease(grant.id, grant.ttl, sent_at, self._clock)
+            lease.on_unused = partial(self._keep_as_spare, ttl, lease)
             self._leases[ttl] = lease
             self._scope.spawn(self._keep(ttl, lease), name="lease-keeper")
             return lease
@@ -167,6 +201,7 @@ class LeaseKeeper:
         if lease is None or not lease.proven:
             return None
         lease.asked_at = self._clock.monotonic()
+        self._spare.pop(ttl, None)
         return lease
 
     async def close(self) -> None:
@@ -185,6 +220,27 @@ class LeaseKeeper:
             await self._store.revoke(lease.id)
         except QuorateError:
             return
+
+    def _keep_as_spare(self, ttl: float, lease: SharedLease) -> None:
+        if self._leases.get(ttl) is not lease:
+            return
+        self._spare[ttl] = lease
+        if len(self._spare) > SPARE_LEASES:
+            oldest = next(iter(self._spare))
+            self._scope.clean_up(self._retire(oldest, self._spare.pop(oldest)), name="lease-retire")
+
+    async def _retire(self, ttl: float, lease: SharedLease) -> None:
+        """Revoke a lease that has no keys, unless it is used again."""
+        for pause in RETIRE_PAUSES:
+            empty = await self._is_empty(lease)
+            if lease.in_use or ttl in self._spare or not lease.proven:
+                return
+            if empty:
+                self._forget(ttl, lease)
+                lease.lost.set()
+                await self._revoke(lease)
+                return
+            await asyncio.sleep(pause)
 
     async def _keep(self, ttl: float, lease: SharedLease) -> None:
         """Renew the lease until it is lost, or not needed. A failed renewal is repeated."""
@@ -213,10 +269,8 @@ class LeaseKeeper:
     def _forget(self, ttl: float, lease: SharedLease) -> None:
         if self._leases.get(ttl) is lease:
             del self._leases[ttl]
-            granting = self._granting.get(ttl)
-            # A lock that was just released may be on its way to another task, which then keeps it.
-            if granting is not None and not granting.locked():
-                del self._granting[ttl]
+            self._spare.pop(ttl, None)
+        lease.on_unused = None
 
     async def _renew(self, lease: SharedLease) -> float:
         """Renew the lease once. Return how long to wait before the next renewal."""
@@ -234,9 +288,13 @@ class LeaseKeeper:
 
     async def _is_idle(self, lease: SharedLease) -> bool:
         """Return True if the lease has no keys, and nobody asked for it during its ttl."""
-        asked_at = lease.asked_at
-        if lease.holds or self._clock.monotonic() - asked_at < lease.ttl * SECOND:
+        if lease.holds or self._clock.monotonic() - lease.asked_at < lease.ttl * SECOND:
             return False
+        return await self._is_empty(lease)
+
+    async def _is_empty(self, lease: SharedLease) -> bool:
+        """Return True if the store has no keys of the lease, and nobody asked for it meanwhile."""
+        asked_at = lease.asked_at
         try:
             async with asyncio.timeout(lease.remaining):
                 status = await self._store.time_to_live(lease.id)

@@ -14,6 +14,8 @@ Tasks of one client share its lease, and so the key: they first take turns withi
 from __future__ import annotations
 
 import asyncio
+import re
+from collections.abc import Sequence
 from types import TracebackType
 from typing import ClassVar, Final
 
@@ -159,6 +161,8 @@ def is_lock_key(prefix: bytes, item: KeyValue) -> bool:
 
 SIZE: Final = b"!permits"
 """The key of a resized semaphore's number of permits. It sorts before the holders' keys."""
+DECLARED: Final = re.compile(rb"-of-(\d+)$")
+"""The end of a semaphore's key: the permits that its client named. Older releases write none."""
 
 
 class SharedClaim(Claim):
@@ -234,7 +238,8 @@ class SharedClaim(Claim):
 class Semaphore(SharedClaim):
     """A lock that `permits` clients can hold at once.
 
-    After a `resize`, the new number counts for all clients.
+    All clients must name the same number: while others hold it or wait for it with another one,
+    `acquire` raises InvalidRequest. After a `resize`, the new number counts for all clients.
     """
 
     kind = "semaphore"
@@ -248,7 +253,10 @@ class Semaphore(SharedClaim):
         super().__init__(workshop, name, ttl=ttl)
         if permits < 1:
             raise InvalidRequest(f"a semaphore has at least one permit, not {permits}")
-        self._permits = permits
+        self._permits = self._declared = permits
+
+    def _key(self, lease: SharedLease) -> bytes:
+        return super()._key(lease) + b"-of-%d" % self._declared
 
     def _is_claim(self, item: KeyValue) -> bool:
         # Clients of older releases have keys without the first part.
@@ -273,10 +281,29 @@ class Semaphore(SharedClaim):
             self._permits = int(event.kv.value)
 
     async def _place(self, key: bytes, found: RangeResult) -> Place:
-        for item in found.items[:1]:
-            if item.key == self._prefix + SIZE:
-                self._permits = int(item.value)
+        resized = next((item for item in found.items if item.key == self._prefix + SIZE), None)
+        if resized is None:
+            self._check_permits(found.items)
+        else:
+            self._permits = int(resized.value)
         return await super()._place(key, found)
+
+    def _check_permits(self, items: Sequence[KeyValue]) -> None:
+        """Raise InvalidRequest if the first in the queue has named another number of permits.
+
+        Later ones don't count: they may be on their way out, since they were refused.
+        """
+        declared = (
+            (item.create_revision, int(named[1]))
+            for item in items
+            if (named := DECLARED.search(item.key)) and self._is_claim(item)
+        )
+        _, permits = min(declared, default=(0, self._declared))
+        if permits != self._declared:
+            raise InvalidRequest(
+                f"others use the semaphore {self._name!r} with {permits} permits, not "
+                f"{self._declared}: name the same number, or change it for all with resize()"
+            )
 
 
 class _ReadWriteLock(SharedClaim):

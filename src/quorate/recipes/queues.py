@@ -6,14 +6,17 @@ still exists. So a worker that lost its lease gets an error, because another one
 element.
 
 The key `<worker's key>!` has a version for each time that the element was taken. An element that
-was taken too often is set aside, so that the others get their turn.
+was taken too often is set aside, so that the others get their turn. The key `<worker's key>!due`
+says how long an element waits after a failure. Both end with the element's lease. Where they can't
+(missing rights, workers of older releases), the next worker deletes them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final, NamedTuple
 
@@ -22,11 +25,12 @@ from quorate.errors import (
     LeaseNotFound,
     LockLost,
     OutcomeUnknown,
+    PermissionDenied,
     QuorateError,
 )
 from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
-from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
+from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
 from quorate.store.types import (
@@ -48,10 +52,19 @@ AT_ONCE: Final = 4
 PRIORITIES: Final = range(256)
 PRIORITY: Final = 128
 TRIES: Final = 20
+BACKOFF_SECONDS: Final = 0.1
+BACKOFF_FACTOR_MAX: Final = 100
+"""The backoff doubles with each failure, up to this multiple of the first one."""
 COUNTED: Final = 1000
 """Up to this size, a queue is counted key by key."""
 COUNT: Final = b"!"
 """The end of the key that counts how often an element was taken."""
+DUE: Final = b"!due"
+"""The end of the key with the wall time of an element's last failure and its backoff, in ns."""
+TICK_SECONDS: Final = 0.001
+"""Timers are not more exact: a shorter wait would end at once, and be repeated."""
+SWEPT: Final = 32
+"""How many orphaned keys one commit deletes."""
 _PLACE: Final = re.compile(rb"[0-9a-f]{2}/([0-9a-f]{10,16})")
 """The end of an element's key: its priority and its number."""
 
@@ -86,7 +99,7 @@ class FailedElement(NamedTuple):
 
 
 class _Taken(NamedTuple):
-    key: bytes
+    item: KeyValue
     element: Element
 
 
@@ -95,6 +108,8 @@ class Queue:
     """A queue, first in, first out. Elements with a lower priority number come first.
 
     An element on which `tries` workers failed or died is set aside: see `failed`. 0 means never.
+    After its first failure an element is free at once. After the second it waits for `backoff`
+    seconds, and then twice as long each time, up to 100 times as long.
     """
 
     def __init__(
@@ -104,18 +119,25 @@ class Queue:
         *,
         ttl: float = DEFAULT_TTL_SECONDS,
         tries: int = TRIES,
+        backoff: float = BACKOFF_SECONDS,
     ) -> None:
         if not name:
             raise InvalidRequest("a queue needs a name")
         if ttl <= 0 or tries < 0:
             raise InvalidRequest(f"a queue has a ttl above 0 and no negative tries: {ttl}, {tries}")
-        self._store, self._keeper, self._turns, self._scope, *_ = workshop
+        if backoff < 0:
+            raise InvalidRequest(f"a backoff is a number of seconds, or 0 for none, not {backoff}")
+        self._store, self._keeper, self._turns, self._scope, self._clock, _ = workshop
         self._name = name
         self._elements = f"{name}/elements/".encode()
         self._claims = f"{name}/claims/".encode()
         self._failed = f"{name}/failed/".encode()
         self._ttl = ttl
         self._tries = tries
+        self._backoff = backoff
+        able = self._store.capabilities
+        self._shares_leases = able.foreign_leases and able.lease_changes
+        """Whether this worker can attach keys to the leases of elements."""
 
     async def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
         """Add an element at the end of its priority (0 to 255, 0 is taken first).
@@ -145,9 +167,9 @@ class Queue:
     async def take(self, *, timeout: float | None = None) -> AsyncIterator[Element]:  # noqa: ASYNC109  as with a lock
         """Wait for an element, and process it in the body. It is finished when the body ends.
 
-        If the body raises an exception, the element returns to its old position. Raises LockLost at
-        the end if another client may have the element: then it is not finished here. Raises
-        LockTimeout if no element was free within `timeout` seconds.
+        If the body raises an exception, the element returns to its old position, and is free after
+        its backoff. Raises LockLost at the end if another client may have the element: then it is
+        not finished here. Raises LockTimeout if no element was free within `timeout` seconds.
         """
         taken = await self._take(timeout)
         try:
@@ -189,39 +211,110 @@ class Queue:
         until = deadline(timeout)
         while True:
             lease = await self._keeper.lease(self._ttl)
-            start, began = self._elements, 0
-            while True:
-                page = await self._store.range(Range(start, prefix_end(self._elements), limit=LOOK))
-                began = began or page.revision
-                taken = await self._first_free(list(filter(self._is_element, page.items)), lease)
-                if taken is not None:
-                    return taken
-                if not page.more:
-                    break
-                start = page.items[-1].key + b"\x00"
-            if not lease.proven:
-                continue
-            # Wait for a new element, or one that was returned since the first page was read.
-            changes = wait_for_change(self._store, self._claims, prefix_end(self._elements), began)
-            await in_time(changes, until, f"the queue {self._name!r} had no free element")
+            start, began, pause = self._elements, 0, math.inf
+            with lease:
+                while True:
+                    everything = Range(start, prefix_end(self._elements), limit=LOOK)
+                    page = await self._store.range(everything)
+                    began = began or page.revision
+                    end = page.items[-1].key + b"\x00" if page.more else None
+                    items = list(filter(self._is_element, page.items))
+                    claims = await self._read_claims(start, end)
+                    await self._sweep(claims, items, page.revision)
+                    free, wait = await self._free(items, claims)
+                    pause = min(pause, wait)
+                    if (taken := await self._take_first(free, lease, claims)) is not None:
+                        return taken
+                    if end is None:
+                        break
+                    start = end
+                if lease.proven:
+                    waiting = self._wait(began, pause)
+                    await in_time(waiting, until, f"the queue {self._name!r} had no free element")
+
+    async def _wait(self, revision: int, pause: float) -> None:
+        """Wait for an element that is new or returned since `revision`, or for a backoff to end."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if pause == math.inf else pause):
+                end = prefix_end(self._elements)
+                await wait_for_change(self._store, self._claims, end, revision)
+
+    async def _read_claims(self, start: bytes, end: bytes | None) -> dict[bytes, KeyValue]:
+        """Return the workers' keys, counts and backoffs for a range of elements' keys."""
+
+        def bound(key: bytes) -> bytes:
+            # A page ends just after an element, whose other keys must be on the same side.
+            claim = self._claim_of(key)
+            return claim[:-1] + DUE + b"\x00" if claim.endswith(b"\x00") else claim
+
+        query = Range(bound(start), prefix_end(self._claims) if end is None else bound(end))
+        found, _ = await read_range(self._store, query)
+        return {item.key: item for item in found}
+
+    async def _sweep(
+        self, claims: Mapping[bytes, KeyValue], items: list[KeyValue], revision: int
+    ) -> None:
+        """Delete the counts and backoffs of elements that were gone at `revision`."""
+        present = {item.key for item in items}
+        orphans: list[tuple[bytes, bytes]] = []
+        for key, found in claims.items():
+            place, mark, rest = key.removeprefix(self._claims).partition(COUNT)
+            element = self._elements + place
+            is_ours = mark + rest in (COUNT, DUE) and _PLACE.fullmatch(place)
+            if is_ours and element not in present and found.mod_revision <= revision:
+                orphans.append((key, element))
+        for first in range(0, len(orphans), SWEPT):
+            some = orphans[first : first + SWEPT]
+            with suppress(OutcomeUnknown):  # the next worker tries again
+                await self._store.commit(
+                    when=[version(each) == 0 for each in dict.fromkeys(each for _, each in some)],
+                    then=[Delete(key) for key, _ in some],
+                )
 
     def _is_element(self, item: KeyValue) -> bool:
         """Return False for a key of something else, whose name begins with this queue's."""
         place = _PLACE.fullmatch(item.key.removeprefix(self._elements))
         return place is not None and place[1] != b"%x" % item.lease
 
-    async def _first_free(self, items: list[KeyValue], lease: SharedLease) -> _Taken | None:
-        if not items:
-            return None
-        first, last = self._claim_of(items[0].key), self._claim_of(items[-1].key)
-        found = await self._store.range(Range(first, last + COUNT + b"\x00", content=Content.KEYS))
-        versions = {item.key: item.version for item in found.items}
-        free = [item for item in items if self._claim_of(item.key) not in versions]
-        tries = {item.key: versions.get(self._claim_of(item.key) + COUNT, 0) for item in free}
-        if self._tries:
-            for item in [each for each in free if tries[each.key] >= self._tries]:
-                free.remove(item)
-                await self._set_aside(item, tries[item.key])
+    async def _free(
+        self, items: list[KeyValue], claims: Mapping[bytes, KeyValue]
+    ) -> tuple[list[KeyValue], float]:
+        """Return the elements that can be taken, and the seconds until the next backoff ends.
+
+        Sets those aside that were taken too often.
+        """
+        free: list[KeyValue] = []
+        pause = math.inf
+        for item in items:
+            claim = self._claim_of(item.key)
+            if claim in claims:
+                continue
+            tries = self._tries_of(item, claims)
+            if 0 < self._tries <= tries:
+                await self._set_aside(item, tries)
+            elif tries and (left := self._backoff_left(claims.get(claim + DUE))):
+                pause = min(pause, left)
+            else:
+                free.append(item)
+        return free, pause
+
+    def _tries_of(self, item: KeyValue, claims: Mapping[bytes, KeyValue]) -> int:
+        count = claims.get(self._claim_of(item.key) + COUNT)
+        return 0 if count is None else count.version
+
+    def _backoff_left(self, due: KeyValue | None) -> float:
+        """Return how many seconds an element still has to wait."""
+        if due is None:
+            return 0.0
+        failed_at, backoff = map(int, due.value.split())
+        passed = self._clock.wall() - failed_at
+        # A failure far in the future was timed by another clock, which must not block the element.
+        return max((backoff - passed) / SECOND, TICK_SECONDS) if abs(passed) < backoff else 0.0
+
+    async def _take_first(
+        self, free: list[KeyValue], lease: SharedLease, claims: Mapping[bytes, KeyValue]
+    ) -> _Taken | None:
+        tries = {item.key: self._tries_of(item, claims) for item in free}
         able = self._store.capabilities
         several = AT_ONCE if able.nested_commits and able.otherwise_branch else 1
         for start in range(0, len(free), several):
@@ -246,9 +339,9 @@ class Queue:
     ) -> _Taken | QuorateError | None:
         """Take the first of these elements that is still free. Errors are returned."""
         mark = b"%x" % self._turns.number()
-        attempt = self._attempt(items, lease, mark)
         sent_before = False
         while True:
+            attempt = self._attempt(items, lease, mark, tries)
             try:
                 result: object = await self._store.commit(
                     when=attempt.when, then=attempt.then, otherwise=attempt.otherwise
@@ -258,23 +351,32 @@ class Queue:
                     claim = self._claim_of(item.key)
                     token = result.revision if result.succeeded else 0
                     if not token and sent_before:
-                        found = await self._store.get(claim)
-                        if found is not None and (found.value, found.lease) == (mark, lease.id):
-                            token = found.create_revision
+                        token = await self._token_if_mine(claim, mark, lease)
                     if token:
                         count = tries[item.key] + 1
-                        return _Taken(item.key, Element(item.value, claim, token, lease, count))
+                        return _Taken(item, Element(item.value, claim, token, lease, count))
                     result = result.results[0] if result.results else result
             except OutcomeUnknown as error:
                 if not lease.proven:
                     return error
                 sent_before = True
             except QuorateError as error:
-                return error
+                if not isinstance(error, PermissionDenied) or not any(map(self._lease_of, items)):
+                    return error
+                # Attaching a key to a lease needs the right to write all of its keys.
+                self._shares_leases = False
             else:
                 return None
 
-    def _attempt(self, items: list[KeyValue], lease: SharedLease, mark: bytes) -> Commit:
+    async def _token_if_mine(self, claim: bytes, mark: bytes, lease: SharedLease) -> int:
+        """Return the token of a key that an attempt with an unknown outcome has created, or 0."""
+        found = await self._store.get(claim)
+        is_mine = found is not None and (found.value, found.lease) == (mark, lease.id)
+        return found.create_revision if found is not None and is_mine else 0
+
+    def _attempt(
+        self, items: list[KeyValue], lease: SharedLease, mark: bytes, tries: dict[bytes, int]
+    ) -> Commit:
         """Return a commit that takes the first of these elements that is still free.
 
         Many workers find the same free elements at once. With one commit per element, a worker
@@ -283,10 +385,20 @@ class Queue:
         attempt: tuple[Commit, ...] = ()
         for item in reversed(items):
             claim = self._claim_of(item.key)
-            still_free = version(claim) == 0, create_revision(item.key) == item.create_revision
-            take = Put(claim, mark, lease.id), Put(claim + COUNT, b"")
-            attempt = (Commit(still_free, take, attempt),)
+            still_free = (
+                version(claim) == 0,
+                create_revision(item.key) == item.create_revision,
+                # Else it has failed meanwhile, and its backoff has begun.
+                version(claim + COUNT) == tries[item.key],
+            )
+            take = Put(claim, mark, lease.id), Put(claim + COUNT, b"", self._lease_of(item))
+            waited = (Delete(claim + DUE),) if tries[item.key] else ()
+            attempt = (Commit(still_free, (*take, *waited), attempt),)
         return attempt[0]
+
+    def _lease_of(self, item: KeyValue) -> int:
+        """Return the lease for the keys that belong to an element."""
+        return item.lease if self._shares_leases else 0
 
     async def _set_aside(self, item: KeyValue, tries: int) -> None:
         claim = self._claim_of(item.key)
@@ -300,6 +412,7 @@ class Queue:
             then=[
                 Delete(item.key),
                 Delete(claim + COUNT),
+                Delete(claim + DUE),
                 Put(self._failed + place, item.value, item.lease),
             ],
         )
@@ -312,7 +425,7 @@ class Queue:
 
     async def _finish(self, taken: _Taken) -> None:
         element, claim = taken.element, taken.element.key
-        ending = [Delete(claim), Delete(claim + COUNT), Delete(taken.key)]
+        ending = [Delete(claim), Delete(claim + COUNT), Delete(taken.item.key)]
         sent_before = False
         while True:
             try:
@@ -320,7 +433,9 @@ class Queue:
                     when=[create_revision(claim) == element.token], then=ending
                 )
                 done = result.succeeded or (
-                    sent_before and not element.lost and await self._store.get(taken.key) is None
+                    sent_before
+                    and not element.lost
+                    and await self._store.get(taken.item.key) is None
                 )
             except OutcomeUnknown:
                 if element.lost:
@@ -353,11 +468,18 @@ class Queue:
                 return
 
     async def _return(self, taken: _Taken, *, failed: bool) -> None:
-        claim = taken.element.key
-        await self._store.commit(
-            when=[create_revision(claim) == taken.element.token],
-            then=[Delete(claim)] if failed else [Delete(claim), Delete(claim + COUNT)],
-        )
+        item, claim, tries = taken.item, taken.element.key, taken.element.tries
+        still_mine = create_revision(claim) == taken.element.token
+        if failed:
+            then: list[Operation] = [Delete(claim)]
+            if self._backoff and tries > 1:
+                factor = min(2 ** (tries - 2), BACKOFF_FACTOR_MAX)
+                due = b"%d %d" % (self._clock.wall(), self._backoff * factor * SECOND)
+                then.append(Put(claim + DUE, due, self._lease_of(item)))
+            exists = create_revision(item.key) == item.create_revision
+            if (await self._store.commit(when=[still_mine, exists], then=then)).succeeded:
+                return
+        await self._store.commit(when=[still_mine], then=[Delete(claim), Delete(claim + COUNT)])
 
     def _claim_of(self, element: bytes) -> bytes:
         return self._claims + element.removeprefix(self._elements)

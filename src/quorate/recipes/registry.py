@@ -236,9 +236,12 @@ class InstanceTable:
     def take(self, change: MemberChange) -> InstanceChange | None:
         """Apply a change of the group. Return the change of the service, if there is one."""
         member = change.member
-        before = self.instances.pop(member.id, None)
+        before = self.instances.get(member.id)
         now = None if change.kind is ChangeKind.LEFT else instance_of(member.id, member.data)
-        if now is not None:
+        # One step, so that other threads never miss an instance that only changes.
+        if now is None:
+            self.instances.pop(member.id, None)
+        else:
             self.instances[member.id] = now
         if now == before:
             return None
@@ -388,7 +391,8 @@ class KeptRegistration:
     @property
     def taken(self) -> bool:
         """Whether others certainly see the instance."""
-        return self._hold is not None and not self._hold.lost
+        hold = self._hold  # other threads read this while the instance is withdrawn
+        return hold is not None and not hold.lost
 
     async def begin(self, check: Callable[[], Awaitable[bool]] | None, interval: float) -> None:
         """Register if the health check passes, and keep the registration in the background."""
@@ -501,15 +505,16 @@ class KeptRegistration:
             while not self._ended:
                 lease = await self._keeper.lease(self._ttl)
                 self._lease, self._attempted, self._hold = lease, True, None
-                try:
-                    await self._store.put(self._key, self.document.encoded(), lease=lease.id)
-                    written = await self._store.get(self._key)
-                except LeaseNotFound:
-                    lease.lost.set()
-                else:
-                    if written is not None:
-                        self._hold = Hold(self._key, written.create_revision, lease)
-                        return
+                with lease:
+                    try:
+                        await self._store.put(self._key, self.document.encoded(), lease=lease.id)
+                        written = await self._store.get(self._key)
+                    except LeaseNotFound:
+                        lease.lost.set()
+                    else:
+                        if written is not None:
+                            self._hold = Hold(self._key, written.create_revision, lease)
+                            return
 
     async def _leave(self) -> None:
         async with self._busy:

@@ -152,6 +152,7 @@ class _Move:
         self.full_at = int(change.kv.value)
         self.after = self.full_at - written
         self.before = 0 if before is None else before.after
+        self.elapsed = 0 if before is None else change.at - before.at
         self.written_before = 0 if before is None else before.written
 
 
@@ -200,7 +201,8 @@ def _explains(grant: GrantLog, move: _Move, drift: float) -> bool:
     latest = grant.wall + int((move.at - grant.called) * (1.0 + drift)) + 1
     if not grant.wall <= move.written <= latest:
         return False
-    passed = max(move.written - move.written_before, 0)
+    # A client whose wall clock is behind counts the time that it has seen pass.
+    passed = max(move.written - move.written_before, int(move.elapsed * (1.0 + drift)) + 1)
     if not max(move.before - passed, 0) <= move.after - took <= move.before:
         return False
     return grant.patience is None or move.after - BURST * INTERVAL <= grant.patience

@@ -120,7 +120,8 @@ class SortExecutor:
         """Ignore a message: other machines send none here."""
 
     def _work(self, process: TaskProcess) -> None:
-        queue = self._client.queue(queue_name(self._setup.name), ttl=TASK_TTL_SECONDS)
+        # The worker backs off, not the task: another node may be able to do it at once.
+        queue = self._client.queue(queue_name(self._setup.name), ttl=TASK_TTL_SECONDS, backoff=0)
         peers: dict[str, BlockConnection] = {}
         pause = FIRST_PAUSE_SECONDS
         while True:
