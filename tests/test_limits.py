@@ -9,8 +9,7 @@ from typing import Final
 import pytest
 
 from quorate.dht import change_buffer, functions
-from quorate.dht.keys import KEY_BYTES_MAX
-from quorate.dht.server.validation import VALUE_BYTES_MAX
+from quorate.dht.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
 from quorate.files.client import writers

@@ -143,3 +143,35 @@ def test_the_name_of_a_map_is_read_from_its_cells(name: str) -> None:
         assert name_of(prefix) == name
         assert name_of(cell_of(prefix, ("key", 7))) == name
         assert [name_of(prefix[:size]) for size in range(len(prefix))] == [""] * len(prefix)
+
+
+def test_a_call_without_rights_fails_no_call_in_its_batch(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with (
+            guarded(tmp_path) as (node, _),
+            AsyncClient(url_of(node), credentials=ANN) as ann,
+        ):
+            users, orders = ann.map("users"), ann.map("orders")
+            calls = users.put("k", b""), orders.put("k", b""), users.get("old"), orders.get("k")
+            outcomes = await asyncio.gather(*calls, return_exceptions=True)
+            denied = [isinstance(each, PermissionDenied) for each in outcomes]
+            assert denied == [False, True, False, True]
+
+    asyncio.run(main())
+
+
+def test_a_worker_needs_no_right_to_the_other_keys_of_an_elements_lease(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with (
+            guarded(tmp_path) as (node, root),
+            AsyncClient(url_of(node), credentials=ANN) as ann,
+        ):
+            permission = Permission.on_prefix("jobs/", Access.READ_WRITE)
+            await root.accounts.grant_permission(ANN.user, permission)
+            lease = (await root.kv.grant(60)).id
+            await root.kv.put("secret", "", lease=lease)
+            await root.queue("jobs").put("job", lease=lease)
+            async with ann.queue("jobs").take() as job:
+                assert job.value == b"job"
+
+    asyncio.run(main())

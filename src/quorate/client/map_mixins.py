@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterator
 from typing import Generic
 
 from quorate.client.portal import Portal, iterate
 from quorate.dht.client.codecs import Value
 from quorate.dht.client.maps import KeyT, Map
+
+
+class _Absent(enum.Enum):
+    """Stands for a missing entry, since None may be a value."""
+
+    ABSENT = enum.auto()
 
 
 class MapBrackets(Generic[KeyT, Value]):
@@ -20,8 +27,8 @@ class MapBrackets(Generic[KeyT, Value]):
     _wrapped: Map[KeyT, Value]
 
     def __getitem__(self, key: KeyT) -> Value:
-        found = self._portal.call(lambda: self._wrapped.get(key))
-        if found is None:
+        found = self._portal.call(lambda: self._wrapped.get(key, _Absent.ABSENT))
+        if found is _Absent.ABSENT:
             raise KeyError(key)
         return found
 
@@ -32,7 +39,9 @@ class MapBrackets(Generic[KeyT, Value]):
         self._portal.call(lambda: self._wrapped.delete(key))
 
     def __contains__(self, key: KeyT) -> bool:
-        return self._portal.call(lambda: self._wrapped.get(key)) is not None
+        return (
+            self._portal.call(lambda: self._wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT
+        )
 
     def __len__(self) -> int:
         return self._portal.call(self._wrapped.count)

@@ -114,7 +114,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
     def compare_and_set(
         self, key: KeyT, expected: Value | None, new: Value | None, *, ttl: float = 0.0
     ) -> bool:
-        """Write `new` if the value is `expected` (None: no value); return True if it was.
+        """Write `new` if the value equals `expected` (None: no value); return True if it was.
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
@@ -125,7 +125,8 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
         (`--map-function`). Each update takes effect once. Only for serial maps; raises
-        `InvalidRequest` for others, and when the function raises an error.
+        `InvalidRequest` for others, when the function raises an error, and when its value does not
+        have the map's type.
         """
         return self._portal.call(lambda: self._wrapped.update(key, function, *arguments))
 
@@ -155,7 +156,10 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         max_idle: float = 0.0,
         consistency: MapConsistency | None = None,
     ) -> None:
-        """Write several keys, each by itself: if the call fails, some may have been written."""
+        """Write several keys, each by itself: if nodes fail, some may have been written.
+
+        If a key or a value is refused, none is written.
+        """
         self._portal.call(
             lambda: self._wrapped.put_many(
                 items, ttl=ttl, max_idle=max_idle, consistency=consistency

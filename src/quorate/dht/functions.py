@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -16,6 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
+from quorate.dht.shapes import type_of
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError
 from quorate.runtime.named_functions import load_function
 from quorate.runtime.ports import Background
@@ -60,7 +62,37 @@ Thing = TypeVar("Thing")
 Done: TypeAlias = Callable[[Thing | QuorateError], None]
 Function: TypeAlias = Callable[..., Any]
 
-_pack = msgspec.msgpack.Encoder(order="deterministic").encode
+_sorted_pack = msgspec.msgpack.Encoder(order="deterministic").encode
+_sorted_json = msgspec.json.Encoder(order="deterministic").encode
+
+
+def _pack(value: object) -> bytes:
+    try:
+        return _sorted_pack(value)
+    except TypeError:  # msgspec sorts only keys that are text, and sets of one type
+        return msgspec.msgpack.encode(value)
+
+
+def _json(value: object) -> bytes:
+    try:
+        data = _sorted_json(value)
+    except TypeError:
+        data = msgspec.json.encode(value)
+    check_finite(value, data)
+    return data
+
+
+def check_finite(value: object, data: bytes) -> None:
+    """Raise InvalidRequest if a value has NaN or infinity, which became null in its JSON."""
+    parts = [msgspec.to_builtins(value)] if b"null" in data else []
+    while parts:
+        part = parts.pop()
+        if isinstance(part, float) and not math.isfinite(part):
+            raise InvalidRequest(f"{part} can't be written: JSON has only finite numbers")
+        if isinstance(part, dict | list | tuple):
+            parts += part.values() if isinstance(part, dict) else part
+
+
 _unpack = msgspec.msgpack.Decoder().decode
 _TO_PLAIN: Final[Mapping[Form, Callable[[bytes], Any]]] = {
     Form.BYTES: bytes,
@@ -70,7 +102,7 @@ _TO_PLAIN: Final[Mapping[Form, Callable[[bytes], Any]]] = {
 _TO_BYTES: Final[Mapping[Form, Callable[[Any], bytes]]] = {
     Form.BYTES: lambda value: memoryview(value).tobytes(),
     Form.PACKED: _pack,
-    Form.JSON: msgspec.json.Encoder(order="deterministic").encode,
+    Form.JSON: _json,
 }
 
 
@@ -176,12 +208,33 @@ class Functions:
         done(outcome)
 
 
-def edit(function: Function, key: Any, value: bytes | None, arguments: bytes, form: Form) -> Edited:
-    """Call a function with an entry and its arguments; return the new value and the result."""
+def edit(
+    function: Function,
+    key: Any,
+    value: bytes | None,
+    arguments: bytes,
+    form: Form,
+    *,
+    shape: bytes = b"",
+) -> Edited:
+    """Call a function with an entry and its arguments; return the new value and the result.
+
+    Raises an error if the caller could not read the result, or the new value by its `shape`.
+    """
     entry = EditableEntry(key, None if value is None else plain_value(value, form))
     result = _pack(function(entry, *_unpack(arguments)))
     if len(result) > RESULT_BYTES_MAX:
         raise LimitExceeded(
             f"the function's result has {len(result)} bytes, the limit is {RESULT_BYTES_MAX}"
         )
-    return Edited(None if entry.value is None else _TO_BYTES[form](entry.value), result)
+    _unpack(result)
+    new = None if entry.value is None else _TO_BYTES[form](entry.value)
+    if shape and new is not None and new != value:
+        decode = msgspec.json.decode if form is Form.JSON else msgspec.msgpack.decode
+        try:
+            decode(new, type=type_of(shape))
+        except msgspec.ValidationError as error:
+            raise InvalidRequest(
+                f"the function's value does not have the map's type, so it was not written: {error}"
+            ) from error
+    return Edited(new, result)

@@ -17,6 +17,9 @@ from quorate.protocol.placement.table import Owners, View
 
 KEY_BYTES_MAX: Final = 480
 """The longest key, with its map's name. The tables on disk need short keys."""
+VALUE_BYTES_MAX: Final = 1024 * 1024
+TTL_MS_MAX: Final = 1 << 62
+"""The longest time to live or idle time. With the current time added, it must fit 64 bits."""
 PLAIN: Final = b"p"
 SERIAL: Final = b"s"
 MERGING: Final = b"m"

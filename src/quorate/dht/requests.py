@@ -57,6 +57,8 @@ class UpdateCell(msgspec.Struct, frozen=True, array_like=True, tag=218):
     arguments: bytes
     """The function's arguments: a list in MessagePack."""
     form: Form
+    shape: bytes = b""
+    """What the new value must look like (`dht.shapes`). Older nodes skip this field."""
 
 
 class SettleCell(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=205):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from quorate import AsyncClient, Client, InvalidRequest, LimitExceeded
-from quorate.dht.server.validation import VALUE_BYTES_MAX
+from quorate.dht.keys import VALUE_BYTES_MAX
 
 
 @pytest.fixture(params=["memory", "file"])

@@ -8,7 +8,7 @@ from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from quorate.dht.client.router import Router
 from quorate.dht.functions import Form
-from quorate.dht.keys import PLAIN, SERIAL
+from quorate.dht.keys import PLAIN, SERIAL, map_of
 from quorate.dht.requests import (
     CellChanged,
     CellsFound,
@@ -31,6 +31,7 @@ from quorate.errors import (
     InvalidRequest,
     LimitExceeded,
     OutcomeUnknown,
+    PermissionDenied,
     QuorateError,
 )
 from quorate.protocol.leaderless import MapConsistency
@@ -65,8 +66,11 @@ class CellClient(Protocol):
     async def settle(self, unknown: ChangeUnknown, /) -> bool:
         """Return True if a change was made. If it was not, it never will be."""
 
-    async def update(self, _: bytes, __: str, ___: bytes, ____: Form, /) -> bytes:
+    async def update(
+        self, cell: bytes, function: str, arguments: bytes, form: Form, shape: bytes
+    ) -> bytes:
         """Run a function on a cell; return its result."""
+        del cell, function, arguments, form, shape
         raise InvalidRequest(
             "only serial maps have updates: open the map with "
             "client.map(..., writes=quorate.MapWrites.SERIAL)"
@@ -95,12 +99,12 @@ class PlainCellClient(CellClient):
 
     def get(self, cell: bytes, level: MapConsistency | None) -> asyncio.Future[Found | None]:
         """Return a cell's value."""
-        return self._gets.add(cell, level or MapConsistency.QUORUM)
+        return self._gets.add(cell, level_of(level))
 
     def put(self, write: Write, level: MapConsistency | None) -> asyncio.Future[Version]:
         """Write a cell; return its version."""
+        written = self._puts.add(write, level_of(level))
         self._bytes += len(write[0]) + len(write[1] or b"")
-        written = self._puts.add(write, level or MapConsistency.QUORUM)
         if self._bytes > BATCH_BYTES:
             self._puts.flush()
         return written
@@ -124,7 +128,7 @@ class PlainCellClient(CellClient):
         self, prefix: bytes, pages: Sequence[tuple[int, bytes]], level: MapConsistency | None
     ) -> Sequence[Page]:
         """Return the next cells of some partitions."""
-        return await _scan(self.router, prefix, pages, level or MapConsistency.QUORUM)
+        return await _scan(self.router, prefix, pages, level_of(level))
 
     def _flush_puts(
         self, level: MapConsistency, writes: tuple[Write, ...], futures: Waiting[Version]
@@ -136,6 +140,10 @@ class PlainCellClient(CellClient):
                 versions = answer.versions
                 one_each = versions if len(versions) == len(writes) else versions * len(writes)
                 _answer(futures, one_each)
+            elif parts := _split_if_denied(answer, [write[0] for write in writes]):
+                for part in parts:
+                    some = tuple(writes[place] for place in part)
+                    self._flush_puts(level, some, [futures[place] for place in part])
             else:
                 _answer(futures, answer)
 
@@ -152,6 +160,10 @@ class PlainCellClient(CellClient):
                 half = len(cells) // 2
                 self._flush_gets(level, cells[:half], futures[:half])
                 self._flush_gets(level, cells[half:], futures[half:])
+            elif parts := _split_if_denied(answer, cells):
+                for part in parts:
+                    some = tuple(cells[place] for place in part)
+                    self._flush_gets(level, some, [futures[place] for place in part])
             else:
                 _answer(futures, answer)
 
@@ -204,12 +216,14 @@ class SerialCellClient(CellClient):
         _check_serial(level)
         return await _scan(self.router, prefix, pages, MapConsistency.SERIAL)
 
-    async def update(self, cell: bytes, function: str, arguments: bytes, form: Form) -> bytes:
+    async def update(
+        self, cell: bytes, function: str, arguments: bytes, form: Form, shape: bytes
+    ) -> bytes:
         """Run a function on a cell; return its result."""
         answer = await self._change_once(
             cell,
             lambda number, operation: UpdateCell(
-                number, operation, cell, function, arguments, form
+                number, operation, cell, function, arguments, form, shape
             ),
         )
         return answer.result
@@ -287,6 +301,26 @@ class _Batches(Generic[Request, Result]):
         waiting, self._waiting = self._waiting, {}
         for level, (requests, futures) in waiting.items():
             self._send(level, tuple(requests), futures)
+
+
+def level_of(level: MapConsistency | None) -> MapConsistency:
+    """Return the consistency of a call; by default QUORUM. Raises InvalidRequest for no such."""
+    if not level:
+        return MapConsistency.QUORUM
+    try:
+        return level if type(level) is MapConsistency else MapConsistency(level)
+    except ValueError as error:
+        # A node that can't decode a request closes the connection, which all calls share.
+        raise InvalidRequest(f"{level!r:.100} is not a quorate.MapConsistency") from error
+
+
+def _split_if_denied(answer: MapResponse | QuorateError, cells: Sequence[bytes]) -> list[list[int]]:
+    """Return the places of each map's cells, if the rights to one of several maps were missing."""
+    places: dict[bytes, list[int]] = {}
+    if isinstance(answer, PermissionDenied):
+        for place, cell in enumerate(cells):
+            places.setdefault(map_of(cell), []).append(place)
+    return list(places.values()) if len(places) > 1 else []
 
 
 def _answer(

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from quorate.dht.functions import Form
+from quorate.dht.functions import Form, check_finite
+from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
 
 Value = TypeVar("Value")
@@ -14,10 +17,11 @@ Value = TypeVar("Value")
 
 SHOWN: Final = 60
 PLAIN: Final = frozenset((str, bool, int, float))
+_INVALID: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
 
 
 class Codec(Protocol[Value]):
-    """Encodes and decodes values. Equal values must always give equal bytes."""
+    """Encodes and decodes values. Serial maps compare values by `==` if their bytes differ."""
 
     def encode(self, value: Value) -> bytes:
         """Return a value's bytes."""
@@ -26,44 +30,94 @@ class Codec(Protocol[Value]):
         """Return the value of these bytes."""
 
 
-class PackedCodec(Codec[Value]):
+class _TypedCodec(Codec[Value]):
+    """Encodes the values of a type that msgspec knows."""
+
+    def __init__(self, kind: type[Value], wire: Any) -> None:
+        self._kind = kind
+        self._sorted = wire.Encoder(order="deterministic").encode
+        self._unsorted = wire.Encoder().encode
+        self._decode: Callable[[bytes], Value] = wire.Decoder(kind).decode
+
+    @cached_property
+    def shape(self) -> bytes:
+        """The structure of the type, for nodes."""
+        return shape_of(self._kind)
+
+    @property
+    def is_canonical(self) -> bool:
+        """Whether equal values have equal bytes, whoever wrote them."""
+        return False
+
+    def encode(self, value: Value) -> bytes:
+        """Return a value's bytes. Raises InvalidRequest if `decode` would refuse them."""
+        data, is_sorted = self._encode(value)
+        if type(value) is self._kind and self._kind in PLAIN:
+            return data
+        try:
+            read = self._decode(data)
+        except _INVALID as error:
+            raise self._refusal(value, str(error)) from error
+        # A float can't hold every integer, and JSON turns untyped keys into text.
+        is_rounded = type(value) is int and isinstance(read, float) and read != value
+        if is_rounded or (not is_sorted and self._changes_keys(value, read)):
+            raise self._refusal(value, f"it would be read as {_shown(read)}")
+        return data
+
+    def decode(self, data: bytes) -> Value:
+        """Return the value of these bytes. Raises InvalidRequest if they have another type."""
+        try:
+            return self._decode(data)
+        except _INVALID as error:
+            raise InvalidRequest(
+                f"the map's value is not of the type {_name(self._kind)}: {error}; was it "
+                "written as another type, or as text by `quorate map put`?"
+            ) from error
+
+    def _encode(self, value: Value) -> tuple[bytes, bool]:
+        try:
+            try:
+                return self._sorted(value), True
+            except TypeError:  # msgspec sorts only keys that are text, and sets of one type
+                return self._unsorted(value), False
+        except _INVALID as error:
+            raise InvalidRequest(f"a {type(value).__name__} can't be encoded: {error}") from error
+
+    def _changes_keys(self, _value: object, _read: object, /) -> bool:
+        return False
+
+    def _refusal(self, value: object, reason: str) -> InvalidRequest:
+        return InvalidRequest(
+            f"{_shown(value)} can't be written: the map's values are of the type "
+            f"{_name(self._kind)} ({reason})"
+        )
+
+
+class PackedCodec(_TypedCodec[Value]):
     """Encodes any type that msgspec knows as MessagePack: dataclasses, structs, dicts, dates."""
 
     def __init__(self, kind: type[Value]) -> None:
-        self._kind = kind
-        self._encoder = msgspec.msgpack.Encoder(order="deterministic")
-        self._decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(kind)
+        super().__init__(kind, msgspec.msgpack)
 
-    def encode(self, value: Value) -> bytes:
-        """Return a value's bytes. Raises InvalidRequest if `decode` would refuse them."""
-        data = _encoded(self._encoder, value)
-        if type(value) is not self._kind or self._kind not in PLAIN:
-            _check(self._decoder, data, value, self._kind)
-        return data
-
-    def decode(self, data: bytes) -> Value:
-        """Return the value of these bytes. Raises InvalidRequest if they have another type."""
-        return _decoded(self._decoder, data, self._kind)
+    @property
+    def is_canonical(self) -> bool:
+        """Whether equal values have equal bytes, whoever wrote them."""
+        return self._kind in (str, bool, int)
 
 
-class JsonCodec(Codec[Value]):
+class JsonCodec(_TypedCodec[Value]):
     """Encodes any type that msgspec knows as JSON, for values that other programs read too."""
 
     def __init__(self, kind: type[Value]) -> None:
-        self._kind = kind
-        self._encoder = msgspec.json.Encoder(order="deterministic")
-        self._decoder: msgspec.json.Decoder[Value] = msgspec.json.Decoder(kind)
+        super().__init__(kind, msgspec.json)
 
-    def encode(self, value: Value) -> bytes:
-        """Return a value's bytes. Raises InvalidRequest if `decode` would refuse them."""
-        data = _encoded(self._encoder, value)
-        if type(value) is not self._kind or self._kind not in PLAIN:
-            _check(self._decoder, data, value, self._kind)
-        return data
+    def _encode(self, value: Value) -> tuple[bytes, bool]:
+        data, is_sorted = super()._encode(value)
+        check_finite(value, data)
+        return data, is_sorted
 
-    def decode(self, data: bytes) -> Value:
-        """Return the value of these bytes. Raises InvalidRequest if they have another type."""
-        return _decoded(self._decoder, data, self._kind)
+    def _changes_keys(self, value: object, read: object, /) -> bool:
+        return value != read
 
 
 class RawCodec(Codec[bytes]):
@@ -104,45 +158,36 @@ def codec_for(values: type[Value] | Codec[Value]) -> Codec[Value]:
         raise InvalidRequest(f"values can't be of the type {values!r}: {error}") from error
 
 
-class _Encoder(Protocol):
-    def encode(self, value: Any, /) -> bytes: ...
+def shape_for(codec: Codec[Any]) -> bytes:
+    """Return what nodes know of a codec's type: nothing, unless it is one of msgspec."""
+    return codec.shape if isinstance(codec, _TypedCodec) else b""
 
 
-Decoded_co = TypeVar("Decoded_co", covariant=True)
+def is_canonical(codec: Codec[Any]) -> bool:
+    """Return True if values with different bytes are surely different, and none of them is None."""
+    return isinstance(codec, RawCodec) or (isinstance(codec, _TypedCodec) and codec.is_canonical)
 
 
-class _Decoder(Protocol[Decoded_co]):
-    def decode(self, data: bytes, /) -> Decoded_co: ...
+def decodes_to(codec: Codec[Any], data: bytes, expected: bytes | None) -> bool:
+    """Return whether stored bytes have the value of the `expected` ones; None stands for None.
 
-
-def _encoded(encoder: _Encoder, value: object) -> bytes:
+    Bytes of equal values differ: 10 and 10.0, the order of keys, a field that the type got later.
+    """
     try:
-        return encoder.encode(value)
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidRequest(f"a {type(value).__name__} can't be encoded: {error}") from error
+        value = codec.decode(data)
+        if value is None or expected is None:
+            return value is None and expected is None
+        wanted = codec.decode(expected)
+        # By their bytes, too: NaN and objects without `__eq__` don't equal their copies.
+        return codec.encode(value) == codec.encode(wanted) or (value == wanted) is True
+    except InvalidRequest:
+        return False
 
 
-def _check(decoder: _Decoder[Value], data: bytes, value: object, kind: type) -> None:
-    """Raise InvalidRequest if clients that expect this type can't read a value."""
-    try:
-        decoder.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        text = repr(value)
-        shown = text if len(text) <= SHOWN else f"{text[:SHOWN]}..."
-        raise InvalidRequest(
-            f"{shown} can't be written: the map's values are of the type {_name(kind)} ({error})"
-        ) from error
+def _shown(value: object) -> str:
+    text = repr(value)
+    return text if len(text) <= SHOWN else f"{text[:SHOWN]}..."
 
 
 def _name(kind: Any) -> str:
     return kind.__name__ if isinstance(kind, type) else str(kind)
-
-
-def _decoded(decoder: _Decoder[Value], data: bytes, kind: type) -> Value:
-    try:
-        return decoder.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise InvalidRequest(
-            f"the map's value is not of the type {_name(kind)}: {error}; was it "
-            "written as another type, or as text by `quorate map put`?"
-        ) from error

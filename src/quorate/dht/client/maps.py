@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 
@@ -11,11 +10,11 @@ import msgspec
 
 from quorate.dht.client.cells import CellClient, Write, pages_of
 from quorate.dht.client.changes import ChangesMissed, MapChange, changes
-from quorate.dht.client.codecs import Codec, form_of
+from quorate.dht.client.codecs import Codec, decodes_to, form_of, is_canonical, shape_for
 from quorate.dht.functions import encode_arguments, path_of
-from quorate.dht.keys import SERIAL, cell_of, cell_prefix
+from quorate.dht.keys import SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, cell_of, cell_prefix
 from quorate.dht.requests import NEVER, CellsScanned, FindCells, Found, Version
-from quorate.errors import ChangeUnknown, InvalidRequest, QuorateError
+from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded, QuorateError
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
 from quorate.runtime.changes import Changes
@@ -115,8 +114,9 @@ class Map(Generic[KeyT, Value]):
                 if default:
                     return default[0]
                 raise KeyError(key)
+            value = self._codec.decode(found.value)  # first, so that an error deletes nothing
             if await self._replace((cell, None, 0, 0), found.value):
-                return self._codec.decode(found.value)
+                return value
 
     async def setdefault(self, key: KeyT, default: Value) -> Value:
         """Return a key's value; if it has none, write `default` and return it.
@@ -154,14 +154,23 @@ class Map(Generic[KeyT, Value]):
     async def compare_and_set(
         self, key: KeyT, expected: Value | None, new: Value | None, *, ttl: float = 0.0
     ) -> bool:
-        """Write `new` if the value is `expected` (None: no value); return True if it was.
+        """Write `new` if the value equals `expected` (None: no value); return True if it was.
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
-        before = None if expected is None else self._codec.encode(expected)
-        after = None if new is None else self._codec.encode(new)
+        before = None if expected is None else self._bytes_of(expected)
+        after = None if new is None else self._encode(new)
         write = cell_of(self._prefix, key), after, _milliseconds("ttl", ttl), 0
-        return await self._cells.compare_and_set(write, before)
+        # Nodes compare bytes. If these differ, the value may still be equal.
+        stored = before
+        while not await self._cells.compare_and_set(write, stored):
+            if is_canonical(self._codec):
+                return False
+            found = await self._cells.get(write[0], None)
+            stored = None if found is None else found.value
+            if stored != before and (stored is None or not decodes_to(self._codec, stored, before)):
+                return False
+        return True
 
     async def update(
         self, key: KeyT, function: str | Callable[..., Any], *arguments: object
@@ -170,11 +179,13 @@ class Map(Generic[KeyT, Value]):
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
         (`--map-function`). Each update takes effect once. Only for serial maps; raises
-        `InvalidRequest` for others, and when the function raises an error.
+        `InvalidRequest` for others, when the function raises an error, and when its value does not
+        have the map's type.
         """
-        path = function if isinstance(function, str) else path_of(function)
+        path = _path(function)
         cell, packed = cell_of(self._prefix, key), encode_arguments(arguments)
-        result = await self._cells.update(cell, path, packed, form_of(self._codec))
+        form, shape = form_of(self._codec), shape_for(self._codec)
+        result = await self._cells.update(cell, path, packed, form, shape)
         return msgspec.msgpack.decode(result)
 
     async def find(
@@ -193,7 +204,7 @@ class Map(Generic[KeyT, Value]):
         self, function: str | Callable[..., Any], value: Key
     ) -> AsyncGenerator[list[tuple[KeyT, Value]], None]:
         """Iterate over the results of `find` in pages."""
-        path = function if isinstance(function, str) else path_of(function)
+        path = _path(function)
         form, wanted = form_of(self._codec), encode_key(value)
         after, more = b"", True
         while more:
@@ -217,7 +228,8 @@ class Map(Generic[KeyT, Value]):
         """Return the values of several keys, without keys that have none."""
         wanted = list(keys)
         get, prefix, decode = self._cells.get, self._prefix, self._codec.decode
-        values = await _all([get(cell_of(prefix, key), consistency) for key in wanted])
+        cells = [cell_of(prefix, key) for key in wanted]
+        values = await _all([get(cell, consistency) for cell in cells])
         return {
             key: decode(found.value)
             for key, found in zip(wanted, values, strict=True)
@@ -232,7 +244,10 @@ class Map(Generic[KeyT, Value]):
         max_idle: float = 0.0,
         consistency: MapConsistency | None = None,
     ) -> None:
-        """Write several keys, each by itself: if the call fails, some may have been written."""
+        """Write several keys, each by itself: if nodes fail, some may have been written.
+
+        If a key or a value is refused, none is written.
+        """
         writes = [self._write(key, value, ttl, max_idle) for key, value in items.items()]
         await _all([self._cells.put(write, consistency) for write in writes])
 
@@ -299,18 +314,41 @@ class Map(Generic[KeyT, Value]):
     def _write(self, key: Key, value: Value, ttl: float, max_idle: float) -> Write:
         return (
             cell_of(self._prefix, key),
-            self._codec.encode(value),
+            self._encode(value),
             _milliseconds("ttl", ttl),
             _milliseconds("max_idle", max_idle),
         )
+
+    def _encode(self, value: Value) -> bytes:
+        """Return a value's bytes. Nodes would refuse a whole batch for one that is too large."""
+        data = self._bytes_of(value)
+        if len(data) > VALUE_BYTES_MAX:
+            raise LimitExceeded(f"a value has {len(data)} bytes, the limit is {VALUE_BYTES_MAX}")
+        return data
+
+    def _bytes_of(self, value: Value) -> bytes:
+        data: object = self._codec.encode(value)
+        if type(data) is bytes:
+            return data
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise InvalidRequest(f"the codec must return bytes, not a {type(data).__name__}")
+        return bytes(data)
+
+
+def _path(function: str | Callable[..., Any]) -> str:
+    path = function if isinstance(function, str) else path_of(function)
+    if not path.isprintable():
+        raise InvalidRequest(f"{path!r:.100} is not the path of a function: write module:name")
+    return path
 
 
 def _milliseconds(name: str, seconds: float) -> int:
     if not seconds:
         return 0
-    if not 0 < seconds < math.inf:
-        raise InvalidRequest(f"{name} is {seconds}: give a number of seconds, or 0 for ever")
-    return max(int(seconds * MILLISECONDS), 1)
+    if not 0 < seconds <= TTL_MS_MAX // MILLISECONDS:
+        most = f"{TTL_MS_MAX // MILLISECONDS:.1e}"
+        raise InvalidRequest(f"{name} is {seconds}: give up to {most} seconds, or 0 for ever")
+    return min(max(int(float(seconds) * MILLISECONDS), 1), TTL_MS_MAX)
 
 
 async def _all(calls: Iterable[Awaitable[Result]]) -> list[Result]:

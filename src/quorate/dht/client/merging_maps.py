@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from quorate.dht.client.cells import PlainCellClient, Write
+from quorate.dht.client.cells import PlainCellClient, Write, level_of
 from quorate.dht.client.codecs import Codec
 from quorate.dht.client.maps import KeyT, Map
 from quorate.dht.keys import FIELD, MERGING, cell_of, cell_prefix
@@ -53,7 +53,7 @@ class MergingCellClient(PlainCellClient):
         return asyncio.ensure_future(self._join(write[0], write[1] or b"", level))
 
     async def _join(self, cell: bytes, state: bytes, level: MapConsistency | None) -> Version:
-        wanted = level or MapConsistency.QUORUM
+        wanted = level_of(level)
         answer = await self.router.ask(lambda number: JoinCell(number, wanted, cell, state))
         assert isinstance(answer, CellsPut)
         return answer.versions[0]
@@ -66,7 +66,7 @@ class MergingCellClient(PlainCellClient):
             change = crdt.encode_operation(operation)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise InvalidRequest(f"{operation!r:.200} can't be encoded: {error}") from error
-        wanted = level or MapConsistency.QUORUM
+        wanted = level_of(level)
         answer = await self.router.ask(lambda number: MergeCell(number, wanted, cell, change))
         assert isinstance(answer, CellsPut)
         return answer.versions[0]

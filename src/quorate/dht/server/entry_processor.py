@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.dht.functions import Edited, Functions, edit
-from quorate.dht.keys import KeyPlacement, key_of
+from quorate.dht.keys import VALUE_BYTES_MAX, KeyPlacement, key_of
 from quorate.dht.messages import StoredValue, encode_stored
 from quorate.dht.requests import NEVER, CellChanged, MapResponse, UpdateCell, Version
 from quorate.dht.server.serial_coordinator import (
@@ -19,7 +19,6 @@ from quorate.dht.server.serial_coordinator import (
     forgotten,
     outcome_of,
 )
-from quorate.dht.server.validation import VALUE_BYTES_MAX
 from quorate.errors import QuorateError
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
@@ -96,7 +95,9 @@ class _Update:
         request = self._request
         self._functions.run(
             request.function,
-            lambda function: edit(function, self._key, current, request.arguments, request.form),
+            lambda function: edit(
+                function, self._key, current, request.arguments, request.form, shape=request.shape
+            ),
             edited,
         )
 

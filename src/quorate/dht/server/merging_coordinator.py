@@ -10,13 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from quorate.dht.keys import FIELD
+from quorate.dht.keys import FIELD, VALUE_BYTES_MAX
 from quorate.dht.messages import Applied, Apply
 from quorate.dht.requests import NEVER, Version
 from quorate.dht.server.coordinator import UNPLACED, Coordinator
 from quorate.dht.server.peer_requests import ask
 from quorate.dht.server.replica import Replica
-from quorate.dht.server.validation import VALUE_BYTES_MAX
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
-from quorate.dht.keys import KEY_BYTES_MAX, MERGING, PLAIN, SERIAL, KeyPlacement
+from quorate.dht.keys import (
+    KEY_BYTES_MAX,
+    MERGING,
+    PLAIN,
+    SERIAL,
+    TTL_MS_MAX,
+    VALUE_BYTES_MAX,
+    KeyPlacement,
+)
 from quorate.dht.requests import (
     AskChanges,
     ChangeCell,
@@ -24,15 +31,18 @@ from quorate.dht.requests import (
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol.leaderless import MapConsistency
 
-VALUE_BYTES_MAX: Final = 1024 * 1024
-
 
 def check_request(request: MapRequest, placement: KeyPlacement) -> Refusal | None:
     """Return why a request is refused, or None."""
     if isinstance(request, PutCells):
         longest = max((len(value) for _, value, *_ in request.cells if value), default=0)
         cells = [cell for cell, *_ in request.cells]
-        return _check_cells(cells, PLAIN, longest=longest) or _check_write_level(request.level)
+        ttl_ms = max((write[2] for write in request.cells), default=0)
+        return (
+            _check_cells(cells, PLAIN, longest=longest)
+            or _check_write_level(request.level)
+            or _check_ttl(ttl_ms)
+        )
     if isinstance(request, GetCells):
         return _check_cells(request.cells, PLAIN, MERGING) or _check_read_level(request.level)
     if isinstance(request, MergeCell | JoinCell):
@@ -45,7 +55,10 @@ def check_request(request: MapRequest, placement: KeyPlacement) -> Refusal | Non
         return _check_prefix(request, placement)
     if isinstance(request, ChangeCell | UpdateCell | ReadCell | SettleCell):
         value = request.value if isinstance(request, ChangeCell) else None
-        return _check_cells((request.cell,), SERIAL, longest=len(value or b""))
+        ttl_ms = request.ttl_ms if isinstance(request, ChangeCell) else 0
+        return _check_cells((request.cell,), SERIAL, longest=len(value or b"")) or _check_ttl(
+            ttl_ms
+        )
     return (
         _check_partitions(request.partitions, placement)
         if isinstance(request, RepairMaps)
@@ -77,6 +90,12 @@ def _check_cells(cells: Iterable[bytes], *kinds: bytes, longest: int = 0) -> Ref
         message = f"a value has {longest} bytes, the limit is {VALUE_BYTES_MAX}"
         return Refusal(RefusalCode.LIMIT_EXCEEDED, message)
     return None
+
+
+def _check_ttl(ttl_ms: int) -> Refusal | None:
+    if ttl_ms <= TTL_MS_MAX:
+        return None
+    return Refusal(RefusalCode.INVALID_REQUEST, "the ttl is too long: give 0 for ever")
 
 
 def _check_write_level(level: MapConsistency) -> Refusal | None:

@@ -253,6 +253,9 @@ def _as_tuple(element: Any) -> Any:
 
 def _encode_plain(value: object) -> bytes:
     try:
-        return _encode_value(value)
+        try:
+            return _encode_value(value)
+        except TypeError:  # msgspec sorts only keys that are text
+            return encode_operation(value)
     except (TypeError, OverflowError, ValueError, RecursionError) as error:
         raise InvalidRequest(f"{value!r:.100} can't be kept in a register: {error}") from error

@@ -28,7 +28,7 @@ def encode_key(key: Key) -> bytes:
     _check(key)
     try:
         return _encode(key)
-    except (OverflowError, UnicodeEncodeError) as error:
+    except (OverflowError, TypeError, UnicodeEncodeError) as error:
         raise InvalidRequest(f"the key {key!r:.100} can't be encoded: {error}") from error
 
 
