@@ -144,3 +144,15 @@ def test_a_worker_deletes_only_the_counts_of_elements_that_are_gone(
         with pytest.raises(LockTimeout), jobs.take(timeout=0):
             pass
         assert keys_of(client, name) == before
+
+
+def test_a_meeting_whose_parties_died_does_not_open_the_next_one() -> None:
+    async def body(clock: VirtualClock) -> None:
+        dying, context = context_on(clock), context_on(clock)
+        await asyncio.gather(*(DoubleBarrier(dying, "meeting", 2).enter() for _ in range(2)))
+        await dying.keeper.close()
+        with pytest.raises(LockTimeout):
+            await DoubleBarrier(context, "meeting", 2).enter(timeout=1)
+        assert await context.store.get(b"meeting/ready") is None
+
+    run(body)

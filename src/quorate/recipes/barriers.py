@@ -7,7 +7,7 @@ from quorate.recipes.changes import deadline, in_time, read_key, read_range, wai
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.store.arguments import checked
-from quorate.store.compare import version
+from quorate.store.compare import create_revision, version
 from quorate.store.types import Content, Delete, Put, Range, prefix_end
 
 
@@ -108,12 +108,20 @@ class DoubleBarrier:
                     when=[version(self._ready) == 0], then=[Put(self._ready, b"")]
                 )
                 return
-            if await self._store.get(self._ready) is not None:
-                return
+            if (ready := await self._store.get(self._ready)) is not None:
+                if min(present.values()) < ready.create_revision:
+                    return
+                # It is older than all parties: those of its meeting died before they had left.
+                await self._store.commit(
+                    when=[create_revision(self._ready) == ready.create_revision],
+                    then=[Delete(self._ready)],
+                )
+                continue
             await wait_for_change(self._store, self._prefix, prefix_end(self._prefix), revision)
 
-    async def _present(self) -> tuple[frozenset[bytes], int]:
-        """Return the keys of the present parties, and the revision."""
+    async def _present(self) -> tuple[dict[bytes, int], int]:
+        """Return the keys of the present parties with their create revisions, and the revision."""
         query = Range(self._prefix, prefix_end(self._prefix), content=Content.KEYS)
         items, revision = await read_range(self._store, query)
-        return frozenset(each.key for each in items if is_member_key(self._prefix, each)), revision
+        parties = (each for each in items if is_member_key(self._prefix, each))
+        return {each.key: each.create_revision for each in parties}, revision
