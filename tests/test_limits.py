@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from quorate.dht import change_buffer, functions
-from quorate.dht.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
 from quorate.files.client import writers
@@ -44,6 +44,7 @@ WRITTEN: Final = {
     "a value of a map": [VALUE_BYTES_MAX],
     "the result of a function": [functions.RESULT_BYTES_MAX],
     "changed keys that wait for a watcher": [change_buffer.KEYS_MAX, change_buffer.BYTES_MAX],
+    "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "maps inside maps": [DEPTH_MAX],
     "a value of a database, or a row": [ROW_BYTES_MAX],
     "the result of one call": [connection.RESULT_BYTES_MAX],

@@ -164,5 +164,5 @@ def test_a_command_reads_its_terminal_and_gets_ctrl_c(url: str, name: str) -> No
 
 
 def test_a_missing_command_has_the_exit_code_of_a_shell(url: str, name: str) -> None:
-    done = quorate_command("lock", name, "--url", url, "--", "/no/such/command")
-    assert (done.returncode, "can't run /no/such/command" in done.stderr) == (127, True)
+    done = quorate_command("lock", name, "--url", url, "--", "no-such-command")
+    assert (done.returncode, "can't run no-such-command" in done.stderr) == (127, True)

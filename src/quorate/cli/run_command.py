@@ -62,6 +62,10 @@ class SupervisedCommand:
 
         `given` is written to its standard input.
         """
+        program = self._command[0]
+        if "/" in program and not os.path.lexists(program):  # noqa: ASYNC240  one stat
+            print(f"quorate: can't run {program}: there is no such file", file=sys.stderr)
+            return supervisor.EXIT_NOT_FOUND
         loop = asyncio.get_running_loop()
         with ExitStack() as stack:
             orders, self._orders = os.pipe()

@@ -192,9 +192,10 @@ def test_a_pop_that_raises_leaves_the_entry(client: Client, writes: MapWrites) -
 def test_what_was_read_compares_equal_after_the_type_got_a_field(client: Client) -> None:
     before = msgspec.defstruct("Before", [("name", str)])
     client.map("m", values=before, writes=MapWrites.SERIAL)["k"] = before("ann")
-    users = client.map("m", values=User, writes=MapWrites.SERIAL)
-    assert not users.compare_and_set("k", User("bob"), User("eve"))
-    assert users.compare_and_set("k", users["k"], User("eve"))
+    after = msgspec.defstruct("After", [("name", str), ("note", str, "")])
+    users = client.map("m", values=after, writes=MapWrites.SERIAL)
+    assert not users.compare_and_set("k", after("bob"), after("eve"))
+    assert users.compare_and_set("k", users["k"], after("eve"))
 
 
 def add_one(entry: EditableEntry, item: int) -> dict[int, int]:
