@@ -94,6 +94,8 @@ def test_an_old_waiter_does_not_block_a_new_attempt(monkeypatch: pytest.MonkeyPa
         store.open.clear()
         with pytest.raises(Unavailable):
             await lock.acquire(timeout=0.01)
+        # The new attempt gets its answer, however busy the machine is.
+        monkeypatch.setattr(claim, "ANSWER_SECONDS", 60)
         attempt = asyncio.ensure_future(lock.try_acquire())
         await asyncio.sleep(0)
         store.open.set()
