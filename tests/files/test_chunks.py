@@ -276,7 +276,7 @@ def test_a_chunk_whose_row_was_written_just_before_a_crash_is_there(tmp_path: Pa
         await ask(service, write(0, DATA[:PIECE], ends=True))
         service.close()
         chunk = tmp_path / "chunks" / FILE[:1].hex() / f"{FILE.hex()}-0"
-        chunk.rename(f"{chunk}.part")
+        chunk.rename(chunk.with_name(f"{FILE.hex()}ff-0"))
         again = FileService(disk(tmp_path), lambda _: Here())
         assert await read(again, 0, PIECE) == DATA[:PIECE]
         again.close()

@@ -24,6 +24,8 @@ pytestmark = [pytest.mark.system, pytest.mark.soak]
 ROOT = Path(__file__).parents[2]
 LATEST = "5c133d7"
 """The last version before transactions."""
+WITHOUT_LINEAGES = "a61d43b"
+"""The last version that could not tell two histories apart."""
 OLDEST = "47cb391"
 """The first version whose data later ones open. It has no databases and files."""
 ALL = ("write", "count", "map", "database", "file")
@@ -137,6 +139,7 @@ async def replace(node: LocalNode, cluster: LocalCluster) -> None:
     ("version", "kinds"),
     [
         pytest.param(LATEST, ALL, id="latest"),
+        pytest.param(WITHOUT_LINEAGES, ALL, id="without lineages"),
         pytest.param(OLDEST, ALL[:3], id="oldest"),
     ],
 )
@@ -214,6 +217,31 @@ def test_a_transaction_over_databases_waits_for_the_upgrade_of_all_nodes(
             assert {balance for (balance,) in found} == {BALANCE + 3}
 
     monkeypatch.setenv("PYTHONPATH", earlier)
+    cluster.start()
+    try:
+        asyncio.run(body())
+    finally:
+        cluster.stop()
+
+
+def test_a_cluster_that_this_version_founded_can_go_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = source_of(WITHOUT_LINEAGES, tmp_path / "earlier")
+    cluster = LocalCluster(tmp_path / "cluster", 3, 0)
+
+    async def body() -> None:
+        await cluster.ready()
+        async with quorate.AsyncClient(cluster.url, timeout=30) as client:
+            await client.kv.put("first", "value")
+            await same_state(cluster)
+            for source in (earlier, str(ROOT / "src")):
+                monkeypatch.setenv("PYTHONPATH", source)
+                for node in cluster.nodes:
+                    await replace(node, cluster)
+                    await client.kv.put("later", "value")
+        await same_state(cluster)
+
     cluster.start()
     try:
         asyncio.run(body())

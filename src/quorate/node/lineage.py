@@ -13,6 +13,7 @@ history stops, and no data is changed.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -27,18 +28,20 @@ from quorate.runtime.transport.handshake import Origin
 FILE: Final = "lineage.json"
 UNNAMED: Final = Origin(1, (1,), is_empty=False)
 """The origin of all disks without an id: those of a restore, and of releases without lineages."""
-DISKS_MAX: Final = 256
-"""The most ids that a lineage keeps."""
+IDS_MAX: Final = 256
+"""The most disks and peers that a lineage keeps. The first ones matter."""
 _RANDOM_BITS: Final = 20
 
 
 class _Saved(msgspec.Struct, frozen=True):
     disk: int
     founders: tuple[int, ...] = ()
+    peers: tuple[int, ...] = ()
+    """The nodes that were met in this history. They stay welcome if they are downgraded."""
 
 
 class Lineage:
-    """The lineage of a node. Methods that change it sync a file, and raise OSError.
+    """The lineage of a node. Creating it and `begin` sync a file, and raise OSError.
 
     `raft` is that of the store. `had_data` says whether other files show that the node took part
     before: if its log is gone, the disk then counts as a new one. Raises ConfigurationError if the
@@ -73,15 +76,17 @@ class Lineage:
         elif other.founders and set(founders).isdisjoint(other.founders):
             return False
         else:
-            self._extend(other.founders)
+            self._extend(other.founders, [node])
         return True
 
-    def meet_older_release(self, node: int, *, founded: bool, is_empty: bool | None) -> bool:
+    def meet_older_release(self, node: int, *, founded: bool, is_empty: bool) -> bool:
         """Do what `meet` does, for a node that tells no origin.
 
-        `founded` says whether it is one of the first members, `is_empty` whether its log is empty,
-        if that is known. Only a first member with entries can have an older history.
+        `founded` says whether it is one of the first members, `is_empty` whether its log is known
+        to be empty. Only a first member with entries can have an older history.
         """
+        if node in self._saved.peers:
+            return True
         if self._saved.founders and (is_empty or not founded):
             self._extend(UNNAMED.founders)  # its lineage after its upgrade
         return self.meet(node, UNNAMED)
@@ -92,22 +97,33 @@ class Lineage:
         Return True if this node is no founder. The nodes that it has met can't know then which
         history it belongs to, so it has to connect to them again.
         """
-        met, self._met = self._met.values(), {}
+        met, self._met = self._met, {}
         disk = self._saved.disk
-        if lineages := [other for other in met if other.founders]:
+        if lineages := [other for other in met.values() if other.founders]:
             self._extend(min(lineages, key=_rank).founders)
         else:
-            self._extend([disk, *(other.disk for other in met)])
+            self._extend([disk, *(other.disk for other in met.values())])
+        for node, other in met.items():
+            self.meet(node, other)
         return disk not in self._saved.founders
 
     def yields_to(self, other: Origin) -> bool:
         """Return whether this node has to stop in a conflict, and not the other one."""
         return _rank(self.origin()) > _rank(other)
 
-    def _extend(self, founders: Iterable[int]) -> None:
-        known = tuple(sorted({*self._saved.founders, *founders}))
-        if known != self._saved.founders and len(known) <= DISKS_MAX:
-            self._save(_Saved(self._saved.disk, known))
+    def _extend(self, founders: Iterable[int], peers: Iterable[int] = ()) -> None:
+        before = self._saved
+        after = _Saved(
+            before.disk,
+            tuple(sorted({*before.founders, *founders}))[:IDS_MAX],
+            tuple(dict.fromkeys((*before.peers, *peers)))[:IDS_MAX],
+        )
+        if not before.founders:
+            self._save(after)
+        elif after != before:
+            self._saved = after
+            with suppress(OSError):  # a node with a full disk still needs its connections
+                self._save(after)
 
     def _save(self, saved: _Saved) -> None:
         write_json(self._files, self._path, saved)

@@ -728,15 +728,12 @@ class Node:
 
         `known` is what the node has answered, if this one has connected to it.
         """
-        is_empty = None if known is None else bool(known & Known.EMPTY)
-        try:
-            if origin is not None:
-                fits = self._lineage.meet(node, origin)
-            else:
-                founded = self._identity.configuration.member(node) is not None
-                fits = self._lineage.meet_older_release(node, founded=founded, is_empty=is_empty)
-        except OSError as error:
-            return Refusal(RefusalCode.BUSY, f"{self.config.name} can't write its disk: {error}")
+        if origin is not None:
+            fits = self._lineage.meet(node, origin)
+        else:
+            founded = self._identity.configuration.member(node) is not None
+            has_none = known is not None and Known.EMPTY in known
+            fits = self._lineage.meet_older_release(node, founded=founded, is_empty=has_none)
         if fits:
             if self._admission is not None and origin is not None and not origin.is_empty:
                 self._admission.has_met_entries = True

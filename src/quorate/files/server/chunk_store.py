@@ -2,8 +2,8 @@
 
 A table has a row for each chunk, with its checksums. Chunks of one block are in the table too, so
 that a million small files need no million files here; larger ones have a file each. Law: a row is
-written after the bytes that it promises are on disk. Until then the name of the chunk's file ends
-with `.part`. A start deletes only such files, which no client was told about. Other files without a
+written after the bytes that it promises are on disk. Until then the chunk's file has a temporary
+name. A start deletes only such files, which no client was told about. Other files without a
 row stay: the table may be a new one, after a restore.
 """
 
@@ -30,8 +30,9 @@ ID_BYTES: Final = 12
 FOLDERS: Final = 256
 """How many directories share the chunks: some file systems are slow with very many in one."""
 PAGE: Final = 1_000
-PART: Final = ".part"
-_NAME: Final = re.compile(r"([0-9a-f]{24})-([0-9]{1,9})(\.part)?")
+PART: Final = "ff-"
+"""A temporary name has this in the place of the dash. Earlier releases can parse such a name."""
+_NAME: Final = re.compile(r"([0-9a-f]{24})(ff)?-([0-9]{1,9})")
 ROWS: Final = b"r"
 """Keys of rows begin with it. The data of small chunks is apart, so that rows are quick to read."""
 DATA: Final = b"d"
@@ -245,9 +246,9 @@ class DiskChunks(ChunkStore):
             if path:
                 # The file is missing if its writer has given it up meanwhile.
                 with disk_errors(path), suppress(FileNotFoundError):
-                    self._files.rename(path, path.removesuffix(PART))
+                    self._files.rename(path, _final(path))
                     # A damaged copy on another disk would be read instead of this one.
-                    self._remove_files(*place, but=path.removesuffix(PART))
+                    self._remove_files(*place, but=_final(path))
                 self._absent.discard(_key(*place))
 
     def stored(self) -> Iterator[Stored]:
@@ -280,15 +281,15 @@ class DiskChunks(ChunkStore):
         if (file, chunk) in self._open:
             self._open.pop((file, chunk))[1].close()
         self._finished.pop((file, chunk), None)
-        self._remove_files(file, chunk, suffix=PART)
+        self._remove_files(file, chunk, dash=PART)
 
     def _delete(self, file: bytes, chunk: int) -> None:
         self._remove_files(file, chunk)
 
-    def _remove_files(self, file: bytes, chunk: int, *, suffix: str = "", but: str = "") -> None:
+    def _remove_files(self, file: bytes, chunk: int, *, dash: str = "-", but: str = "") -> None:
         # A disk that was away may have a second copy.
         for directory in self._directories:
-            path = _path_in(directory, file, chunk) + suffix
+            path = _path_in(directory, file, chunk, dash)
             if path != but:
                 with disk_errors(path):
                     self._files.remove(path)
@@ -314,7 +315,7 @@ class DiskChunks(ChunkStore):
         with disk_errors(directory):
             if len(self._used) > 1:
                 directory = max(self._used, key=lambda each: self._files.space(each).free)
-            path = _path_in(directory, file, chunk) + PART
+            path = _path_in(directory, file, chunk, PART)
             self._files.make_directory(path.rpartition("/")[0])
             self._open[file, chunk] = path, self._files.create(path)
         return self._open[file, chunk]
@@ -331,15 +332,15 @@ class DiskChunks(ChunkStore):
         for folder in (f"{directory}/{number:02x}" for number in range(FOLDERS)):
             for name in filter(None, map(_NAME.fullmatch, self._files.list(folder))):
                 path = f"{folder}/{name[0]}"
-                row = self._table.get(_key(bytes.fromhex(name[1]), int(name[2])))
-                if name[3] and (row is None or self._size_of(path) != _decode(row).size):
+                row = self._table.get(_key(bytes.fromhex(name[1]), int(name[3])))
+                if name[2] and (row is None or self._size_of(path) != _decode(row).size):
                     self._files.remove(path)
                 elif row is None:
                     self.unknown[directory] += 1
                 else:
-                    if name[3]:
-                        self._files.rename(path, path.removesuffix(PART))
-                    found.add(name[0].removesuffix(PART))
+                    if name[2]:
+                        self._files.rename(path, _final(path))
+                    found.add(f"{name[1]}-{name[3]}")
         return found
 
     def _size_of(self, path: str) -> int:
@@ -385,8 +386,13 @@ def _key(file: bytes, chunk: int) -> bytes:
     return ROWS + file + chunk.to_bytes(_NUMBER_BYTES)
 
 
-def _path_in(directory: str, file: bytes, chunk: int) -> str:
-    return f"{directory}/{file[0]:02x}/{file.hex()}-{chunk}"
+def _path_in(directory: str, file: bytes, chunk: int, dash: str = "-") -> str:
+    return f"{directory}/{file[0]:02x}/{file.hex()}{dash}{chunk}"
+
+
+def _final(temporary: str) -> str:
+    """Return the path that a chunk's file gets once it has a row."""
+    return "-".join(temporary.rsplit(PART, 1))
 
 
 def _name_of(key: bytes) -> str:

@@ -142,9 +142,7 @@ class Garbage:
         del pin
         self._seen = machine.revision
         # `_follow` will not see what was published before the end of this sweep.
-        for waiting in (self._service.unpublished, self._waiting):
-            for file in needed.intersection(waiting):
-                del waiting[file]
+        self._keep(needed)
         suspects, self._suspects = self._suspects, {}
         self._drop_unclaimed(file for file in suspects if file not in needed)
         for count, stored in enumerate(self._service.store.stored(), 1):
@@ -166,15 +164,21 @@ class Garbage:
                     gone |= dict.fromkeys(self._replaced(before))
                 for change in together:
                     # It may have got another name in the same step.
-                    for file in self._extents_of(change):
+                    files = self._extents_of(change)
+                    self._keep(files)
+                    for file in files:
                         gone.pop(file, None)
-                        self._waiting.pop(file, None)
-                        self._service.unpublished.pop(file, None)
                     self.on_change(change)
             self._seen = changes[-1].mod_revision
         due = asyncio.get_running_loop().time() + GRACE_SECONDS
         for file in gone:
             self._waiting.setdefault(file, due)
+
+    def _keep(self, files: Iterable[bytes]) -> None:
+        """Note that names have these bytes."""
+        for file in files:
+            self._waiting.pop(file, None)
+            self._service.unpublished.pop(file, None)
 
     def _replaced(self, version: KeyValue | None) -> tuple[bytes, ...]:
         """Return the ids of the bytes that only this version had. Of copies, a sweep finds out."""
