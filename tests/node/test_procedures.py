@@ -105,3 +105,17 @@ def test_drawn_procedures_lose_nothing(tmp_path: Path, seed: int) -> None:
         await written.check()
 
     with_cluster(tmp_path, chance.choice(["a", "abc"]), body)
+
+
+def test_a_running_client_writes_as_many_copies_as_the_cluster_has_nodes(tmp_path: Path) -> None:
+    async def body(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.files.write("alone", b"1")
+            await cluster.add("b")
+            await client.files.write("grown", b"2")
+            (place,) = await client.files.locations("grown")
+            assert len(place.nodes) == 2
+            await cluster.remove("b")
+            await client.files.write("shrunk", b"3")
+
+    with_cluster(tmp_path, "a", body)

@@ -62,6 +62,7 @@ def test_a_restore_leaves_the_disks_of_files_alone(tmp_path: Path, token: str) -
         assert len(chunks) == 2
 
         (tmp_path / "a").rename(old)
+        (tmp_path / "a" / "lost+found").mkdir(parents=True)  # a new disk
         where = ("--name", "a", "--data-dir", tmp_path / "a", "--peers", f"a={address}")
         await command("snapshot", "restore", backup, *where, *(("--token", token) if token else ()))
         await cluster.start("a")
@@ -77,5 +78,29 @@ def test_a_restore_leaves_the_disks_of_files_alone(tmp_path: Path, token: str) -
         if not token:
             async with cluster.client() as client:
                 assert await client.files.read("saved") == CONTENT
+
+    with_cluster(tmp_path, "a", body)
+
+
+def test_a_member_with_a_new_id_keeps_the_last_copy_of_a_file(tmp_path: Path) -> None:
+    """b has joined with a random id. A restore gives it the id that follows from its name."""
+    backup = tmp_path / "monday.snap"
+
+    async def body(cluster: Cluster) -> None:
+        await cluster.add("b")
+        async with cluster.client() as client:
+            await client.files.write("saved", CONTENT)
+        await command("snapshot", "save", backup, "--url", f"quorate://{cluster.address('a')}")
+        await cluster.stop("ab")
+        peers = ",".join(f"{name}={cluster.address(name)}" for name in "ab")
+        for name in "ab":
+            (tmp_path / name).rename(tmp_path / f"old-{name}")
+            where = ("--name", name, "--data-dir", tmp_path / name, "--peers", peers)
+            await command("snapshot", "restore", backup, *where)
+        (tmp_path / "old-b" / "files").rename(tmp_path / "b" / "files")
+        chunks = chunks_in(tmp_path / "b")
+        await cluster.start("ab")
+        await collect_garbage(cluster, tmp_path / "b")
+        assert chunks_in(tmp_path / "b") == chunks != set()
 
     with_cluster(tmp_path, "a", body)

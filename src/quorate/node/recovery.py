@@ -38,8 +38,8 @@ from quorate.sql.catalogue import REGISTER, Catalogue, Place, decode_catalogue, 
 from quorate.sql.server.replica import Replica, newest_file
 from quorate.store.port import Limits
 
-LEFT_BY_INTERRUPTED = frozenset(("lock", data_directory.BUILDING))
-"""What an interrupted restore leaves in a directory."""
+IGNORED = frozenset(("lock", data_directory.BUILDING, "lost+found"))
+"""What an empty directory may have: of an interrupted restore, or as the top of a new disk."""
 ID_BITS = 62
 
 
@@ -278,7 +278,7 @@ def _new_cluster_id(config: NodeConfig, meta: SnapshotMeta) -> int:
 
 
 def _check_empty(files: Files, directory: str) -> None:
-    found = [name for name in files.list(directory) if name not in LEFT_BY_INTERRUPTED]
+    found = [name for name in files.list(directory) if name not in IGNORED]
     if found:
         raise ConfigurationError(
             f"{directory} is not empty, it holds {found[0]!r}: a restore creates a new member, "

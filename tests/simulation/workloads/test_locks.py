@@ -59,7 +59,7 @@ def nobody_counts(_self: Any, _before: list[KeyValue]) -> tuple[bytes, ...]:
 
 
 async def finishes_whatever_happened(self: Any, taken: Any) -> None:
-    await self._store.delete(self._claim_of(taken.key))
+    await self._store.delete(self._claim_of(taken.item.key))
 
 
 BROKEN: dict[str, tuple[type, str, Callable[..., Any], str]] = {

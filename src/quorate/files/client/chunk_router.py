@@ -12,6 +12,7 @@ import msgspec
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import NodeLink, WithData
 from quorate.errors import CLIENT_CLOSED, QuorateError, TransportError, Unavailable
+from quorate.files.entries import COPIES
 from quorate.files.requests import (
     FileAnswer,
     FileRequest,
@@ -132,6 +133,7 @@ class NodeRouter(ChunkRouter):
         except (TransportError, Unavailable) as error:
             self._failed_at[node] = asyncio.get_running_loop().time()
             self._members.pop(node, None)  # it may have moved
+            self._view_until = 0.0  # or left
             raise Unavailable(str(error)) from error
         self._failed_at.pop(node, None)
         return answer
@@ -172,13 +174,17 @@ class NodeRouter(ChunkRouter):
 
     async def _placement(self) -> View:
         loop = asyncio.get_running_loop()
-        if self._view is not None and loop.time() < self._view_until:
+        begun = loop.time()
+        if self._view is not None and begun <= self._view_until:
             return self._view
         async with self._finding:
-            if self._view is None or loop.time() >= self._view_until:
+            if self._view is None or begun > self._view_until:
+                asked = loop.time()
                 ring = await self._ask_any(AskRing, lambda answer: bool(answer.view))
                 self._view = decode_view(ring.view)
-                self._view_until = loop.time() + RING_SECONDS
+                # With few nodes, their number decides how many copies are enough. It may change.
+                is_small = len((self._view.target or self._view.current).nodes) < COPIES
+                self._view_until = asked if is_small else asked + RING_SECONDS
         return self._view
 
     async def _find_members(self) -> None:

@@ -231,15 +231,15 @@ class Garbage:
     def _extents_of(self, version: KeyValue) -> tuple[bytes, ...]:
         """Return the ids of the bytes behind a key that this node is to have.
 
-        If no member is listed for some, as after a restore with other ids, a copy on this node may
-        be the last one.
+        These include bytes that list a node which is no member: after a restore this node may be
+        that one, under a new id, and have the last copy.
         """
         entry = entry_in(version)
         extents = () if entry is None else entry.extents
         return tuple(
             extent.id
             for extent in extents
-            if self._node in extent.nodes or set(extent.nodes).isdisjoint(self._members())
+            if self._node in extent.nodes or not set(extent.nodes).issubset(self._members())
         )
 
 
