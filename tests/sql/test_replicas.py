@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -326,3 +327,25 @@ def test_indexes_and_checks_use_the_functions_of_the_nodes(copies: Copies) -> No
     assert "CHECK constraint failed" in copies.refusal("INSERT INTO t(name) VALUES ('A1')")
     copies.run("UPDATE t SET name = 'plum' WHERE reverse(name) = 'raep'")
     assert copies.agree()
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        "(id INTEGER PRIMARY KEY, a UNIQUE, b UNIQUE, c)",
+        "(id, a UNIQUE, b UNIQUE, c)",
+        "(id TEXT PRIMARY KEY, a UNIQUE, b UNIQUE, c) WITHOUT ROWID",
+        "(id INTEGER PRIMARY KEY, a, twice AS (2 * a) UNIQUE, b, c)",
+    ],
+)
+def test_a_table_is_refilled_with_its_unique_values_in_any_order(
+    copies: Copies, columns: str
+) -> None:
+    chance = Random(1)
+    copies.run(f"CREATE TABLE t{columns}")
+    for _ in range(60):
+        count = chance.randint(3, 5)
+        rows = zip(chance.sample(range(5), count), chance.sample(range(5), count), strict=True)
+        insert = "INSERT INTO t(id, a, b, c) VALUES (?, ?, ?, 1.5)"
+        copies.run("DELETE FROM t", *((insert, key, *row) for key, row in enumerate(rows)))
+        assert copies.agree()

@@ -35,6 +35,7 @@ from quorate.sql.entry import (
     Value,
     decode_entry,
 )
+from quorate.sql.server.changesets import apply_changeset
 from quorate.sql.server.connection import LOG_BYTES_KEPT, quoted
 from quorate.sql.server.functions import add_functions
 from quorate.sql.server.rules import STATE_TABLE
@@ -321,13 +322,7 @@ class Replica:
 
     def _apply_part(self, part: Part) -> None:
         if isinstance(part, RowChanges):
-            apsw.Changeset.apply(
-                part.changeset,
-                self.sqlite,
-                conflict=_stop,
-                flags=apsw.SQLITE_CHANGESETAPPLY_NOSAVEPOINT
-                | apsw.SQLITE_CHANGESETAPPLY_FKNOACTION,
-            )
+            apply_changeset(self.sqlite, part.changeset)
         elif isinstance(part, SchemaChange):
             self.sqlite.execute(part.statement)
         elif isinstance(part, NewRows):
@@ -472,8 +467,3 @@ def _record(session: int, known: Session) -> SessionRecord:
         known.acked_upto,
         sorted(known.outcomes.items()),
     )
-
-
-def _stop(_reason: int, _change: apsw.TableChange) -> int:
-    """Let SQLite refuse a change that does not fit the rows: this copy differs from the others."""
-    return apsw.SQLITE_CHANGESET_ABORT
