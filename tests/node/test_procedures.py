@@ -10,7 +10,9 @@ from tests.node.procedures import Cluster, Written, until, with_cluster
 
 from quorate.files.server import departures, garbage, repair
 from quorate.node import hosted_files
+from quorate.node.hosted_databases import HostedDatabases
 from quorate.runtime.host import raft_group
+from quorate.sql.catalogue import REGISTER
 
 
 @pytest.fixture(autouse=True)
@@ -119,3 +121,31 @@ def test_a_running_client_writes_as_many_copies_as_the_cluster_has_nodes(tmp_pat
             await client.files.write("shrunk", b"3")
 
     with_cluster(tmp_path, "a", body)
+
+
+def test_a_damaged_copy_of_a_database_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its node sees two changes of the catalogue at once: its copy is given up, and wanted anew."""
+    update = HostedDatabases.update
+
+    async def body(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.database("shop").execute("CREATE TABLE t(a)")
+        await cluster.moved()
+        node = cluster.nodes["c"].status(0).node_id
+        version, _ = cluster.nodes["c"].databases.places
+        await cluster.stop("c")
+
+        def skip_one_version(databases: HostedDatabases) -> None:
+            if databases._node != node or databases._replay.register(REGISTER)[0] != version + 1:
+                update(databases)
+
+        monkeypatch.setattr(HostedDatabases, "update", skip_one_version)
+        (damaged,) = (tmp_path / "c" / "databases").glob("*/*.db")
+        damaged.write_bytes(bytes(4096))
+        await cluster.start("c")
+        await until(lambda: not damaged.exists())
+        await cluster.moved()
+
+    with_cluster(tmp_path, "abc", body)

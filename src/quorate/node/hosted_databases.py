@@ -255,6 +255,7 @@ class HostedDatabases:
 
     def joins(self, sender: int, message: Joins) -> None:
         """Note that a node waits to join a group."""
+        self._broken.pop((message.group, sender), None)  # that was its earlier copy
         hosted = self._hosted.get(message.group)
         if hosted is not None:
             hosted.joins(sender)
@@ -297,6 +298,14 @@ class HostedDatabases:
         before, self._settled[message.group] = self._settled.get(message.group), message.nodes
         if before != message.nodes:  # otherwise the question would be asked again at once
             self._advance()
+        hosted = self._hosted.get(message.group)
+        if (
+            hosted
+            and hosted.is_broken
+            and self._node not in (*message.nodes, *hosted.place.founders)
+        ):
+            # The catalogue may have given up this copy and asked for a new one between two updates.
+            self._delete(message.group)
 
     def settled_on(self, group: int) -> tuple[int, ...]:
         """Return the members of a group that this node leads, or () while they change."""
@@ -387,6 +396,7 @@ class HostedDatabases:
         hosted = self._hosted.get(group)
         if hosted is not None and hosted.is_broken and self._node in hosted.place.nodes:
             self._send(self._store.raft.leader, Broken(group))
+            self._ask_settled(hosted.place)
             loop = asyncio.get_running_loop()
             loop.call_later(REPEAT_SECONDS, self._report_broken, group)
 
