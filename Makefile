@@ -121,24 +121,10 @@ $(COMPILED)/.installed: $(VENV)/.tested pyproject.toml $(shell find src -name '*
 	$(BIN)/python $(PIP) --python $(COMPILED)/bin/python $(INSTALL) dist/quorate-*.tar.gz
 	mv $@.begun $@
 
-# A missed floor does not keep the others from being looked at.
+# Measures all TABLES or some, and writes docs/benchmarks.md.
 bench: $(COMPILED)/.installed
-	$(BIN)/python $(PIP) $(INSTALL) --group bench
 	$(BIN)/python $(PIP) --python $(COMPILED)/bin/python $(INSTALL) --group bench
-	status=0; \
-	$(BIN)/python -m benchmarks.startup || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.simulation || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.coordination || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.restart || status=1; \
-	$(BIN)/python -m benchmarks.recipes || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.maps || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.database || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.files || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.transactions || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.console || status=1; \
-	$(BIN)/python -m benchmarks.grpc_servers || status=1; \
-	$(COMPILED)/bin/python -m benchmarks.etcd_gateway || status=1; \
-	exit $$status
+	$(COMPILED)/bin/python -m benchmarks $(TABLES)
 
 # Whether a row of the benchmarks is worse than at the commit SINCE, which is built for this.
 EARLIER = build/$(shell git rev-parse --quiet --verify --short '$(SINCE)')
@@ -150,7 +136,7 @@ regression:
 	$(MAKE) --directory $(EARLIER) $(COMPILED)/.installed
 	for tree in . $(EARLIER); do \
 	$(BIN)/python $(PIP) --python $$tree/$(COMPILED)/bin/python $(INSTALL) --group bench \
-	numpy pyarrow polars || exit; done
+	|| exit; done
 	$(COMPILED)/bin/python -m benchmarks.regression $(EARLIER) $(if $(TABLES),--tables $(TABLES))
 
 # Takes the newest release of everything, for the tests to judge.

@@ -1,4 +1,4 @@
-"""Measure what open pages of the console cost the leader, and fail if it is more than the goal.
+"""Measure what open pages of the console cost the leader.
 
 One hundred pages of the leader look at a cluster with 10,000 keys and 1,000 held locks:
 a third each at the nodes, the keys and the locks. They ask for the same as the real page does.
@@ -6,7 +6,6 @@ a third each at the nodes, the keys and the locks. They ask for the same as the 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import multiprocessing
@@ -15,13 +14,13 @@ import tempfile
 import time
 from multiprocessing.synchronize import Event
 from pathlib import Path
-from statistics import median
 from typing import Any, Final
 
 import aiohttp
 import psutil  # type: ignore[import-untyped]  # it ships no types
 import uvloop
 
+from benchmarks import report
 from quorate import AsyncClient
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 
@@ -35,7 +34,7 @@ GOAL: Final = 0.95
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.console", description=__doc__)
+    parser = report.new_parser("console", __doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=4.0, help="for each measurement")
     options = parser.parse_args()
@@ -45,12 +44,13 @@ def main() -> int:
             node.options = ("--console", "open")
         cluster.start()
         try:
-            return uvloop.run(measure(cluster, options.rounds, options.seconds))
+            table = uvloop.run(measure(cluster, options.rounds, options.seconds))
         finally:
             cluster.stop()
+    return report.publish([table], options.output)
 
 
-async def measure(cluster: LocalCluster, rounds: int, seconds: float) -> int:
+async def measure(cluster: LocalCluster, rounds: int, seconds: float) -> report.Table:
     """Compare the rates with and without pages, in turns."""
     leader = await cluster.ready()
     process = psutil.Process(leader.pid)
@@ -67,15 +67,16 @@ async def measure(cluster: LocalCluster, rounds: int, seconds: float) -> int:
             samples[watched].append(await work(client, process, seconds))
             if pages is not None:
                 pages.close()
-    print("| 64 puts in flight | puts a second | CPU time of the leader for each |\n|---|---|---|")
-    rates = {}
-    for watched, title in ((False, "no page"), (True, f"{PAGES} pages")):
-        rates[watched] = median(rate for rate, _ in samples[watched])
-        cost = median(cost for _, cost in samples[watched])
-        print(f"| {title} | {rates[watched]:,.0f} | {cost * 1e6:.0f} µs |")
-    kept = rates[True] / rates[False]
-    print(f"\nthe leader keeps {kept:.1%} of its throughput (goal: {GOAL:.0%})")
-    return int(kept < GOAL)
+    found = {
+        name: {"puts": [rate for rate, _ in each], "cpu": [cost * 1e6 for _, cost in each]}
+        for name, each in ((report.OURS, samples[True]), ("without pages", samples[False]))
+    }
+    metrics = [
+        report.Metric("puts", f"puts/s, {IN_FLIGHT} in flight", higher=True, floor=GOAL),
+        report.Metric("cpu", "CPU of the leader for each (µs)", higher=False),
+    ]
+    method = f"{PAGES} pages of the leader are open, on {KEYS:,} keys and {LOCKS:,} held locks."
+    return report.table("Console", method, found, metrics)
 
 
 async def work(client: AsyncClient, process: Any, seconds: float) -> tuple[float, float]:

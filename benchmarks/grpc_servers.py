@@ -1,8 +1,7 @@
 """Echo of 256 bytes: our gRPC server against grpcio's two, each in a process of its own.
 
 The same two clients drive all of them: h2load with a canned message, when it is installed, and
-grpcio's asyncio client. Prints calls a second and the server's CPU time per call; exits 1 when
-ours spends more than the limit, or is slower than the better of the others.
+grpcio's asyncio client.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ import grpc.aio
 import psutil
 import uvloop
 
-from benchmarks.coordination import report
+from benchmarks import report
 from quorate.gateways.grpc.methods import Call, UnaryMethod
 from quorate.gateways.grpc.server import GrpcServer
 
@@ -44,7 +43,7 @@ CPU_LIMIT_US: Final = 70.0
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.grpc_servers", description=__doc__)
+    parser = report.new_parser("grpc_servers", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--quick", action="store_true", help="one short round")
     parser.add_argument("--serve", choices=SERVERS, help=argparse.SUPPRESS)
@@ -54,9 +53,9 @@ def main() -> int:
         return 0
     rounds, seconds = (1, 0.5) if options.quick else (options.rounds, 1.0)
     samples = measure(rounds, seconds)
-    judged = report.rows(samples, metrics(h2load=shutil.which("h2load") is not None))
-    print(report.table(judged, list(samples)))
-    return int(any(row.missed for row in judged))
+    shown = metrics(h2load=shutil.which("h2load") is not None)
+    method = "An echo of 256 bytes: the gateway's server beside the two servers of grpcio."
+    return report.publish([report.table("gRPC server", method, samples, shown)], options.output)
 
 
 def metrics(*, h2load: bool) -> list[report.Metric]:
@@ -70,7 +69,7 @@ def metrics(*, h2load: bool) -> list[report.Metric]:
             # One at a time it is the kernel's work to wake the server up that is measured.
             limit = None if number == 1 else CPU_LIMIT_US
             lines.append(
-                report.Metric(f"{key}_cpu", "  CPU a call (µs)", higher=False, limit=limit)
+                report.Metric(f"{key}_cpu", f"{what}: CPU a call (µs)", higher=False, limit=limit)
             )
     return lines
 

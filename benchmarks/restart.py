@@ -1,17 +1,10 @@
-"""How soon a node with a million keys serves again after `kill -9`.
-
-Fills a cluster of one node, and starts copies of its directory. Exits 1 if the median start takes
-more than 3 seconds of the node's CPU: that holds for a release, whose busiest modules are machine
-code (`make bench` builds it). The time on the clock also depends on what else the machine does.
-"""
+"""Measure how soon a node with a million keys serves again after `kill -9`."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import shutil
-import statistics
 import sys
 import tempfile
 import time
@@ -21,9 +14,9 @@ from typing import Final
 import psutil  # type: ignore[import-untyped]  # it ships no types
 import uvloop
 
+from benchmarks import report
 from quorate import AsyncClient
 from quorate.cli.local_cluster import LocalCluster
-from quorate.kv import history
 
 KEYS: Final = 1_000_000
 IN_FLIGHT: Final = 2_000
@@ -35,20 +28,21 @@ LIMIT: Final = 3.0
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.restart", description=__doc__)
+    parser = report.new_parser("restart", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=KEYS)
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
     with tempfile.TemporaryDirectory(prefix="restart-", ignore_cleanup_errors=True) as name:
         times = uvloop.run(measure(Path(name), options.rounds, options.keys))
-    seconds, cpu_seconds = (statistics.median(each) for each in zip(*times, strict=True))
-    compiled = not str(history.__file__).endswith(".py")
-    print(
-        f"{options.keys:,} keys: serves {seconds:.1f} s after its start, with {cpu_seconds:.1f} s "
-        f"of CPU ({'machine code' if compiled else 'Python alone'})"
-    )
-    return int(compiled and cpu_seconds > LIMIT)
+    seconds, cpu_seconds = map(list, zip(*times, strict=True))
+    metrics = [
+        report.Metric("seconds", "serves after (s)", higher=False),
+        report.Metric("cpu", "CPU seconds until then", higher=False, limit=LIMIT),
+    ]
+    method = f"One node with {options.keys:,} keys of {len(VALUE)} bytes starts after `kill -9`."
+    samples = {report.OURS: {"seconds": seconds, "cpu": cpu_seconds}}
+    return report.publish([report.table("Restart", method, samples, metrics)], options.output)
 
 
 async def measure(directory: Path, rounds: int, keys: int) -> list[tuple[float, float]]:

@@ -1,4 +1,4 @@
-"""Measure how long small programs take from their start to their end, and fail above the goal.
+"""Measure how long small programs take from their start to their end.
 
 The CPU time counts, since other programs disturb it least. Sorting needs NumPy and Arrow, whose
 own start is subtracted: it is the same for every program that uses them.
@@ -6,7 +6,6 @@ own start is subtracted: it is the same for every program that uses them.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import resource
@@ -16,6 +15,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from benchmarks import report
 from quorate import Client
 from quorate.cli.local_cluster import LocalCluster
 
@@ -26,7 +26,7 @@ LIBRARIES: Final = "import numpy, pyarrow.compute"
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.startup", description=__doc__)
+    parser = report.new_parser("startup", __doc__)
     parser.add_argument("--rounds", type=int, default=10)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
@@ -37,9 +37,10 @@ def main() -> int:
             asyncio.run(cluster.ready())
             with Client(cluster.url) as client:
                 client.kv.put("key", "value")
-            return compare(programs(directory, cluster.url), options.rounds)
+            table = compare(programs(directory, cluster.url), options.rounds)
         finally:
             cluster.stop()
+    return report.publish([table], options.output)
 
 
 def programs(directory: Path, url: str) -> dict[str, list[str]]:
@@ -58,20 +59,21 @@ def programs(directory: Path, url: str) -> dict[str, list[str]]:
     }
 
 
-def compare(commands: dict[str, list[str]], rounds: int) -> int:
-    """Run all programs in turns, and print the least time of each."""
+def compare(commands: dict[str, list[str]], rounds: int) -> report.Table:
+    """Run all programs in turns, and return the least time of each."""
     for command in commands.values():
         # The first start compiles the modules, as an installation does.
         seconds(command)
     turns = [{name: seconds(command) for name, command in commands.items()} for _ in range(rounds)]
     taken = {name: min(turn[name] for turn in turns) for name in commands}
-    libraries = taken.pop(LIBRARIES)
-    taken["quorate sort"] -= libraries
-    for name, least in taken.items():
-        missed = " MISSED" if least > GOAL else ""
-        print(f"{name:<32} {least:.3f} s (goal: {GOAL} s{missed})")
-    print(f"{'NumPy and Arrow for the sort':<32} {libraries:.3f} s more")
-    return int(any(least > GOAL for least in taken.values()))
+    taken["quorate sort"] -= taken[LIBRARIES]
+    metrics = [
+        report.Metric(name, f"`{name}`", higher=False, limit=None if name == LIBRARIES else GOAL)
+        for name in taken
+    ]
+    method = "The least CPU seconds of each. The sort's are without those of its libraries."
+    samples = {report.OURS: {name: [least] for name, least in taken.items()}}
+    return report.table("Starts of programs", method, samples, metrics)
 
 
 def seconds(command: list[str]) -> float:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
+from benchmarks import page
 from benchmarks.coordination.protobuf import field, field_of, number_field
-from benchmarks.coordination.report import Metric, rows, table
 from benchmarks.recipes.metrics import EMBEDDED, METRICS
-from benchmarks.regression.verdict import Row
+from benchmarks.regression.verdict import Comparison, Row, verdict
+from benchmarks.report import Metric, markdown, publish, row, table
 
 QUICKER = Metric("ms", "a lock (ms)", higher=False, floor=1)
 MORE = Metric("rate", "locks/s", higher=True, floor=1)
@@ -14,33 +17,61 @@ AT_MOST = Metric("syncs", "syncs", higher=False, limit=2.05)
 
 
 @pytest.mark.parametrize("metric", [QUICKER, MORE])
-def test_a_floor_is_missed_by_whoever_is_behind_the_best_peer(metric: Metric) -> None:
+def test_a_missed_goal_is_reported_and_fails_nothing(metric: Metric) -> None:
     ours, best, worst = (2.0, 1.0, 9.0) if metric is QUICKER else (1.0, 2.0, 0.1)
     name = metric.name
     samples = {"quorate": {name: [ours]}, "etcd": {name: [best]}, "zookeeper": {name: [worst]}}
-    (row,) = rows(samples, [metric])
-    assert row.missed
-    assert row.ratio == 0.5
+    measured = table("title", "method", samples, [metric])
+    assert (measured.rows[0].ratio, measured.rows[0].reached) == (0.5, False)
+    assert "**missed**" in markdown(measured)
+    assert publish([measured], None) == 0
 
 
 def test_a_peer_that_lacks_a_recipe_is_left_out_of_its_line() -> None:
-    samples = {"quorate": {"ms": [1.0]}, "etcd": {}, "zookeeper": {"ms": [2.0]}}
-    (row,) = rows(samples, [QUICKER])
-    assert (row.ratio, row.missed) == (2.0, False)
-    assert "-" in table([row], list(samples)).splitlines()[1].split()
+    found = row(QUICKER, {"quorate": {"ms": [1.0]}, "etcd": {}, "zookeeper": {"ms": [2.0]}})
+    assert (found.ratio, found.reached) == (2.0, True)
 
 
-def test_a_floor_is_missed_when_our_own_number_is_not_there() -> None:
-    (row,) = rows({"quorate": {}, "etcd": {"ms": [1.0]}}, [QUICKER])
-    assert row.missed
+def test_a_benchmark_fails_when_our_own_number_is_not_there() -> None:
+    measured = table("title", "method", {"quorate": {}, "etcd": {"ms": [1.0]}}, [QUICKER])
+    assert publish([measured], None) == 1
 
 
-@pytest.mark.parametrize(("syncs", "missed"), [([2.0, 9.0, 2.0], False), ([2.1], True)])
+@pytest.mark.parametrize(("syncs", "reached"), [([2.0, 9.0, 2.0], True), ([2.1], False)])
 def test_a_limit_counts_for_the_median_whatever_the_peers_do(
-    syncs: list[float], *, missed: bool
+    syncs: list[float], *, reached: bool
 ) -> None:
-    (row,) = rows({"quorate": {"syncs": syncs}}, [AT_MOST])
-    assert row.missed is missed
+    assert row(AT_MOST, {"quorate": {"syncs": syncs}}).reached is reached
+
+
+def test_the_pages_show_the_recorded_results() -> None:
+    results = page.load()
+    assert results
+    assert page.PAGE.read_text(encoding="utf-8") == page.page(results)
+    assert page.README.read_text(encoding="utf-8") == page.readme(results)
+
+
+def test_no_other_page_has_measured_rates() -> None:
+    rate = re.compile(r"\d (µs|MB/s|MiB/s|GB/s|times as fast|times real time)|\| ratio \|")
+    pages = [each for each in (page.ROOT / "docs").rglob("*.md") if each != page.PAGE]
+    assert not [each.name for each in pages if rate.search(each.read_text(encoding="utf-8"))]
+
+
+@pytest.mark.parametrize(
+    ("comparisons", "said"),
+    [
+        ([(set(), 0)], "no row is worse"),
+        ([({"a", "b"}, 1), ({"b"}, 1)], "worse both times: b"),
+        ([({"a"}, 1), ({"b"}, 1)], "no row is worse"),
+        ([(set(), 30)], "inconclusive"),
+        ([({"a"}, 30)], "inconclusive"),
+        ([({"a"}, 1), ({"a"}, 30)], "inconclusive"),
+    ],
+)
+def test_a_comparison_is_inconclusive_if_the_host_takes_much(
+    comparisons: list[tuple[set[str], float]], said: str
+) -> None:
+    assert verdict(lambda: Comparison(*comparisons.pop(0))).startswith(said)
 
 
 @pytest.mark.parametrize("metrics", [METRICS, EMBEDDED])

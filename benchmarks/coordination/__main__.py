@@ -1,33 +1,35 @@
-"""Run the comparison, print the table, exit 1 when a floor is missed."""
+"""Measure the store and its locks beside etcd and ZooKeeper."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import json
 import logging
 import signal
 import sys
 import tempfile
 from contextlib import AsyncExitStack
-from dataclasses import asdict
 from pathlib import Path
 
 import uvloop
 
-from benchmarks.coordination import report, workloads
+from benchmarks import report
+from benchmarks.coordination import workloads
+from benchmarks.coordination.metrics import METRICS
 from benchmarks.coordination.peers import PEERS, Peer
 
 WORKLOAD_SECONDS = 60.0
 WARM_UP_SECONDS = 1.0
+METHOD = (
+    "Three nodes each, used from Python. Memory is the resident size after the puts, without the "
+    "kernel's page cache."
+)
 
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.coordination", description=__doc__)
+    parser = report.new_parser("coordination", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--quick", action="store_true", help="one short round")
-    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument("--data-dir", type=Path, help="where the temporary directory is made")
     parser.add_argument("--peers", default="quorate,etcd,zookeeper")
     options = parser.parse_args()
@@ -38,12 +40,8 @@ def main() -> int:
         prefix="coordination-", dir=options.data_dir, ignore_cleanup_errors=True
     ) as directory:
         samples = uvloop.run(measure(Path(directory), names, rounds, seconds))
-    judged = report.rows(samples)
-    if options.json:
-        print(json.dumps([asdict(row) for row in judged], indent=2))
-    else:
-        print(report.table(judged, list(samples)))
-    return int(any(row.missed for row in judged))
+    table = report.table("Store and locks", METHOD, samples, METRICS)
+    return report.publish([table], options.output)
 
 
 async def measure(directory: Path, names: list[str], rounds: int, seconds: float) -> report.Samples:

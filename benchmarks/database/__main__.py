@@ -1,8 +1,7 @@
-"""Measure all databases in turn, print the table, and fail if a goal is missed."""
+"""Measure databases beside PostgreSQL, Galera and rqlite."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import itertools
 import logging
@@ -17,6 +16,7 @@ from typing import Final, NamedTuple
 
 import uvloop
 
+from benchmarks import report
 from benchmarks.database.peers import ACCOUNTS, LOST, NAME, Peer, available
 
 ROWS: Final = 100_000
@@ -30,7 +30,7 @@ class Line(NamedTuple):
     in_flight: int
     theirs: tuple[str, ...]
     """The operations of others that count as the same."""
-    goal: float
+    goal: float | None
 
 
 LINES: Final = (
@@ -42,7 +42,11 @@ LINES: Final = (
     Line("read", 1, ("read",), 1),
     Line("read", 64, ("read",), 2),
 )
-OURS: Final = "quorate"
+METHOD: Final = (
+    "Operations a second from one Python process. Quorate, Galera and rqlite have three nodes; all "
+    "sync their writes. `sqlite` is one local file, which is not compared. A transfer takes five "
+    "requests, and one for `transfer_at_once`, where peers show the faster of the two."
+)
 FLOOR: Final = "sqlite"
 """It keeps no copies, so that it is shown but not compared."""
 Rates = dict[tuple[str, str, int], float]
@@ -50,7 +54,7 @@ Rates = dict[tuple[str, str, int], float]
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.database", description=__doc__)
+    parser = report.new_parser("database", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.5, help="for each measurement")
     parser.add_argument("--only", nargs="*", default=[], help="the names of some databases")
@@ -61,7 +65,7 @@ def main() -> int:
         if options.only:
             peers = [peer for peer in peers if peer.name in options.only]
         rates, once = uvloop.run(measure(peers, options.rounds, options.seconds))
-    return report([peer.name for peer in peers], rates, once)
+    return report.publish([table([peer.name for peer in peers], rates, once)], options.output)
 
 
 async def measure(
@@ -145,40 +149,27 @@ async def _fail_over(peer: Peer, keys: itertools.count[int]) -> float:
             return time.perf_counter() - begin
 
 
-def report(peers: list[str], rates: Rates, once: dict[tuple[str, str], float]) -> int:
-    """Print the table. Return 1 if a goal is missed."""
-    others = [name for name in peers if name not in (OURS, FLOOR)]
-    print(f"{'operations a second':32}" + "".join(f"{name:>12}" for name in peers) + "   ratio")
-    missed = 0
-    for operation, in_flight in (("transfer", 1), ("transfer", 64)):
-        print(_line(f"{operation}, {in_flight} in flight", peers, rates, operation, in_flight))
-    for line in LINES:
-        text = _line(f"{line.operation}, {line.in_flight} in flight", peers, rates, *line[:2])
-        best = max(
-            (
-                rates.get((name, theirs, line.in_flight), 0.0)
-                for name in others
-                for theirs in line.theirs
-            ),
-            default=0.0,
-        )
-        if best and OURS in peers:
-            ratio = rates[OURS, line.operation, line.in_flight] / best
-            missed += ratio < line.goal
-            text += f"{ratio:8.2f}" + (f"  below {line.goal}" if ratio < line.goal else "")
-        print(text)
+def table(peers: list[str], rates: Rates, once: dict[tuple[str, str], float]) -> report.Table:
+    """Return the table of the measurements."""
+    against = tuple(name for name in peers if name != FLOOR)
+    samples: report.Samples = {name: {} for name in peers}
+    metrics = []
+    transfers = [Line("transfer", in_flight, ("transfer",), None) for in_flight in (1, 64)]
+    for line in (*LINES, *transfers):
+        label = f"{line.operation}, {line.in_flight} in flight"
+        metrics.append(report.Metric(label, label, higher=True, floor=line.goal, against=against))
+        for name, found in samples.items():
+            same = (line.operation,) if name == report.OURS else line.theirs
+            places = [(name, operation, line.in_flight) for operation in same]
+            found[label] = sorted(rates[place] for place in places if place in rates)[-1:]
     for what, label in (
-        ("load", f"{ROWS:,} rows, {BATCH:,} at a time (s)"),
+        ("load", f"load {ROWS:,} rows, {BATCH:,} at a time (s)"),
         ("failover", "no writes after kill -9 (s)"),
     ):
-        cells = (once.get((name, what)) for name in peers)
-        print(f"{label:32}" + "".join(f"{'-' if c is None else f'{c:.2f}':>12}" for c in cells))
-    return int(bool(missed))
-
-
-def _line(label: str, peers: list[str], rates: Rates, operation: str, in_flight: int) -> str:
-    cells = (rates.get((name, operation, in_flight)) for name in peers)
-    return f"{label:32}" + "".join(f"{'-' if c is None else f'{c:,.0f}':>12}" for c in cells)
+        metrics.append(report.Metric(what, label, higher=False, against=against))
+    for (name, what), seconds in once.items():
+        samples[name][what] = [seconds]
+    return report.table("SQL databases", METHOD, samples, metrics)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,11 @@
 """etcd's clients on our gateway and on etcd 3.5, three nodes each, on the same two cores.
 
 The same calls come from aetcd and, where it is installed, from h2load, which is too fast to be
-what is measured. Prints medians, and exits 1 when a floor is missed.
+what is measured.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import shutil
@@ -19,18 +18,23 @@ from typing import Final
 
 import uvloop
 
-from benchmarks.coordination import report
+from benchmarks import report
 from benchmarks.etcd_gateway.metrics import metrics
 from benchmarks.etcd_gateway.peers import PEERS
 from benchmarks.etcd_gateway.workloads import Bench, client_of, prepare, workloads
 
+METHOD: Final = (
+    "The same calls on three Quorate nodes and on three members of etcd 3.5. They come from aetcd, "
+    "a Python client that takes most of the time in some rows, and from h2load, a load generator "
+    "in C. CPU time is that of all three nodes."
+)
 TURN_SECONDS: Final = 0.5
 """Short, so that a machine whose speed drifts is as fast for the one as for the other."""
 
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.etcd_gateway", description=__doc__)
+    parser = report.new_parser("etcd_gateway", __doc__)
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--quick", action="store_true", help="one short round")
     options = parser.parse_args()
@@ -39,9 +43,8 @@ def main() -> int:
     native = shutil.which("h2load") is not None
     with tempfile.TemporaryDirectory(prefix="gateway-", ignore_cleanup_errors=True) as directory:
         samples = uvloop.run(measure(Path(directory), rounds, native=native))
-    judged = report.rows(samples, metrics(native=native))
-    print(report.table(judged, list(samples)))
-    return int(any(row.missed for row in judged))
+    table = report.table("etcd's API", METHOD, samples, metrics(native=native))
+    return report.publish([table], options.output)
 
 
 async def measure(directory: Path, rounds: int, *, native: bool) -> report.Samples:

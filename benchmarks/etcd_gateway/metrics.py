@@ -1,11 +1,11 @@
-"""The lines of the table, and their floors."""
+"""The lines of the table, and their goals."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
-from benchmarks.coordination.report import Metric
+from benchmarks.report import Metric
 
 CALLS: Final = ("put", "range", "txn")
 DEPTHS: Final = (1, 64, 256)
@@ -26,7 +26,7 @@ def _from_aetcd() -> Iterator[Metric]:
         for depth in DEPTHS[1:]:
             yield Metric(f"{call}_{depth}", f"{call}s/s, {depth} in flight", higher=True, floor=1)
     yield Metric("watch_ms", "put to 100 watchers (ms)", higher=False, floor=EVEN)
-    yield Metric("bare_watch_ms", "  that only count (ms)", higher=False, floor=1)
+    yield Metric("bare_watch_ms", "put to 100 watchers that only count (ms)", higher=False, floor=1)
 
 
 def _from_h2load() -> Iterator[Metric]:
@@ -34,4 +34,6 @@ def _from_h2load() -> Iterator[Metric]:
         for depth in DEPTHS:
             key, label = f"native_{call}_{depth}", f"h2load: {call}s/s, {depth} in flight"
             yield Metric(key, label, higher=True, floor=NATIVE)
-            yield Metric(f"{key}_cpu", "  CPU a call (µs)", higher=False)
+            yield Metric(
+                f"{key}_cpu", f"h2load: CPU a {call}, {depth} in flight (µs)", higher=False
+            )

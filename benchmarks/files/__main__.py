@@ -1,4 +1,4 @@
-"""Measure all file systems in turn, print the table, and fail if a goal is missed."""
+"""Measure files and S3 beside other file systems."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ import uvloop
 from botocore.config import Config
 from yarl import URL
 
-from benchmarks.files.peers import AT_ONCE, BLOCK, Floor, Peer, Quorate, available
+from benchmarks import report
+from benchmarks.files.peers import AT_ONCE, BLOCK, Floor, OneCopy, Peer, Quorate, available
 
 MIB: Final = 1 << 20
 KIB: Final = 1 << 10
@@ -56,7 +57,7 @@ SIZES: Final = {"4 KiB": SMALL, "1 MiB": MIB, "64 MiB": 64 * MIB}
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.files", description=__doc__)
+    parser = report.new_parser("files", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--size", type=int, default=1024, help="of the large file, in MiB")
     parser.add_argument("--files", type=int, default=10_000, help="the number of small files")
@@ -71,7 +72,7 @@ def main() -> int:
             if not options.only or peer.name in options.only
         ]
         rates = uvloop.run(measure(peers, options))
-    return report(peers, rates)
+    return report.publish([table(peers, rates)], options.output)
 
 
 Rates = dict[tuple[str, str], float]
@@ -205,24 +206,25 @@ def _forget() -> None:
         CACHES.write_text("3")
 
 
-def report(peers: list[Peer], rates: Rates) -> int:
-    """Print the table. Return 1 if a goal is missed."""
-    names = [peer.name for peer in peers]
-    others = [peer.name for peer in peers if not isinstance(peer, Floor | Quorate)]
-    print(f"{'':32}" + "".join(f"{name:>12}" for name in names) + "   ratio")
-    missed = 0
+def table(peers: list[Peer], rates: Rates) -> report.Table:
+    """Return the table of the measurements."""
+    others = tuple(peer.name for peer in peers if not isinstance(peer, Floor | Quorate))
+    samples: report.Samples = {peer.name: {} for peer in peers}
+    for (name, what), rate in rates.items():
+        samples[name][what] = [rate]
+    metrics = []
     for what in dict.fromkeys(what for _, what in rates):
-        cells = (rates.get((name, what)) for name in names)
-        text = f"{what:32}" + "".join(f"{'-' if c is None else f'{c:,.1f}':>12}" for c in cells)
         goal = GOALS.get(what)
-        compared = [] if goal is None else [Floor.name] if goal.than_disk else others
-        best = max((rates.get((name, what), 0.0) for name in compared), default=0.0)
-        if goal is not None and best:
-            ratio = rates.get((names[0], what), 0.0) / best
-            missed += ratio < goal.times
-            text += f"{ratio:8.2f}" + (f"  below {goal.times}" if ratio < goal.times else "")
-        print(text)
-    return int(bool(missed))
+        against = (Floor.name,) if goal and goal.than_disk else others
+        floor = goal.times if goal else None
+        metrics.append(report.Metric(what, what, "CPU" not in what, floor, against=against))
+    method = (
+        f"Quorate syncs three copies, and `{OneCopy.name}` is a single node of it. JuiceFS keeps "
+        f"one copy, and leaves it in the page cache. `{Floor.name}` writes three copies without a "
+        "server: the ratios of writes are to that. Reads come from the page cache unless root runs "
+        "this."
+    )
+    return report.table("Files and S3", method, samples, metrics)
 
 
 if __name__ == "__main__":

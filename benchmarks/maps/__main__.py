@@ -1,22 +1,20 @@
-"""Run all operations on all peers in turn, print the table, exit 1 when a floor is missed."""
+"""Measure maps beside Redis and etcd."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import itertools
-import json
 import logging
 import sys
 import tempfile
 import time
 from pathlib import Path
 from random import Random
-from statistics import median
 from typing import Final
 
 import uvloop
 
+from benchmarks import report
 from benchmarks.maps.moves import moved_per_second
 from benchmarks.maps.peers import KEYS, EtcdTransactions, Peer, Quorate, Redis
 
@@ -35,7 +33,7 @@ COMPARED: Final = {
     "kv put": ("redis always", "put"),
 }
 """Of our operations: whose, and which, it is compared with."""
-FLOORS: Final = {
+GOALS: Final = {
     ("put QUORUM", 256): 1.0,
     ("get ONE", 1): 0.5,
     ("get ONE", 64): 0.5,
@@ -55,10 +53,9 @@ MOVED: Final = 200e6
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.maps", description=__doc__)
+    parser = report.new_parser("maps", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.5, help="for each measurement")
-    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
     with tempfile.TemporaryDirectory(prefix="maps-", ignore_cleanup_errors=True) as directory:
@@ -67,20 +64,7 @@ def main() -> int:
             size: uvloop.run(moved_per_second(Path(directory) / f"{size}", KEYS, bytes(size)))
             for size in MOVED_SIZES
         }
-    rates = {place: median(found) for place, found in samples.items()}
-    if options.json:
-        print(json.dumps([[*place, rate] for place, rate in rates.items()]))
-    else:
-        _print(rates, sizes)
-    missed = [place for place, floor in FLOORS.items() if _ratio(rates, *place) < floor]
-    for size, rate in moved.items():
-        verdict = f"floor: {MOVED / 1e6:.0f}{' MISSED' if rate < MOVED else ''}"
-        print(
-            f"a drained node hands over {rate / 1e6:.0f} MB/s, values of {size} bytes ({verdict})"
-        )
-    for place in missed:
-        print(f"below its floor of {FLOORS[place]}: {place}", file=sys.stderr)
-    return int(bool(missed) or min(moved.values()) < MOVED)
+    return report.publish([_rates(samples), _costs(sizes, moved)], options.output)
 
 
 async def measure(directory: Path, rounds: int, seconds: float) -> tuple[Samples, Sizes]:
@@ -131,22 +115,35 @@ async def _rate(peer: Peer, operation: str, in_flight: int, seconds: float) -> f
     return done / (time.perf_counter() - begin)
 
 
-def _ratio(rates: dict[tuple[str, str, int], float], operation: str, in_flight: int) -> float:
-    peer, theirs = COMPARED[operation]
-    return rates["quorate", operation, in_flight] / rates[peer, theirs, in_flight]
-
-
-def _print(rates: dict[tuple[str, str, int], float], sizes: Sizes) -> None:
-    form = "{:<16} {:>9} {:>12} {:>12}  {:<22} {:>6}"
-    print(form.format("operation", "in flight", "quorate/s", "other/s", "the other one", "ratio"))
+def _rates(samples: Samples) -> report.Table:
+    found: report.Samples = {}
+    metrics = []
     for operation, in_flight in itertools.product(Quorate.operations, IN_FLIGHT):
-        peer, theirs = COMPARED[operation]
-        ours, other = rates["quorate", operation, in_flight], rates[peer, theirs, in_flight]
-        shown = (f"{ours:,.0f}", f"{other:,.0f}", f"{peer} {theirs}", f"{ours / other:.2f}")
-        print(form.format(operation, in_flight, *shown))
-    for name, (disk, memory) in sizes.items():
-        if disk:
-            print(f"{name}: {disk:,.0f} bytes on disk and {memory:,.0f} in memory for each key")
+        label = f"{operation}, {in_flight} in flight"
+        for peer, theirs in ((report.OURS, operation), COMPARED[operation]):
+            found.setdefault(peer, {})[label] = samples[peer, theirs, in_flight]
+        goal = GOALS.get((operation, in_flight))
+        metrics.append(report.Metric(label, label, higher=True, floor=goal))
+    method = (
+        f"Operations a second of one client, on {KEYS:,} keys with 256 bytes. Quorate and etcd "
+        "have three nodes, each with its own copy on disk. Redis is one server without copies, "
+        "which syncs `always` or `everysec`. `kv put` goes to the store."
+    )
+    return report.table("Maps", method, found, metrics)
+
+
+def _costs(sizes: Sizes, moved: dict[int, float]) -> report.Table:
+    found: dict[str, list[float]] = {}
+    for kind, name in (("plain", "quorate"), ("serial", "quorate, serial")):
+        for where, size in zip(("on disk", "in memory"), sizes[name], strict=True):
+            found[f"{kind} map: bytes {where} for each key"] = [size]
+    metrics = [report.Metric(label, label, higher=False) for label in found]
+    for size, rate in moved.items():
+        label = f"drain, values of {size:,} bytes (MB/s)"
+        found[label] = [rate / 1e6]
+        metrics.append(report.Metric(label, label, higher=True, limit=MOVED / 1e6))
+    method = "What a key with 256 bytes takes on each node, and how fast a drained node hands over."
+    return report.table("Maps: space and drain", method, {report.OURS: found}, metrics)
 
 
 if __name__ == "__main__":

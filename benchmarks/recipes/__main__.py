@@ -1,8 +1,7 @@
-"""Run the comparison, print the tables, exit 1 when a floor is missed."""
+"""Measure the recipes beside those of etcd and ZooKeeper, and in the process."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import signal
@@ -12,10 +11,9 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 
-import psutil  # type: ignore[import-untyped]  # it ships no types
 import uvloop
 
-from benchmarks.coordination import report
+from benchmarks import report
 from benchmarks.coordination.peers import PEERS
 from benchmarks.recipes import embedded
 from benchmarks.recipes.metrics import EMBEDDED, METRICS
@@ -23,12 +21,16 @@ from benchmarks.recipes.workloads import WORKLOADS, Bench, Numbers, Workload, cl
 
 WORKLOAD_SECONDS = 60.0
 WARM_UP_SECONDS = 1.0
-BUSY_SECONDS = 1.0
+METHOD = (
+    "Three nodes each: Quorate, etcd's lock and election services, and kazoo on ZooKeeper. A pair "
+    "acquires and releases; for a queue it puts, takes and finishes. Round trips are the requests "
+    "of one pair."
+)
 
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.recipes", description=__doc__)
+    parser = report.new_parser("recipes", __doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--quick", action="store_true", help="one short round")
     parser.add_argument("--data-dir", type=Path, help="where the temporary directory is made")
@@ -37,18 +39,16 @@ def main() -> int:
     logging.disable(logging.CRITICAL)
     rounds, seconds = (1, 0.5) if options.quick else (options.rounds, 0.6)
     names = options.peers.split(",")
-    busy = psutil.cpu_percent(interval=BUSY_SECONDS)
     with tempfile.TemporaryDirectory(
         prefix="recipes-", dir=options.data_dir, ignore_cleanup_errors=True
     ) as directory:
         samples = uvloop.run(measure(Path(directory), names, rounds, seconds))
     here = {report.OURS: samples.pop(embedded.HERE)}
-    compared, embedded_rows = report.rows(samples, METRICS), report.rows(here, EMBEDDED)
-    print(report.table(compared, list(samples)))
-    print()
-    print(report.table(embedded_rows, list(here)))
-    print(f"\nothers had {busy:.0f} % of the CPUs when it began")
-    return int(any(row.missed for row in (*compared, *embedded_rows)))
+    tables = [
+        report.table("Recipes", METHOD, samples, METRICS),
+        report.table("Locks in the process", "On `memory:` and on `file:`.", here, EMBEDDED),
+    ]
+    return report.publish(tables, options.output)
 
 
 async def measure(directory: Path, names: list[str], rounds: int, seconds: float) -> report.Samples:

@@ -1,7 +1,9 @@
 """Measure release builds of this tree and of an earlier one in turns; exit 1 if a row is worse.
 
 Among a hundred rows, a few are beyond the noise of three runs by chance. So a table with such rows
-is measured again, and a row counts if it is worse both times. `make regression` builds both trees.
+is measured again, and a row counts if it is worse both times. If the host of a virtual machine took
+much processor time, the table is inconclusive, which is no failure. `make regression` builds both
+trees.
 """
 
 from __future__ import annotations
@@ -10,13 +12,13 @@ import argparse
 import json
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-import psutil  # type: ignore[import-untyped]  # it ships no types
-
+from benchmarks.machine import Steal
 from benchmarks.regression import tables
-from benchmarks.regression.verdict import Row
+from benchmarks.regression.verdict import Comparison, Row, verdict
 
 RUNS: Final = 3
 PYTHON: Final = ".venv-compiled/bin/python"
@@ -30,34 +32,31 @@ def main() -> int:
     options = parser.parse_args()
     if not (options.earlier / PYTHON).exists():
         parser.error(f"{options.earlier} has no release build: use make regression SINCE=COMMIT")
-    worse = []
+    verdicts = {}
     for table in options.tables:
         if not any((options.earlier / "benchmarks").glob(f"{table}*")):
             print(f"\n{table}: the earlier commit has no such table")
             continue
-        suspects = compare(table, options.earlier)
-        if suspects:
-            suspects &= compare(table, options.earlier)
-        worse += [f"{table}: {name}" for name in sorted(suspects)]
-    print("\nworse both times:", "; ".join(worse) or "no row")
-    return int(bool(worse))
+        verdicts[table] = verdict(partial(compare, table, options.earlier))
+    print("", *(f"{table}: {found}" for table, found in verdicts.items()), sep="\n")
+    return int(any(found.startswith("worse") for found in verdicts.values()))
 
 
-def compare(table: str, earlier: Path) -> set[str]:
-    """Measure a table in both trees, print it, and return the names of the rows that are worse."""
+def compare(table: str, earlier: Path) -> Comparison:
+    """Measure a table in both trees, print it, and return which rows are worse."""
     rows: dict[str, Row] = {}
     trees = [earlier, Path.cwd()]
-    psutil.cpu_times_percent()
+    steal = Steal()
     for _ in range(RUNS):
         for tree in trees:
             for name, (value, higher) in measure(table, tree).items():
                 row = rows.setdefault(name, Row(higher))
                 (row.before if tree is earlier else row.now).append(value)
         trees.reverse()
-    stolen = getattr(psutil.cpu_times_percent(), "steal", 0.0)
+    stolen = steal.percent()
     print(f"\n{table} (the host took {stolen:.0f} % of the processor time)")
     print(*(row.line(name) for name, row in rows.items()), sep="\n", flush=True)
-    return {name for name, row in rows.items() if row.is_worse}
+    return Comparison({name for name, row in rows.items() if row.is_worse}, stolen)
 
 
 def measure(table: str, tree: Path) -> tables.Rows:

@@ -39,10 +39,11 @@ def simulation(_: Path) -> Rows:
 
 
 def coordination(directory: Path) -> Rows:
-    from benchmarks.coordination.__main__ import measure
-    from benchmarks.coordination.report import METRICS
+    from benchmarks.coordination import __main__ as table
 
-    return _rows(uvloop.run(measure(directory, [OURS], 1, 1.0))[OURS], METRICS)
+    # Earlier trees keep the metrics in another module.
+    metrics = getattr(table, "METRICS", None) or table.report.METRICS
+    return _rows(uvloop.run(table.measure(directory, [OURS], 1, 1.0))[OURS], metrics)
 
 
 def recipes(directory: Path) -> Rows:

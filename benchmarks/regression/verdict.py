@@ -2,8 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from statistics import median
+from typing import NamedTuple
+
+from benchmarks.machine import STOLEN_MAX
+
+
+class Comparison(NamedTuple):
+    """The rows of a table that were worse, and the percentage that the host took meanwhile."""
+
+    worse: set[str]
+    stolen: float
+
+
+def verdict(compare: Callable[[], Comparison]) -> str:
+    """Compare a table, and again if a row seems worse. Return the result in words."""
+    found = compare()
+    if found.worse and found.stolen <= STOLEN_MAX:
+        again = compare()
+        found = Comparison(found.worse & again.worse, again.stolen)
+    if found.stolen > STOLEN_MAX:
+        return f"inconclusive, since the host took {found.stolen:.0f} % of the processor time"
+    return (
+        f"worse both times: {'; '.join(sorted(found.worse))}" if found.worse else "no row is worse"
+    )
 
 
 @dataclass

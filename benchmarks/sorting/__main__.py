@@ -1,7 +1,7 @@
 """Sort the same files with everybody, in turn, inside a limit of memory and without one.
 
 Outputs have to be on disk, in order, and to hold the rows of the input. Who takes much longer than
-we do is stopped. Prints tables, draws a plot, tells which goals hold, and fails when one does not.
+we do is stopped. Peers that are not installed are left out.
 """
 
 from __future__ import annotations
@@ -16,14 +16,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
-import psutil  # type: ignore[import-untyped]  # it ships no types
 from msgspec.structs import replace
 
+from benchmarks import report
 from benchmarks.sorting.data import MIB, RECORD_BYTES, Data, checked, holds, made
 from benchmarks.sorting.measuring import Taken, clear, measure
-from benchmarks.sorting.peers import FLOOR_NAME, PEERS, Work, ours
-from benchmarks.sorting.plot import svg
-from benchmarks.sorting.results import OURS, Case, Result, goals, groups_of, table, within
+from benchmarks.sorting.peers import FLOOR_NAME, PEERS, Work, is_installed, ours
+from benchmarks.sorting.results import OURS, Case, Result, groups_of, tables, within
 from quorate.sorting import KEYS, Records, check_sorted, generate_records
 
 SKEW_GOAL = 1.3
@@ -35,7 +34,7 @@ PATIENCE = 3
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.sorting", description=__doc__)
+    parser = report.new_parser("sorting", __doc__)
     parser.add_argument("--kinds", default="lines,parquet", help=f"of {', '.join(PEERS)}")
     parser.add_argument("--sizes", default="1024,4096", metavar="MIB", help="of the inputs")
     parser.add_argument("--memory", default="1024,none", metavar="MIB", help="for each")
@@ -45,10 +44,8 @@ def main() -> int:
     parser.add_argument("--data-dir", type=Path, help="where data is made, and kept")
     parser.add_argument("--results", type=Path, help="go on with what is there, and add to it")
     parser.add_argument("--minutes", type=float, default=600, help="begin nothing after so many")
-    parser.add_argument("--plot", type=Path, default=Path("docs/internals/sorting.svg"))
     options = parser.parse_args()
     end = time.monotonic() + 60 * options.minutes
-    busy = psutil.cpu_percent(interval=1)
     results: list[Result] = []
     if options.results and options.results.exists():
         results = msgspec.json.decode(options.results.read_bytes(), type=list[Result])
@@ -75,16 +72,10 @@ def main() -> int:
             if options.results:
                 options.results.write_bytes(msgspec.json.encode(results))
         clear(work)
-        uneven = [] if options.no_skew else skewed(work._replace(memory=1024 * MIB), options.rounds)
-    groups = groups_of(results)
-    for group, rows in groups.items():
-        print(f"\n{table(group, rows)}")
-    options.plot.write_text(svg(groups))
-    print(f"\nothers had {busy:.0f} % of the CPUs when it began\n")
-    found = [*goals(groups), *uneven]
-    for reached, words in found:
-        print("holds: " if reached else "FAILS: ", words)
-    return int(not all(reached for reached, _ in found))
+        uneven = (
+            [] if options.no_skew else [skewed(work._replace(memory=1024 * MIB), options.rounds)]
+        )
+    return report.publish([*tables(groups_of(results)), *uneven], options.output)
 
 
 def missing(options: argparse.Namespace, results: list[Result]) -> Iterator[Case]:
@@ -95,7 +86,7 @@ def missing(options: argparse.Namespace, results: list[Result]) -> Iterator[Case
         for size in map(int, options.sizes.split(",")):
             for memory in limits:
                 for number in range(options.rounds):
-                    for name in PEERS[kind]:
+                    for name in filter(is_installed, PEERS[kind]):
                         case = Case(kind, size, memory, name)
                         if done[case] <= number:
                             yield case
@@ -127,8 +118,8 @@ def compare(case: Case, data: Data, work: Work, results: list[Result]) -> Result
     return Result(case, data.size, taken)
 
 
-def skewed(work: Work, rounds: int) -> list[tuple[bool, str]]:
-    """Sort records with each kind of keys; return whether none takes much longer than others."""
+def skewed(work: Work, rounds: int) -> report.Table:
+    """Sort records with each kind of keys; compare their CPU times."""
     seconds: dict[str, list[float]] = {}
     for keys in KEYS * rounds:
         generate_records(work.source, SKEWED_MIB * MIB // RECORD_BYTES, keys=keys)
@@ -137,11 +128,10 @@ def skewed(work: Work, rounds: int) -> list[tuple[bool, str]]:
         assert check_sorted(work.target, format=Records()).fine
         seconds.setdefault(keys, []).append(taken.processor)
     uniform = min(seconds[KEYS[0]])
-    ratios = {keys: min(found) / uniform for keys, found in seconds.items()}
-    return [
-        (ratio <= SKEW_GOAL, f"{keys} keys take {ratio:.2f} times the CPU seconds of uniform ones")
-        for keys, ratio in ratios.items()
-    ]
+    ratios = {keys: [min(seconds[keys]) / uniform] for keys in KEYS[1:]}
+    metrics = [report.Metric(keys, keys, higher=False, limit=SKEW_GOAL) for keys in ratios]
+    method = "CPU time for records with these keys, as a multiple of that with uniform keys."
+    return report.table("Sorting: skewed keys", method, {report.OURS: ratios}, metrics)
 
 
 if __name__ == "__main__":

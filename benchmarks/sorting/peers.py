@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
+from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
@@ -206,3 +207,10 @@ PEERS = {
     },
     "csv": columns("csv"),
 }
+
+_SYSTEMS = {"Dask": "distributed", "Ray Data": "ray", "Spark": "pyspark"}
+
+
+def is_installed(name: str) -> bool:
+    """Return False for a system of the group `systems` that this Python lacks."""
+    return name not in _SYSTEMS or find_spec(_SYSTEMS[name]) is not None

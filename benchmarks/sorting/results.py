@@ -1,4 +1,4 @@
-"""What was measured, as tables, and whether the goals hold."""
+"""What was measured, as tables with their goals."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from statistics import median
 
 import msgspec
+from msgspec.structs import replace
 
+from benchmarks import report
 from benchmarks.sorting.data import MIB
 from benchmarks.sorting.measuring import Taken
 from benchmarks.sorting.peers import FLOOR_NAME
@@ -17,6 +19,18 @@ WITHIN = 1.25
 LIMITED_GOAL = 1.5
 UNLIMITED_GOAL = 0.9
 FLOOR_GOAL = 0.4
+METHODS = {
+    "lines": "Lines have 100 bytes; `as records` sorts the same file as binary records.",
+    "parquet": "Rows of five columns are sorted by a number, descending, then by a text. Their "
+    "size is that of the same rows as CSV.",
+    "csv": "Rows of five columns are sorted by a number, descending, then by a text.",
+}
+METHOD = (
+    "Times run from the program's start until its output is on disk; the output is checked. `two "
+    "copies` only copies the file twice, which an external sort must do at least. A peer is "
+    "`stopped` after three times Quorate's time, and not compared if it takes more than "
+    f"{WITHIN} times its memory limit."
+)
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -80,55 +94,42 @@ def within(case: Case, taken: Taken) -> bool:
 
 def title(group: Group) -> str:
     """Return what a group has in common."""
-    kind, size, memory = group
+    _, size, memory = group
     limit = f"{memory / 1024:g} GiB of memory" if memory else "no limit"
-    return f"{kind}, {size / 1024:g} GiB, {limit}"
+    return f"{size / 1024:g} GiB, {limit}"
 
 
-def best_of(rows: list[Row]) -> Row | None:
-    """Return the fastest of the others that keeps to its memory."""
-    others = [row for row in rows if not row.name.startswith(OURS) and row.name != FLOOR_NAME]
-    return next((row for row in others if row.speed and row.kept), None)
+def tables(groups: dict[Group, list[Row]]) -> Iterator[report.Table]:
+    """Yield a table for each kind of file."""
+    for kind in dict.fromkeys(group[0] for group in groups):
+        rows = [row for group in groups if group[0] == kind for row in _rows(group, groups[group])]
+        peers = list(dict.fromkeys([OURS, *(name for row in rows for name in row.values)]))
+        yield report.Table(f"Sorting: {kind}", f"{METHODS[kind]} {METHOD}", peers, rows)
 
 
-def table(group: Group, rows: list[Row]) -> str:
-    """Return a group's table; ratios are speeds to that of the best of the others."""
-    best = best_of(rows)
-    lines = [
-        f"{title(group)}:\n",
-        "| | MB/s | to the best peer | seconds | CPU seconds | peak memory |",
-        "|---|---:|---:|---:|---:|---:|",
-    ]
-    for row in rows:
-        taken = row.taken
-        speed = f"{row.speed:.0f}" if row.speed else taken.failure
-        ratio = f"{row.speed / best.speed:.2f}" if row.speed and best and best.speed else ""
-        if not taken.seconds:
-            lines.append(f"| {row.name} | {speed} | | | | |")
+def _rows(group: Group, sorts: list[Row]) -> Iterator[report.Row]:
+    """Yield the rows for one size and one memory limit."""
+    others = {each.name: each for each in sorts if not each.name.startswith(OURS)}
+    against = tuple(name for name, each in others.items() if each.kept and name != FLOOR_NAME)
+    for ours in (each for each in sorts if each.name.startswith(OURS)):
+        speed = report.Metric("speed", f"{title(group)} (MB/s)", higher=True, against=against)
+        if "records" in ours.name:
+            label = f"{title(group)}, as records (MB/s)"
+            speed = replace(speed, label=label, floor=FLOOR_GOAL, against=(FLOOR_NAME,))
+            yield _report_row(speed, {OURS: ours, FLOOR_NAME: others[FLOOR_NAME]})
             continue
-        seconds = f"{taken.seconds:.1f}" if row.speed else f"> {taken.seconds:.0f}"
-        # Of processes that were killed nobody knows what they took.
-        processor = f"{taken.processor:.1f}" if row.speed else ""
-        memory = f"{taken.memory / MIB:.0f} MiB{'' if row.kept else ', too much'}"
-        lines.append(f"| {row.name} | {speed} | {ratio} | {seconds} | {processor} | {memory} |")
-    return "\n".join(lines)
+        speed = replace(speed, floor=LIMITED_GOAL if group[2] else UNLIMITED_GOAL)
+        memory = report.Metric("memory", f"{title(group)}: peak MiB", higher=False, against=())
+        for metric in (speed, memory):
+            yield _report_row(metric, {OURS: ours, **others})
 
 
-def goals(groups: dict[Group, list[Row]]) -> Iterator[tuple[bool, str]]:
-    """Yield each goal of ours: whether it holds, and what was found."""
-    for group, rows in groups.items():
-        best = best_of(rows)
-        floor = next((row for row in rows if row.name == FLOOR_NAME), None)
-        goal = LIMITED_GOAL if group[2] else UNLIMITED_GOAL
-        for row in rows:
-            if not row.name.startswith(OURS):
-                continue
-            speed = row.speed or 0.0
-            if best and best.speed:
-                yield _goal(row, group, speed / best.speed, goal, best.name)
-            if "records" in row.name and floor and floor.speed:
-                yield _goal(row, group, speed / floor.speed, FLOOR_GOAL, FLOOR_NAME)
-
-
-def _goal(row: Row, group: Group, ratio: float, goal: float, other: str) -> tuple[bool, str]:
-    return ratio >= goal, f"{row.name} ({title(group)}): {ratio:.2f} times {other}, of {goal}"
+def _report_row(metric: report.Metric, sorts: dict[str, Row]) -> report.Row:
+    samples: report.Samples = {
+        name: {"speed": [each.speed], "memory": [each.taken.memory / MIB]}
+        for name, each in sorts.items()
+        if each.speed
+    }
+    row = report.row(metric, samples)
+    row.values.update({name: each.taken.failure for name, each in sorts.items() if not each.speed})
+    return row

@@ -1,20 +1,19 @@
-"""Measure transactions beside their peers, print the table, and fail if a goal is missed."""
+"""Measure transactions beside their peers."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import sys
 import tempfile
 import time
 from pathlib import Path
-from statistics import median
 
 import uvloop
 from dbos import DBOS
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from benchmarks import report
 from benchmarks.transactions import contestants
 from benchmarks.transactions.contestants import Work
 from benchmarks.transactions.servers import PostgreSql
@@ -35,7 +34,7 @@ PEERS = ("DBOS", "by hand", "a local transaction")
 
 def main() -> int:
     """Parse the command line and run."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.transactions", description=__doc__)
+    parser = report.new_parser("transactions", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="for each measurement")
     options = parser.parse_args()
@@ -43,11 +42,12 @@ def main() -> int:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
         # PostgreSQL runs as another user.
         Path(name).chmod(0o755)
-        return uvloop.run(measure(Path(name), options.rounds, options.seconds))
+        table = uvloop.run(measure(Path(name), options.rounds, options.seconds))
+    return report.publish([table], options.output)
 
 
-async def measure(directory: Path, rounds: int, seconds: float) -> int:
-    """Measure each line beside its peer, in turns, and print the table."""
+async def measure(directory: Path, rounds: int, seconds: float) -> report.Table:
+    """Measure each line beside its peer, in turns."""
     server = PostgreSql(directory / "postgresql")
     cluster = LocalCluster(directory / "nodes", 3, 0, None, None)
     cluster.start()
@@ -58,7 +58,8 @@ async def measure(directory: Path, rounds: int, seconds: float) -> int:
     ]
     for engine in engines:
         await contestants.create(engine)
-    missed = 0
+    samples: report.Samples = {name: {} for name in (report.OURS, *PEERS)}
+    metrics = []
     try:
         async with AsyncClient(cluster.url) as client:
             pairs = (
@@ -70,19 +71,12 @@ async def measure(directory: Path, rounds: int, seconds: float) -> int:
                 (contestants.quorate_undoable(client, engines[0]), contestants.local(engines[0])),
             )
             lines = dict.fromkeys(line for line, _ in GOALS)
-            print(
-                "| a second | at once | Quorate | peer | ratio | goal |\n|---|---|---|---|---|---|"
-            )
             for line, peer, pair in zip(lines, PEERS, pairs, strict=True):
                 for in_flight in (1, 64):
-                    ours, theirs = await beside(pair, in_flight, rounds, seconds)
-                    goal = GOALS[line, in_flight]
-                    missed += ours / theirs < goal
-                    print(
-                        f"| {line} | {in_flight} | {ours:,.0f} | {peer}: {theirs:,.0f} | "
-                        f"{ours / theirs:.2f} | {goal:.2f} |",
-                        flush=True,
-                    )
+                    label, goal = f"{line}, {in_flight} at once", GOALS[line, in_flight]
+                    both = await beside(pair, in_flight, rounds, seconds)
+                    samples[report.OURS][label], samples[peer][label] = both
+                    metrics.append(report.Metric(label, label, higher=True, floor=goal))
     finally:
         for engine in engines:
             await engine.dispose()
@@ -90,18 +84,22 @@ async def measure(directory: Path, rounds: int, seconds: float) -> int:
         for node in cluster.nodes:
             node.kill()
         server.close()
-    return 1 if missed else 0
+    method = (
+        "Transactions a second, with three nodes and PostgreSQL on one disk. `by hand` is a "
+        "two-phase commit that keeps no record of its decision."
+    )
+    return report.table("Transactions", method, samples, metrics)
 
 
 async def beside(
     pair: tuple[Work, Work], in_flight: int, rounds: int, seconds: float
-) -> tuple[float, float]:
-    """Return the median rates of both, measured in turns."""
+) -> tuple[list[float], list[float]]:
+    """Return the rates of both, measured in turns."""
     samples: tuple[list[float], list[float]] = ([], [])
     for number in range(rounds):
         for place in (0, 1) if number % 2 else (1, 0):
             samples[place].append(await rate(pair[place], in_flight, seconds))
-    return median(samples[0]), median(samples[1])
+    return samples
 
 
 async def rate(work: Work, in_flight: int, seconds: float) -> float:
