@@ -8,7 +8,6 @@ from functools import partial
 
 from benchmarks import report
 from quorate.protocol.crdt import Actor, AddElements, apply, join
-from quorate.protocol.crdt.state import encode_state
 
 
 def main() -> int:
@@ -19,8 +18,8 @@ def main() -> int:
     for size in (1, 1_000):
         state = apply(None, AddElements(tuple(range(size))), actor)
         delta = apply(state, change, actor)
-        found[f"set of {size:,}: bytes"] = [len(encode_state(state))]
-        found[f"set of {size:,}: bytes of a delta"] = [len(encode_state(delta))]
+        found[f"set of {size:,}: bytes"] = [len(state)]
+        found[f"set of {size:,}: bytes of a delta"] = [len(delta)]
         for work in (partial(apply, state, change, actor), partial(join, state, delta)):
             times = [each / 100 * 1e6 for each in timeit.repeat(work, number=100)]
             found[f"set of {size:,}: {work.func.__name__} (µs)"] = times
