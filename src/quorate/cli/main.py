@@ -82,6 +82,7 @@ SHARED_OPTIONS: Final = (
 )
 """The options that `options.add_connection` adds; argparse, which that needs, is slow to load."""
 
+LAST_STANDARD_DESCRIPTOR: Final = 2
 EXIT_FAILED: Final = 1
 EXIT_MISUSE: Final = 2
 EXIT_UNAVAILABLE: Final = 3
@@ -92,12 +93,21 @@ EXIT_UNREAD: Final = 141
 
 def main() -> None:
     """Run the command line and exit with its code."""
+    _reserve_standard_descriptors()
     code = run(sys.argv[1:])
     try:
-        sys.stdout.flush()
+        if sys.stdout is not None:
+            sys.stdout.flush()
     except BrokenPipeError:
         code = _stop_writing()
     sys.exit(code)
+
+
+def _reserve_standard_descriptors() -> None:
+    """Open /dev/null for closed standard streams: a socket or a log would take their numbers."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= LAST_STANDARD_DESCRIPTOR:
+        os.set_inheritable(descriptor, True)  # noqa: FBT003  it takes no keyword
+    os.close(descriptor)
 
 
 def run(arguments: list[str]) -> int:
@@ -115,8 +125,9 @@ def run(arguments: list[str]) -> int:
     if command is None:
         difflib = importlib.import_module("difflib")
         similar = difflib.get_close_matches(arguments[0], COMMANDS, n=1)
+        shown = importlib.import_module("quorate.store.credentials").without_password(arguments[0])
         hint = f"did you mean {similar[0]}?" if similar else "see quorate --help"
-        print(f"quorate: there is no command {arguments[0]!r}: {hint}", file=sys.stderr)
+        print(f"quorate: there is no command {shown!r}: {hint}", file=sys.stderr)
         return EXIT_MISUSE
     return _run_command(command[0], arguments[1:])
 
@@ -138,6 +149,8 @@ def _run_command(module: str, arguments: list[str]) -> int:
         code = EXIT_INTERRUPTED
     except BrokenPipeError:
         code = _stop_writing()
+    except UnicodeEncodeError as error:
+        code = _fail(f"a text is not valid in {error.encoding}: {error.reason}", EXIT_MISUSE)
     except OSError as error:
         about = f"{error.filename}: {error.strerror}" if error.filename else error
         code = _fail(about, EXIT_FAILED)

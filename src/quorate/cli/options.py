@@ -9,10 +9,12 @@ import os
 import re
 import sys
 import textwrap
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from quorate.runtime.transport.tls import TlsConfig
+from quorate.store.credentials import without_password
 
 Result = TypeVar("Result")
 Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001  it has no public name
@@ -20,9 +22,36 @@ DEADLINE_SECONDS: Final = 10.0
 UNITS: Final = {"": 0, "K": 10, "M": 20, "G": 30, "T": 40}
 
 
+class _Parser(argparse.ArgumentParser):
+    """Hides the passwords of arguments that its errors quote."""
+
+    _given: tuple[str, ...] = ()
+
+    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        self._given = tuple(sys.argv[1:] if args is None else args)
+        return super().parse_known_args(self._given, namespace)
+
+    def parse_known_intermixed_args(
+        self, args: Iterable[str] | None = None, namespace: Any = None
+    ) -> Any:
+        self._given = tuple(sys.argv[1:] if args is None else args)
+        return super().parse_known_intermixed_args(self._given, namespace)
+
+    def error(self, message: str) -> NoReturn:
+        for before, argument in zip(("", *self._given), self._given, strict=False):
+            option, _, value = argument.partition("=")
+            if not option.startswith("--"):
+                option, value = before, argument
+            shown = without_password(value)
+            if option.endswith("-user") and "://" not in value:
+                shown = value.partition(":")[0]
+            message = message.replace(value, shown).replace(repr(value), repr(shown))
+        super().error(message)
+
+
 def new_parser(name: str, about: str, *, example: str = "") -> argparse.ArgumentParser:
     """Return the parser of a command; `about` is what its help says, before an example."""
-    return argparse.ArgumentParser(prog=f"quorate {name}", **_help(about, example))
+    return _Parser(prog=f"quorate {name}", **_help(about, example))
 
 
 def add_commands(parser: argparse.ArgumentParser) -> Commands:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import base64
 import json
+import os
 import sys
 
 from quorate.cli.connection import with_client
@@ -68,8 +70,16 @@ def build_parser() -> argparse.ArgumentParser:
 
 def run(arguments: list[str]) -> int:
     """Run one `quorate queue` command; `take` exits as the command that it ran."""
-    arguments, command = split_command(arguments)
-    parsed = build_parser().parse_args(arguments)
+    parser = build_parser()
+    # For the other commands, "--" only ends the options.
+    own, command = split_command(arguments) if arguments[:1] == ["take"] else (arguments, [])
+    parsed = parser.parse_args(own)
+    if parsed.command == "take" and not command:
+        # Either would finish an element that nobody got.
+        if "--" in arguments:
+            parser.error('the command after "--" is missing: quorate queue take NAME -- COMMAND')
+        if sys.stdout is None:
+            parser.error("standard output is closed, so the element can't be printed")
 
     async def body(client: AsyncClient) -> int:
         if parsed.command == "take":
@@ -80,7 +90,7 @@ def run(arguments: list[str]) -> int:
 
 
 async def _put(client: AsyncClient, arguments: argparse.Namespace) -> int:
-    value = sys.stdin.buffer.read() if arguments.value == "-" else arguments.value.encode()
+    value = sys.stdin.buffer.read() if arguments.value == "-" else os.fsencode(arguments.value)
     await client.queue(arguments.name).put(value, priority=arguments.priority)
     if arguments.json:
         print(json.dumps({"bytes": len(value)}))
@@ -100,9 +110,8 @@ async def _failed(client: AsyncClient, arguments: argparse.Namespace) -> int:
             raise InvalidRequest(f"no element {identifier!r} was set aside")
     if arguments.retry is None and arguments.drop is None:
         for element in await queue.failed():
-            value = element.value.decode(errors="replace")
-            row = {"id": element.id, "value": value}
-            print(json.dumps(row) if arguments.json else f"{element.id} {value}")
+            row = {"id": element.id, **_document(element.value)}
+            print(json.dumps(row) if arguments.json else f"{element.id} {row['value']}")
     return 0
 
 
@@ -123,7 +132,8 @@ async def _take(client: AsyncClient, arguments: argparse.Namespace, command: lis
             await _work(command, element)
             return 0
     except (_CommandFailed, _CommandStopped) as failed:
-        print("quorate: the command failed, so the element is in the queue again", file=sys.stderr)
+        what = "failed" if isinstance(failed, _CommandFailed) else "was stopped"
+        print(f"quorate: the command {what}, so the element is in the queue again", file=sys.stderr)
         return int(failed.args[0])
 
 
@@ -135,14 +145,24 @@ async def _work(command: list[str], element: Element) -> None:
         print("quorate: the element was lost, so the command was stopped", file=sys.stderr)
         raise _CommandStopped(EXIT_LOST)
     if running.stopped:
-        raise _CommandStopped(code)
+        # A command that traps the signal may exit with 0 halfway. Here, 0 means that it is done.
+        raise _CommandStopped(code or 128 + running.stopped_by)
     if code:
         raise _CommandFailed(code)
 
 
+def _document(value: bytes) -> dict[str, str]:
+    """Return an element for JSON; also in Base64, if text can't hold it."""
+    text = value.decode(errors="replace")
+    if text.encode() == value:
+        return {"value": text}
+    return {"value": text, "value_base64": base64.b64encode(value).decode()}
+
+
 def _print(value: bytes, token: int, arguments: argparse.Namespace) -> None:
     if arguments.json:
-        print(json.dumps({"value": value.decode(errors="replace"), "token": token}))
+        # The element is finished next: a write that fails must fail before that.
+        print(json.dumps({**_document(value), "token": token}), flush=True)
     else:
         sys.stdout.buffer.write(value + b"\n")
         sys.stdout.buffer.flush()

@@ -15,7 +15,6 @@ import asyncio
 import os
 import signal
 import sys
-from asyncio.subprocess import PIPE
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Final
@@ -50,12 +49,14 @@ class SupervisedCommand:
         self, command: list[str], environment: Mapping[str, str], hold: Hold | None = None
     ) -> None:
         self._command = command
-        self._environment = {**os.environ, **environment}
+        self._environment = {**supervisor.given_environment(), **environment}
         self._hold = hold
         self._orders = -1
         self._shares_group = False
         self.stopped = False
         """Whether it was asked to end."""
+        self.stopped_by: int = signal.SIGTERM
+        """The signal that asked for it."""
 
     async def run(self, given: bytes | None = None) -> int:
         """Run it until all of its processes have ended, and return its exit code as shells do.
@@ -91,16 +92,23 @@ class SupervisedCommand:
         # Only the terminal's foreground group may read from it, and gets Ctrl-C and Ctrl-Z.
         group = os.getpgrp() if given is None and os.isatty(0) else 0
         os.set_inheritable(orders, True)  # noqa: FBT003  it takes no keyword
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-I", "-S", supervisor.__file__, str(orders), str(group)),
-            *self._command,
-            env=self._environment,
-            stdin=None if given is None else PIPE,
-            close_fds=False,
-        )
-        self._shares_group = bool(group)
-        await process.communicate(given)
-        return process.returncode or 0
+        source, sink = (None, None) if given is None else os.pipe()
+        with ExitStack() as stack:
+            if sink is not None:
+                stack.callback(_feed(sink, given or b""))
+            try:
+                process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, "-I", "-S", supervisor.__file__, str(orders), str(group)),
+                    *self._command,
+                    env=self._environment,
+                    stdin=source,
+                    close_fds=False,
+                )
+            finally:
+                if source is not None:
+                    os.close(source)
+            self._shares_group = bool(group)
+            return await process.wait()
 
     async def _watch(self, hold: Hold) -> None:
         """Tell the supervisor when the claim expires, and stop the command if it is lost."""
@@ -115,7 +123,7 @@ class SupervisedCommand:
         self._order(signal.SIGTERM, supervisor.LOST_SECONDS)
 
     def _pass_on(self, number: signal.Signals) -> None:
-        self.stopped = True
+        self.stopped, self.stopped_by = True, number
         # Ctrl-C went to the command as well: only wait for it.
         if not (number is signal.SIGINT and self._shares_group and _is_in_foreground()):
             self._order(number, GRACE_SECONDS)
@@ -123,6 +131,33 @@ class SupervisedCommand:
     def _order(self, number: int, seconds: float) -> None:
         with suppress(BlockingIOError):  # the supervisor is suspended, and the pipe is full
             os.write(self._orders, b"%d %f\n" % (number, supervisor.now() + seconds))
+
+
+def _feed(descriptor: int, data: bytes) -> Callable[[], None]:
+    """Write to a pipe in the background, and close it. Return a function that ends this early.
+
+    A command need not read its input: the streams of asyncio would log that as an error.
+    """
+    loop, rest = asyncio.get_running_loop(), memoryview(data)
+    pipe = os.fdopen(descriptor, "wb", buffering=0)
+
+    def close() -> None:
+        if not pipe.closed:
+            loop.remove_writer(descriptor)
+            pipe.close()
+
+    def write() -> None:
+        nonlocal rest
+        try:
+            rest = rest[pipe.write(rest) or 0 :]
+        except BrokenPipeError:
+            rest = rest[:0]
+        if not rest:
+            close()
+
+    os.set_blocking(descriptor, False)
+    loop.add_writer(descriptor, write)
+    return close
 
 
 async def _kill_orphans(others: Mapping[int, bool]) -> None:

@@ -16,6 +16,7 @@ since it starts for each command.
 from __future__ import annotations
 
 import ctypes
+import errno
 import math
 import os
 import select
@@ -138,6 +139,29 @@ class _Supervisor:
                 return True
 
 
+def given_environment() -> dict[str, str]:
+    """Return the environment without the LC_CTYPE that Python sets in the C locale (PEP 538)."""
+    environment = dict(os.environ)
+    if environment.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        with suppress(OSError), open("/proc/self/environ", "rb") as file:  # noqa: PTH123
+            given = os.fsdecode(file.read()).split("\0")
+            del environment["LC_CTYPE"]
+            pairs = (each.partition("=")[::2] for each in given)
+            environment.update(pair for pair in pairs if pair[0] == "LC_CTYPE")
+    return environment
+
+
+def _execute(command: list[str]) -> NoReturn:
+    """Do what execvp(3) does. Unlike Python's, it gives a script without `#!` to the shell."""
+    environment = given_environment()
+    try:
+        os.execvpe(command[0], command, environment)  # noqa: S606  running it is the purpose
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    os.execve("/bin/sh", ["sh", "-c", 'exec "$0" "$@"', *command], environment)  # noqa: S606
+
+
 def _become(command: list[str], group: int, mask: Collection[int], parent: int) -> NoReturn:
     """Run the command in this new process, with the signals that a shell would give it."""
     code = EXIT_NOT_RUN
@@ -148,7 +172,7 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
             for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-            os.execvp(command[0], command)  # noqa: S606  running it is the purpose
+            _execute(command)
     except (OSError, ValueError) as error:
         print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr, flush=True)
         code = EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_RUN

@@ -505,6 +505,8 @@ def parse_addresses(text: str, default_port: int = DEFAULT_PORT) -> list[str]:
         if not colon:
             host, port = part, str(default_port)
         if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            raise InvalidRequest(f"{without_password(part)!r} is not an address: write host:port")
+            # In a URL that was cut before its "@", a password stands where the port would.
+            shown = without_password(f"any://{part}").removeprefix("any://")
+            raise InvalidRequest(f"{shown!r} is not an address: write host:port")
         addresses.append(f"{host}:{port}")
     return addresses

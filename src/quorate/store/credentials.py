@@ -44,11 +44,14 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
 def without_password(url: str) -> str:
     """Return a URL without its password, to show it. The URL may be malformed.
 
-    A password may contain any character, so it reaches up to the last "@".
+    A password may contain any character, so it reaches up to the last "@". If a shell has cut the
+    URL before that, the password stands where a port would.
     """
     login, _, hosts = url.rpartition("@")
     if login and not re.match(r"(file|memory):(?!//[^/])", url):
         scheme = re.match(r"[^:]*://", login)
         start = scheme.end() if scheme else 0
         url = f"{login[:start]}{login[start:].partition(':')[0]}@{hosts}"
+    elif not login:
+        url = re.sub(r"(?s)^(\W?[\w+]+://[^:/\[,]*):(?!\d*(?:[/,?'\"]|$)).*", r"\1:...", url)
     return re.sub(r"([?&;]password=).*", r"\1...", url, flags=re.IGNORECASE | re.DOTALL)
