@@ -299,6 +299,7 @@ def _method(method: Function, owner: str) -> Iterator[str]:
         yield "        ..."
         return
     yield _docstring(method, f"{owner}.{method.name}")
+    yield from _collections(method.args)
     target = f"self._wrapped.{called}"
     call = f"{target}({', '.join(_arguments(method.args))})"
     work = target if call.endswith("()") else f"lambda: {call}"
@@ -326,6 +327,13 @@ def _method(method: Function, owner: str) -> Iterator[str]:
         yield f"        return {_wrap('made', returns)}"
     else:
         yield f"        return self._portal.{run}({work})"
+
+
+def _collections(parameters: ast.arguments) -> Iterator[str]:
+    """Give the lines that read iterable arguments before the call goes to the event loop."""
+    for each in parameters.args:
+        if each.annotation and ast.unparse(each.annotation).startswith(("Iterable[", "Mapping[")):
+            yield f"        {each.arg} = collected({each.arg})"
 
 
 def _arguments(parameters: ast.arguments) -> Iterator[str]:

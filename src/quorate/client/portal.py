@@ -377,3 +377,15 @@ def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Ite
     finally:
         if portal.is_open:
             portal.call(close)
+
+
+def collected(given: Any) -> Any:
+    """Read an iterator or a blocking map in the caller's thread; return anything else unchanged.
+
+    They may call a blocking client, which is impossible on the client's own event loop.
+    """
+    if isinstance(given, Iterator):
+        return list(given)
+    if hasattr(given, "_portal") and hasattr(given, "items"):
+        return dict(given.items())
+    return given

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from os import PathLike
 
 from quorate.client.database_mixins import DatabaseBody, TransactionBody
-from quorate.client.portal import Portal, follow, iterate
+from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.sql.client.database import Database, Given, OnProgress, Position, Transaction
 from quorate.sql.client.listing import DatabaseInfo
 from quorate.sql.client.result import Result, Row
@@ -30,10 +30,12 @@ class SyncTransaction(TransactionBody):
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
         """Run a statement once for each set of parameters."""
+        rows = collected(rows)
         return self._portal.call(lambda: self._wrapped.executemany(sql, rows))
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
         """Run several statements with one request. If one fails, the others before it have run."""
+        statements = collected(statements)
         return self._portal.call(lambda: self._wrapped.batch(statements))
 
     def commit(self) -> None:
@@ -80,6 +82,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
         """Run a statement once for each set of parameters: for all, or for none."""
+        rows = collected(rows)
         return self._portal.call(lambda: self._wrapped.executemany(sql, rows))
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
@@ -87,6 +90,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
 
         A statement with parameters is a tuple of both.
         """
+        statements = collected(statements)
         return self._portal.call(lambda: self._wrapped.batch(statements))
 
     def stream(

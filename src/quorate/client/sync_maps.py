@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, overload
 
 from quorate.client.map_mixins import MapBrackets
-from quorate.client.portal import Portal, follow, iterate
+from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.maps import AnyKey, Default, KeyT, Map, MapEntry, Value
 from quorate.dht.client.merging_maps import (
@@ -146,6 +146,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         self, keys: Iterable[AnyKey], *, consistency: MapConsistency | None = None
     ) -> dict[AnyKey, Value]:
         """Return the values of several keys, without keys that have none."""
+        keys = collected(keys)
         return self._portal.call(lambda: self._wrapped.get_many(keys, consistency=consistency))
 
     def put_many(
@@ -160,6 +161,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
 
         If a key or a value is refused, none is written.
         """
+        items = collected(items)
         self._portal.call(
             lambda: self._wrapped.put_many(
                 items, ttl=ttl, max_idle=max_idle, consistency=consistency

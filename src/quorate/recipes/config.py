@@ -18,6 +18,7 @@ from quorate.runtime.changes import Changes, singly
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
+from quorate.store.round_trip import is_preserved
 from quorate.store.types import KeyValue, Put
 
 Value = TypeVar("Value")
@@ -48,6 +49,8 @@ class Config(Generic[Value]):
 
     async def at(self, revision: int) -> Version[Value]:
         """Return the version at an older revision. Raises Compacted and FutureRevision."""
+        if revision == 0:  # to the store, 0 means the newest revision
+            return self._version(None)
         return self._version(await self._store.get(self._key, revision=revision))
 
     async def set(self, value: Value) -> int:
@@ -106,11 +109,16 @@ class Config(Generic[Value]):
         return Version(value, found.mod_revision)
 
     def _encode(self, value: Value) -> bytes:
-        data = msgspec.json.encode(value)
         try:
-            msgspec.json.decode(data, type=self._type)
-        except msgspec.MsgspecError as error:
+            data = msgspec.json.encode(value)
+            read = msgspec.json.decode(data, type=self._type)
+        except (msgspec.MsgspecError, TypeError, ValueError) as error:
             raise InvalidRequest(
                 f"this is not a valid {self._type.__name__}: {error}; nothing was written"
             ) from error
+        if not is_preserved(value, read):
+            raise InvalidRequest(
+                f"this would be read as another {self._type.__name__}: JSON has no bytes, no "
+                "infinity and only text as keys, and unknown fields are lost; nothing was written"
+            )
         return data

@@ -10,6 +10,7 @@ import builtins
 import functools
 import inspect
 import math
+import operator
 import types
 import typing
 from collections import defaultdict
@@ -48,7 +49,7 @@ def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:
     @functools.wraps(function)
     def call(*arguments: Any, **named: Any) -> Any:
         try:
-            check(arguments, named)
+            arguments = check(arguments, named)
         except InvalidRequest as error:
             if waits:
                 # As always with async functions: other calls beside this one are not hindered.
@@ -100,7 +101,15 @@ def _parameter(name: str, place: int | None, annotation: Any) -> Parameter | Non
     fits = kinds[0] if len(kinds) == 1 and not optional else _any_of(kinds, optional=optional)
     # Whole numbers are finite.
     exact = _ALWAYS_FIT.intersection(int if each is float else each for each in wanted)
-    return Parameter(name, place, text, fits, exact)
+    plain = _plain_number if int in wanted or float in wanted else None
+    return Parameter(name, place, text, fits, exact, plain=plain)
+
+
+def _plain_number(value: Any) -> object:
+    if _is_whole(value):
+        return operator.index(value)
+    is_text = _is_text(value) or _is_bytes(value)  # numpy's have `__float__`
+    return float(value) if not is_text and hasattr(value, "__float__") else value
 
 
 def _any_of(kinds: Iterable[Check], *, optional: bool) -> Check:
@@ -122,9 +131,13 @@ def _is_bytes(value: object) -> bool:
     return isinstance(value, bytes | bytearray | memoryview)
 
 
-def _is_whole(value: object) -> bool:
+def _is_whole(value: Any) -> bool:
     # Not only int: numbers of numpy count, too.
-    return hasattr(value, "__index__") and not isinstance(value, bool)
+    try:
+        operator.index(value)
+    except TypeError:
+        return False
+    return not isinstance(value, bool)
 
 
 def _is_number(value: Any) -> bool:

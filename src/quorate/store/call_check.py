@@ -20,7 +20,8 @@ class Parameter:
     """What an argument has to be.
 
     `place` is None if it can only be given by name. `kind` says in words what `fits`. All values of
-    the `exact` types fit: they are the usual ones, and need no call.
+    the `exact` types fit: they are the usual ones, and need no call. `plain` converts another
+    library's number, whose arithmetic may wrap around, to Python's.
     """
 
     def __init__(
@@ -30,12 +31,15 @@ class Parameter:
         kind: str,
         fits: Callable[[Any], object],
         exact: frozenset[type],
+        *,
+        plain: Callable[[Any], object] | None,
     ) -> None:
         self.name = name
         self.place = place
         self.kind = kind
         self.fits = fits
         self.exact = exact
+        self.plain = plain
 
 
 class CallCheck:
@@ -52,8 +56,11 @@ class CallCheck:
         self._parameters: list[Parameter] | None = None
         self._waits = waits
 
-    def check(self, arguments: tuple[object, ...], named: dict[str, object]) -> None:
-        """Raise InvalidRequest if an argument does not fit, or the caller is in the wrong place."""
+    def check(self, arguments: tuple[object, ...], named: dict[str, object]) -> tuple[object, ...]:
+        """Return the arguments with Python's own numbers, and convert those in `named`.
+
+        Raises InvalidRequest if an argument does not fit, or the caller is in the wrong place.
+        """
         count = len(arguments)
         if named or count > 1:
             if self._parameters is None:
@@ -65,12 +72,30 @@ class CallCheck:
                     value = named[parameter.name]
                 else:
                     continue
-                if type(value) not in parameter.exact and not parameter.fits(value):
-                    raise self._refusal(parameter, value)
+                if type(value) not in parameter.exact:
+                    arguments = self._admit(parameter, value, arguments, named)
         if self._waits:
             home: Home | None = getattr(getattr(arguments[0], "_store", None), "home", None)
             if home is not None:
                 home.check()
+        return arguments
+
+    def _admit(
+        self,
+        parameter: Parameter,
+        value: object,
+        arguments: tuple[object, ...],
+        named: dict[str, object],
+    ) -> tuple[object, ...]:
+        if not parameter.fits(value):
+            raise self._refusal(parameter, value)
+        if parameter.plain is None or isinstance(value, (int, float)):
+            return arguments
+        place, number = parameter.place, parameter.plain(value)
+        if place is not None and place < len(arguments):
+            return (*arguments[:place], number, *arguments[place + 1 :])
+        named[parameter.name] = number
+        return arguments
 
     def _refusal(self, parameter: Parameter, value: object) -> InvalidRequest:
         text = without_password(repr(value)) if parameter.name == "url" else repr(value)

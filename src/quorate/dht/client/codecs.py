@@ -11,6 +11,7 @@ import msgspec
 from quorate.dht.functions import Form, check_finite
 from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
+from quorate.store.round_trip import is_preserved
 
 Value = TypeVar("Value")
 
@@ -35,8 +36,8 @@ class _TypedCodec(Codec[Value]):
 
     def __init__(self, kind: type[Value], wire: Any) -> None:
         self._kind = kind
-        self._sorted = wire.Encoder(order="deterministic").encode
-        self._unsorted = wire.Encoder().encode
+        self._sorted: Callable[[Value], bytes] = wire.Encoder(order="deterministic").encode
+        self._unsorted: Callable[[Value], bytes] = wire.Encoder().encode
         self._decode: Callable[[bytes], Value] = wire.Decoder(kind).decode
 
     @cached_property
@@ -50,17 +51,15 @@ class _TypedCodec(Codec[Value]):
         return False
 
     def encode(self, value: Value) -> bytes:
-        """Return a value's bytes. Raises InvalidRequest if `decode` would refuse them."""
-        data, is_sorted = self._encode(value)
+        """Return a value's bytes. Raises InvalidRequest if `decode` would not give it back."""
+        data = self._encode(value)
         if type(value) is self._kind and self._kind in PLAIN:
             return data
         try:
             read = self._decode(data)
         except _INVALID as error:
             raise self._refusal(value, str(error)) from error
-        # A float can't hold every integer, and JSON turns untyped keys into text.
-        is_rounded = type(value) is int and isinstance(read, float) and read != value
-        if is_rounded or (not is_sorted and self._changes_keys(value, read)):
+        if not is_preserved(value, read):
             raise self._refusal(value, f"it would be read as {_shown(read)}")
         return data
 
@@ -74,17 +73,14 @@ class _TypedCodec(Codec[Value]):
                 "written as another type, or as text by `quorate map put`?"
             ) from error
 
-    def _encode(self, value: Value) -> tuple[bytes, bool]:
+    def _encode(self, value: Value) -> bytes:
         try:
             try:
-                return self._sorted(value), True
+                return self._sorted(value)
             except TypeError:  # msgspec sorts only keys that are text, and sets of one type
-                return self._unsorted(value), False
+                return self._unsorted(value)
         except _INVALID as error:
             raise InvalidRequest(f"a {type(value).__name__} can't be encoded: {error}") from error
-
-    def _changes_keys(self, _value: object, _read: object, /) -> bool:
-        return False
 
     def _refusal(self, value: object, reason: str) -> InvalidRequest:
         return InvalidRequest(
@@ -111,13 +107,10 @@ class JsonCodec(_TypedCodec[Value]):
     def __init__(self, kind: type[Value]) -> None:
         super().__init__(kind, msgspec.json)
 
-    def _encode(self, value: Value) -> tuple[bytes, bool]:
-        data, is_sorted = super()._encode(value)
+    def _encode(self, value: Value) -> bytes:
+        data = super()._encode(value)
         check_finite(value, data)
-        return data, is_sorted
-
-    def _changes_keys(self, value: object, read: object, /) -> bool:
-        return value != read
+        return data
 
 
 class RawCodec(Codec[bytes]):
@@ -150,6 +143,8 @@ def codec_for(values: type[Value] | Codec[Value]) -> Codec[Value]:
     """Return the codec for a type (MessagePack, except for bytes), or the codec itself."""
     if values is bytes:
         return cast("Codec[Value]", RawCodec())
+    if isinstance(values, str):
+        raise InvalidRequest(f"values must be a type or a codec, not the text {values!r}")
     if not isinstance(values, type) and hasattr(values, "encode"):
         return values
     try:

@@ -39,6 +39,9 @@ class MapClient:
         self, name: str, codec: Codec[Value], writes: MapWrites, near_cache: NearCache | None
     ) -> Map[Key, Value]:
         """Return a map. Maps of one name share the near cache, with the options of the first."""
+        _require("writes", writes, MapWrites)
+        if near_cache is not None:
+            _require("near_cache", near_cache, NearCache)
         cells = self._cells[writes]
         if near_cache is None:
             return Map(cells, name, codec)
@@ -85,3 +88,8 @@ class MapClient:
     async def close(self) -> None:
         """Close the connections."""
         await self._router.close()
+
+
+def _require(name: str, value: object, kind: type) -> None:
+    if not isinstance(value, kind):
+        raise InvalidRequest(f"map(): {name} must be a quorate.{kind.__name__}, not {value!r}")

@@ -248,6 +248,8 @@ class Map(Generic[KeyT, Value]):
 
         If a key or a value is refused, none is written.
         """
+        if not hasattr(items, "items"):
+            raise InvalidRequest(f"put_many(): items must be a dict, not a {type(items).__name__}")
         writes = [self._write(key, value, ttl, max_idle) for key, value in items.items()]
         await _all([self._cells.put(write, consistency) for write in writes])
 
