@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from fractions import Fraction
 
+import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 from tests.engines.virtual_time import VirtualClock, run
@@ -89,3 +90,27 @@ def test_a_clock_that_is_ahead_makes_nobody_wait() -> None:
 
 def test_a_clock_that_is_ahead_gains_one_burst_at_most() -> None:
     assert 19 <= sum(granted_to([0, 0, 3600])) <= 22
+
+
+@pytest.mark.parametrize(
+    ("cancelled", "next_turn"), [((0, 1, 2), 1), ((2, 1, 0), 1), ((2,), 3), ((0, 1), 4)]
+)
+def test_cancelled_waiters_return_their_tokens_unless_others_wait_behind_them(
+    cancelled: tuple[int, ...], next_turn: int
+) -> None:
+    async def body(clock: VirtualClock) -> None:
+        limiter, other = (RateLimiter(context_on(clock), "limit", 1) for _ in range(2))
+        began = clock.monotonic()
+        await limiter.acquire()
+        waiters = []
+        for _ in range(3):
+            waiters.append(asyncio.create_task(limiter.acquire()))
+            await asyncio.sleep(0.01)
+        for place in cancelled:
+            waiters[place].cancel()
+            await asyncio.sleep(0.01)
+        await other.acquire()
+        assert round((clock.monotonic() - began) / SECOND) == next_turn
+        await asyncio.wait(waiters)
+
+    run(body)

@@ -194,7 +194,8 @@ class SyncRateLimiter:
         """Take tokens, and wait until they are available. Earlier callers come first.
 
         Raises LockTimeout at once, and takes none, if this would take longer than `timeout`
-        seconds.
+        seconds. A call that is cancelled while it waits returns its tokens, unless others wait
+        behind it.
         """
         self._portal.call(lambda: self._wrapped.acquire(tokens, timeout=timeout))
 
@@ -238,7 +239,8 @@ class SyncDoubleBarrier:
 
         Raises LockTimeout if that takes more than `timeout` seconds, and LockLost if this party's
         lease ended meanwhile. A party whose call failed or was
-        cancelled no longer counts, and may try again.
+        cancelled no longer counts, and may try again. Raises InvalidRequest while another call of
+        this object is entering.
         """
         self._portal.call(lambda: self._wrapped.enter(timeout=timeout))
 

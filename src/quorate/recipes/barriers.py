@@ -37,11 +37,12 @@ class Barrier:
         await in_time(self._wait(), deadline(timeout), "the barrier was not lifted")
 
     async def _wait(self) -> None:
-        while True:
-            found, revision = await read_key(self._store, self._key)
-            if found is None:
-                return
+        first, revision = await read_key(self._store, self._key)
+        found = first
+        # A key that was created anew shows a lift, however soon the barrier was raised again.
+        while first and found and found.create_revision == first.create_revision:
             await wait_for_change(self._store, self._key, None, revision)
+            found, revision = await read_key(self._store, self._key)
 
 
 @checked
@@ -64,14 +65,27 @@ class DoubleBarrier:
         self._ready = f"{name}/ready".encode()
         self._parties = parties
         self._own = EphemeralKey(workshop, self._prefix, ttl)
+        self._is_entering = False
 
     async def enter(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have arrived.
 
         Raises LockTimeout if that takes more than `timeout` seconds, and LockLost if this party's
         lease ended meanwhile. A party whose call failed or was
-        cancelled no longer counts, and may try again.
+        cancelled no longer counts, and may try again. Raises InvalidRequest while another call of
+        this object is entering.
         """
+        if self._is_entering:
+            raise InvalidRequest(
+                "this party is entering already: call double_barrier() once for each party"
+            )
+        self._is_entering = True
+        try:
+            await self._enter(timeout)
+        finally:
+            self._is_entering = False
+
+    async def _enter(self, timeout: float | None) -> None:  # noqa: ASYNC109  as with a lock
         await self._own.put(b"")
         try:
             await in_time(self._gather(), deadline(timeout), "not all parties arrived")

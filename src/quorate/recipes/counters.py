@@ -7,9 +7,10 @@ lost. A write whose outcome is unknown raises OutcomeUnknown, since a retry migh
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
 
-from quorate.errors import InvalidRequest, LockTimeout
+from quorate.errors import InvalidRequest, LockTimeout, QuorateError
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
 from quorate.recipes.claim import BucketRead, ClaimContext
 from quorate.store.arguments import checked
@@ -21,6 +22,8 @@ BATCH: Final = 1000
 SECOND: Final = 1_000_000_000
 READS_MAX: Final = 10_000
 """Of how many rate limits a client remembers the last read."""
+CANCELLED_MAX: Final = 10_000
+"""How many cancelled reservations a rate limiter remembers."""
 
 
 @checked
@@ -154,6 +157,18 @@ def _key(kind: str, name: str) -> bytes:
 # does not make others wait. The client's own reads bound the time since the last write: it came
 # after the last read that did not see it, and before the first that did. Without these bounds, a
 # clock that is ahead would get more tokens again and again, and one that is behind would get none.
+#
+# A cancelled waiter's tokens return only from the end of the line. Those behind it already sleep
+# until their turns, so a new caller would share a turn with the last of them, and exceed the burst.
+
+
+class _Reservation(NamedTuple):
+    """One write of the bucket. `follows` is the revision of the reservation before it."""
+
+    revision: int
+    follows: int
+    tokens: int
+    wait: int
 
 
 @checked
@@ -176,47 +191,76 @@ class RateLimiter:
         self._key = f"{name}/rate".encode()
         self._interval = int(SECOND / rate)
         self._burst = burst
+        self._scope = workshop.scope
+        self._cancelled: dict[int, _Reservation] = {}
 
     async def try_acquire(self, tokens: int = 1) -> bool:
         """Take tokens if they are available now. Return whether they were."""
-        return await self._take(tokens, 0) == 0
+        return await self._take(tokens, 0) is not None
 
     async def acquire(self, tokens: int = 1, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  how long a turn may be away
         """Take tokens, and wait until they are available. Earlier callers come first.
 
         Raises LockTimeout at once, and takes none, if this would take longer than `timeout`
-        seconds.
+        seconds. A call that is cancelled while it waits returns its tokens, unless others wait
+        behind it.
         """
         patience = None if timeout is None else int(timeout * SECOND)
-        wait = await self._take(tokens, patience)
-        if wait < 0:
+        taken = await self._take(tokens, patience)
+        if taken is None:
             raise LockTimeout(
                 f"{tokens} tokens are not available within {timeout} s: take fewer, or try later"
             )
-        await asyncio.sleep(wait / SECOND)
+        try:
+            await asyncio.sleep(taken.wait / SECOND)
+        except asyncio.CancelledError:
+            if taken.wait:
+                self._note_cancelled(taken)
+                self._scope.clean_up(self._refund(), name="rate-refund")
+            raise
 
-    async def _take(self, tokens: int, patience: int | None) -> int:
-        """Take tokens. Return the ns until they are available, or -1 if this exceeds `patience`."""
+    async def _take(self, tokens: int, patience: int | None) -> _Reservation | None:
+        """Take tokens, unless they are more than `patience` ns away."""
         if not 1 <= tokens <= self._burst:
             raise InvalidRequest(f"take between 1 and {self._burst} tokens at once, not {tokens}")
+        return await self._reserve(tokens, patience)
+
+    async def _refund(self) -> None:
+        with suppress(QuorateError):  # tokens that stay taken only delay others
+            while (empty := await self._reserve(0, None)) is not None:
+                self._note_cancelled(empty)
+
+    def _note_cancelled(self, reservation: _Reservation) -> None:
+        self._cancelled[reservation.revision] = reservation
+        if len(self._cancelled) > CANCELLED_MAX:
+            del self._cancelled[next(iter(self._cancelled))]
+
+    async def _reserve(self, tokens: int, patience: int | None) -> _Reservation | None:
+        """Replace the cancelled reservations at the end of the line by one of `tokens`.
+
+        Returns None if that changes nothing, or if the wait would exceed `patience`.
+        """
         written = self._key + b"!"
         while True:
             page = await self._store.range(Range(self._key, written + b"\x00"))
             values = {item.key: item for item in page.items}
             found = values.get(self._key)
+            follows = seen = found.mod_revision if found is not None else 0
+            returned = 0
+            while (cancelled := self._cancelled.get(follows)) is not None:
+                follows, returned = cancelled.follows, returned + cancelled.tokens
             now = self._clock.wall()
-            full_at = now + self._filling(found, values.get(written), now)
-            full_at += tokens * self._interval
+            filling = self._filling(found, values.get(written), now) - returned * self._interval
+            full_at = now + max(filling, 0) + tokens * self._interval
             wait = max(full_at - self._burst * self._interval - now, 0)
-            if patience is not None and wait > patience:
-                return -1
-            seen = found.mod_revision if found is not None else 0
+            if not (tokens or returned) or (patience is not None and wait > patience):
+                return None
             result = await self._store.commit(
                 when=[mod_revision(self._key) == seen],
                 then=[Put(self._key, b"%d" % full_at), Put(written, b"%d" % now)],
             )
             if result.succeeded:
-                return wait
+                return _Reservation(result.revision, follows, tokens, wait)
 
     def _filling(self, found: KeyValue | None, written: KeyValue | None, now: int) -> int:
         """Return how many ns the bucket still needs to be full."""
