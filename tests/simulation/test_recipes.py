@@ -33,6 +33,7 @@ from quorate.recipes import (
 )
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.recipes.config import Version
+from quorate.recipes.counters import _Reservation
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.recipes.groups import ChangeKind, Member, MemberChange
 from quorate.recipes.leases import Hold
@@ -197,7 +198,7 @@ async def gives_back_the_first(self: Any, held: Any) -> None:
     await super(_CountedLock, self)._release(held)
 
 
-async def takes_blindly(self: Any, tokens: int, _patience: int | None) -> int:
+async def takes_blindly(self: Any, tokens: int, _patience: int | None) -> _Reservation:
     found = await self._store.get(self._key)
     now = self._clock.wall()
     full_at = max(int(found.value), now) if found is not None else now
@@ -205,7 +206,7 @@ async def takes_blindly(self: Any, tokens: int, _patience: int | None) -> int:
     await self._store.commit(
         then=[Put(self._key, b"%d" % full_at), Put(self._key + b"!", b"%d" % now)]
     )
-    return int(max(full_at - self._burst * self._interval - now, 0))
+    return _Reservation(-1, 0, tokens, max(full_at - self._burst * self._interval - now, 0))
 
 
 async def does_not_wait(self: Any, tokens: int = 1, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as the recipe has it
@@ -213,7 +214,7 @@ async def does_not_wait(self: Any, tokens: int = 1, *, timeout: float | None = N
 
 
 async def takes_twice_the_burst(self: Any, tokens: int = 1) -> bool:
-    return bool(await self._take(tokens, self._burst * self._interval) >= 0)
+    return await self._take(tokens, self._burst * self._interval) is not None
 
 
 async def updates_blindly(self: Any, change: Callable[[Any], Any]) -> Version[Any]:

@@ -9,6 +9,7 @@ Laws:
   less at most the time that has passed by the client's clock. The bucket never lacks more than a
   whole bucket and the client's timeout. So clients never get more than the bucket, the rate, and
   the difference of their clocks allow, and no clock makes others wait.
+- Only a cancelled request's tokens are returned, and only while no other request waits behind it.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ class GrantLog(msgspec.Struct):
     returned: int = -1
     wall_after: int = 0
     outcome: Outcome = Outcome.UNKNOWN
+    cancelled: int | None = None
+    """When the caller gave up."""
 
 
 COUNTER: Final = "number"
@@ -154,6 +157,17 @@ class _Move:
         self.before = 0 if before is None else before.after
         self.elapsed = 0 if before is None else change.at - before.at
         self.written_before = 0 if before is None else before.written
+        self.returnable = 0
+        """The most that cancelled requests may return with it, in ns."""
+
+    def leads_to(self, lacking: int, drift: float) -> bool:
+        """Whether time and returned tokens may have left the bucket lacking so much."""
+        # A client whose wall clock is behind counts the time that it has seen pass.
+        passed = max(self.written - self.written_before, int(self.elapsed * (1.0 + drift)) + 1)
+        return max(self.before - passed - self.returnable, 0) <= lacking <= self.before
+
+    def may_be_refund(self, drift: float) -> bool:
+        return self.returnable > 0 and self.leads_to(self.after, drift)
 
 
 def check_limits(
@@ -169,13 +183,15 @@ def check_limits(
         moves.append(_Move(change, clocks[change.revision], moves[-1] if moves else None))
     told = [grant for grant in grants if grant.outcome is Outcome.OK]
     tried = [grant for grant in grants if grant.outcome is not Outcome.FAILED]
+    _find_returnable(moves, tried, drift)
+    takings = [move for move in moves if not move.may_be_refund(drift)]
     return first_few(
         chain(
-            _amounts(moves, told, tried),
+            _amounts(moves, takings, told, tried),
             (
                 f"the bucket went from {move.before} to {move.after} at {seconds(move.at)}: "
                 "no taking does that"
-                for move in moves
+                for move in takings
                 if not any(_explains(grant, move, drift) for grant in tried)
             ),
             chain.from_iterable(_taken(grant, moves, drift) for grant in told),
@@ -183,10 +199,28 @@ def check_limits(
     )
 
 
+def _find_returnable(moves: Sequence[_Move], tried: Sequence[GrantLog], drift: float) -> None:
+    """Give each change the tokens of the cancelled requests at the end of the line before it."""
+    for place, move in enumerate(moves):
+        cancelled = [each for each in tried if each.cancelled and each.cancelled <= move.at]
+        for earlier in reversed(moves[:place]):
+            own = [
+                grant.tokens
+                for grant in cancelled
+                if earlier.at <= (grant.cancelled or 0) and _explains(grant, earlier, drift)
+            ]
+            if not own and not earlier.may_be_refund(drift):
+                break
+            move.returnable += max(own, default=0) * INTERVAL
+
+
 def _amounts(
-    moves: Sequence[_Move], told: Sequence[GrantLog], tried: Sequence[GrantLog]
+    moves: Sequence[_Move],
+    takings: Sequence[_Move],
+    told: Sequence[GrantLog],
+    tried: Sequence[GrantLog],
 ) -> Iterator[str]:
-    if not len(told) <= len(moves) <= len(tried):
+    if len(told) > len(moves) or len(takings) > len(tried):
         yield (
             f"the bucket changed {len(moves)} times: {len(told)} takings were acknowledged, "
             f"and {len(tried)} may have happened"
@@ -201,9 +235,7 @@ def _explains(grant: GrantLog, move: _Move, drift: float) -> bool:
     latest = grant.wall + int((move.at - grant.called) * (1.0 + drift)) + 1
     if not grant.wall <= move.written <= latest:
         return False
-    # A client whose wall clock is behind counts the time that it has seen pass.
-    passed = max(move.written - move.written_before, int(move.elapsed * (1.0 + drift)) + 1)
-    if not max(move.before - passed, 0) <= move.after - took <= move.before:
+    if not move.leads_to(move.after - took, drift):
         return False
     return grant.patience is None or move.after - BURST * INTERVAL <= grant.patience
 
@@ -257,7 +289,11 @@ async def spender(context: WorkloadContext, client: AsyncClient, name: str, rng:
         outcome = Outcome.UNKNOWN
         with suppress(*RECIPE_ERRORS):
             async with asyncio.timeout(rng.choice((0.2, 5.0, 20.0))):
-                outcome = await _took(limiter, tokens, patience)
+                try:
+                    outcome = await _took(limiter, tokens, patience)
+                except asyncio.CancelledError:
+                    grant.cancelled = context.scheduler.now
+                    raise
         grant.outcome = outcome
         if outcome is not Outcome.UNKNOWN:
             grant.returned, grant.wall_after = context.scheduler.now, clock.wall()
