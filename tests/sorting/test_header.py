@@ -67,3 +67,35 @@ def test_without_a_header_the_rows_show_the_separator(
 def test_a_named_separator_may_leave_one_column(tmp_path: Path) -> None:
     kind = Csv.by("last,first", delimiter="|")
     assert sorted_text(tmp_path, "last,first\nb,a\na,b\n", kind) == "last,first\na,b\nb,a\n"
+
+
+def sorted_files(tmp_path: Path, *texts: str) -> str:
+    paths = [tmp_path / f"in{number}" for number in range(len(texts))]
+    for path, text in zip(paths, texts, strict=True):
+        path.write_text(text)
+    quorate.sort(paths, tmp_path / "out", format=Csv.by("id"))
+    return (tmp_path / "out").read_text()
+
+
+@pytest.mark.parametrize(
+    ("title", "row"), [("", "4,d"), ("", "x,"), ("Stock,\n", "x,y"), ("Stock,\n", "4,")]
+)
+def test_a_row_above_the_header_of_a_later_file_is_refused(
+    tmp_path: Path, title: str, row: str
+) -> None:
+    with pytest.raises(quorate.InvalidRequest, match="in1, line 1: this may be a row"):
+        sorted_files(tmp_path, f"{title}id,v\n3,c\n", f"{row}\nid,v\n")
+
+
+@pytest.mark.parametrize("title", ["Stock of {}", "Stock of {},", '{} 5" pipes', '"Stock\nof {}"'])
+def test_the_title_of_a_later_file_is_left_out_with_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, title: str
+) -> None:
+    first, second = (f"{title.format(place)}\nid,v\n" for place in ("Oslo", "Rome"))
+    text = sorted_files(tmp_path, f"{first}4,d\n1,a\n", f'{second}3,"c"\n2,b\n')
+    assert text == f'{first}1,a\n2,b\n3,"c"\n4,d\n'
+    assert "Rome" in caplog.text
+
+
+def test_a_title_may_open_a_quote_that_is_never_closed(tmp_path: Path) -> None:
+    assert sorted_files(tmp_path, '"Stock\nid,v\n2,b\n1,a\n') == '"Stock\nid,v\n1,a\n2,b\n'

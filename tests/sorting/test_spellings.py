@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import random
 from collections.abc import Iterable
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -31,6 +33,8 @@ def sorted_column(
         ["9 EUR", "310 EUR", "1045 EUR"],
         ["-3%", "9%", "10.5%"],
         ["(12)", "9", "10"],
+        ['" $(1,200.00)"', " $5.00 ", " $40.00 "],
+        ['"0,125"', "2"],
         [" 9", " 310", "1045 "],
         ["9", '"310"', '"1,045"', "NaN"],
         ["9", "310", "1 045", "1\u202f046", "1'047"],
@@ -69,7 +73,39 @@ def test_the_semicolons_of_a_spreadsheet_tell_that_it_writes_decimal_commas(tmp_
     values = ["9,99", "310,5", "1.045,00"]
     assert sorted_column(tmp_path, values[::-1], delimiter=";") == values
     values = ["9", "310", "1.045"]
-    assert sorted_column(tmp_path, values[::-1], delimiter=";") == values
+    with pytest.raises(ConfigurationError, match=r"1\.045 in column a can be read in two ways"):
+        sorted_column(tmp_path, values, delimiter=";")
+    assert sorted_column(tmp_path, values[::-1], key="a:decimal-comma", delimiter=";") == values
+
+
+@pytest.mark.parametrize("run_size", [2000, 1 << 20])
+@pytest.mark.parametrize("descending", [False, True])
+@pytest.mark.parametrize("second_key", [(), ("b",)])
+@pytest.mark.parametrize(("kind", "row"), [(Csv, "{},{}\n"), (JsonLines, '{{"a": {}, "b": {}}}\n')])
+def test_numbers_that_share_a_float_are_sorted_and_kept_apart_by_value(
+    tmp_path: Path,
+    kind: type[Csv | JsonLines],
+    row: str,
+    *,
+    second_key: tuple[str, ...],
+    descending: bool,
+    run_size: int,
+) -> None:
+    sizes = ["0", "1e-999", "2e-999", "1e999", "2e999", "0.1", "0.10000000000000000000", "1e40"]
+    sizes += ["0.09999999999999999999", "0.10000000000000000001", "0.100000000000000000011"]
+    sizes += [str(base + more) for base in (2**53, 10**40) for more in (-1, 0, 1, 2)]
+    draw = random.Random(1)
+    rows = [(draw.choice(("", "-")) + draw.choice(sizes), draw.randrange(3)) for _ in range(300)]
+    heading = "a,b\n" if kind is Csv else ""
+    path, output = tmp_path / "in", tmp_path / "out"
+    path.write_text(heading + "".join(row.format(*each) for each in rows))
+    keys = kind.by("a:number:desc" if descending else "a:number", *second_key)
+    sort_inline(keys, [path], output, run_size=run_size, samples=4, unique=True)
+    first: dict[tuple[Decimal, int], str] = {}
+    for a, b in rows:
+        value = Decimal(a).copy_negate() if descending else Decimal(a)
+        first.setdefault((value, b if second_key else 0), row.format(a, b))
+    assert output.read_text() == heading + "".join(first[key] for key in sorted(first))
 
 
 def test_amounts_from_older_windows_programs_are_numbers(tmp_path: Path) -> None:

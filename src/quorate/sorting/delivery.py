@@ -108,7 +108,7 @@ def deliver_to_address(
         finally:
             if not kept:
                 shutil.rmtree(directory)
-    return msgspec.structs.replace(report, output=output)
+    return msgspec.structs.replace(report, output=without_password(output))
 
 
 def _finished(note: Path, sort: str) -> SortReport | None:

@@ -27,6 +27,8 @@ COMPARED_ROWS: Final = 10
 DELIMITERS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 DECIMAL: Final = re.compile(r"\d,\d")
 """A comma in a number. In a row with semicolons, it separates no fields."""
+STRAY_QUOTE: Final = re.compile(rb'[^"\n]*[\w ]"[^\n]*\n')
+"""A line whose first quote opens no field, such as a title with an inch mark."""
 
 
 class _Row(NamedTuple):
@@ -81,10 +83,51 @@ def with_columns(kind: Csv, paths: Sequence[str]) -> Csv:
                 f"{path} has the columns {', '.join(others.names)}, but {paths[0]} has "
                 f"{', '.join(found.names)}: all files must have the same columns"
             )
+        if kind.header and others.line > 1:
+            _check_title(path, others, _title(paths[0], kind, found), _title(path, kind, others))
     if kind.quotes is None and kind.delimiter == "\t" and any(map(_has_plain_quotes, paths)):
         LOG.info("quotes are part of the text (--no-quotes)")
         kind = msgspec.structs.replace(kind, quotes=False)
     return kind
+
+
+def _title(path: str, kind: Csv, header: _Header) -> list[tuple[_Row, tuple[str, ...]]]:
+    """Return the rows above a header that are not empty, with their fields."""
+    start = _Start(path, kind)
+    return [
+        (row, start.fields(place, header.delimiter))
+        for place, row in enumerate(start.rows)
+        if row.line < header.line and row.text.replace(header.delimiter, "").strip()
+    ]
+
+
+def _check_title(
+    path: str,
+    header: _Header,
+    kept: Sequence[tuple[_Row, tuple[str, ...]]],
+    dropped: Sequence[tuple[_Row, tuple[str, ...]]],
+) -> None:
+    """Raise InvalidRequest if a later file may have data above its header; else log the omission.
+
+    Spreadsheets pad titles to the table's width. Such a line is a title only if it begins with a
+    word, and the first file's title fills the same fields in that line.
+    """
+    layouts = {row.line: list(map(bool, fields)) for row, fields in kept}
+    for row, fields in dropped:
+        if len(fields) == len(header.names) and (
+            layouts.get(row.line) != list(map(bool, fields)) or _is_value(fields[0])
+        ):
+            raise InvalidRequest(
+                f"{path}, line {row.line}: this may be a row, but it is above the header in line "
+                f"{header.line}: move the header to the top, or delete the line"
+            )
+    if dropped:
+        LOG.warning(
+            "%s: the title above line %d is left out: %r",
+            path,
+            header.line,
+            dropped[0][0].text.strip()[:50],
+        )
 
 
 def _name_of(delimiter: str) -> str:
@@ -156,9 +199,9 @@ class _Start:
 
     def __init__(self, path: str, kind: Csv) -> None:
         self._quotes = kind.quotes is not False
-        rows = _first_rows(_beginning(path), quotes=self._quotes)
-        self.rows = list(islice(rows, TITLE_ROWS_MAX + COMPARED_ROWS))
         self.delimiters = [kind.delimiter, *(each for each in DELIMITERS if each != kind.delimiter)]
+        rows = _first_rows(_beginning(path), self.delimiters, quotes=self._quotes)
+        self.rows = list(islice(rows, TITLE_ROWS_MAX + COMPARED_ROWS))
 
     def fields(self, row: int, delimiter: str) -> tuple[str, ...]:
         return tuple(next(fields_of(self.rows[row].text, delimiter, quotes=self._quotes), ()))
@@ -255,12 +298,16 @@ def _is_value(text: str) -> bool:
         return True
 
 
-def _first_rows(begin: bytes, *, quotes: bool) -> Iterator[_Row]:
+def _first_rows(begin: bytes, delimiters: Sequence[str], *, quotes: bool) -> Iterator[_Row]:
+    """Yield rows. Only quotes around a whole field hide a newline: a title may have others."""
+    between = re.escape("".join(delimiters).encode())
+    quoted = rb'(?<![^%b])"(?:[^"]++|"")*+"(?![^%b\r\n])|' % (between, between)
+    row = re.compile(rb"(?:%b[^\n])*+\n" % (quoted if quotes else b""))
     start = len(BYTE_ORDER_MARK) if begin.startswith(BYTE_ORDER_MARK) else 0
     line = 1
     while start < len(begin):
-        end = start + end_of_row(begin[start:], quotes=quotes)
-        end = end if end > start else len(begin)
+        found = row.match(begin[start:])
+        end = start + found.end() if found else len(begin)
         yield _Row(start, end, line, decoded(begin[start:end]))
         line += begin.count(b"\n", start, end)
         start = end
@@ -295,7 +342,7 @@ def _beginning(path: str) -> bytes:
     with open_input(path) as file:
         while block := file.read(BLOCK_BYTES):
             begin += block
-            if end_of_row(begin):
+            if end_of_row(begin) or STRAY_QUOTE.match(begin):
                 return begin
             if len(begin) > HEADING_BYTES_MAX:
                 raise InvalidRequest(
@@ -369,10 +416,8 @@ def fields_of(text: str, delimiter: str, *, quotes: bool = True) -> Iterator[lis
             row = []
 
 
-def end_of_row(data: bytes, *, quotes: bool = True) -> int:
+def end_of_row(data: bytes) -> int:
     """Return where the first row ends, or 0 if it does not end in this data."""
-    if not quotes:
-        return data.find(b"\n") + 1
     inside = False
     for found in re.finditer(rb'["\n]', data):
         if found[0] == b'"':

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 import msgspec
 
-from quorate.errors import ConfigurationError, DiskFull, InvalidRequest
+from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, QuorateError
 from quorate.sorting.cluster_files import SortedFiles
 from quorate.sorting.delivery import (
     SortTo,
@@ -43,6 +43,7 @@ from quorate.sorting.sources import expand, is_stream, open_sources
 from quorate.sorting.splits import input_of, runs_of
 from quorate.sorting.tasks import SortRun, Survey, Surveyed
 from quorate.sorting.workspace import Workspace, storage_error
+from quorate.store.credentials import without_password
 
 INLINE_BYTES: Final = 4 << 20
 """Smaller inputs are sorted in the caller's process: starting another one would take longer."""
@@ -78,6 +79,21 @@ class SortJob(msgspec.Struct, kw_only=True):
 
         An interrupted sort keeps its work only with `resume`.
         """
+        addresses = [name for name in (*self.inputs, self.output) if is_address(name)]
+        try:
+            return self._run(on_progress, stop)
+        except QuorateError as error:
+            message = str(error)
+            for address in addresses:
+                # Also up to the host: a pattern's files and a directory's parts have other paths.
+                for secret in (address, "".join(address.rpartition("@")[:2])):
+                    message = message.replace(secret, without_password(secret))
+            if message == str(error):
+                raise
+            error.args = (message,)
+            raise error from None  # its causes have the password, too
+
+    def _run(self, on_progress: OnProgress, stop: socket.socket | None) -> SortReport:
         # Only here, since this takes a while at an address: an event loop must not wait for it.
         self.inputs = expand(self.inputs, self.output)
         sort_to = partial(self._run_to, on_progress, stop)

@@ -105,7 +105,7 @@ class Plan(msgspec.Struct, frozen=True):
     files: int = 1
     template: bytes = b""
     """The schema of an output with columns, unless it is plain: see `columns.output_schema`."""
-    version: int = 4
+    version: int = 5
 
     @property
     def size(self) -> int:

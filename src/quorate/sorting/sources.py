@@ -43,6 +43,7 @@ from quorate.sorting.report import OnProgress
 from quorate.sorting.splits import input_of
 from quorate.sorting.tasks import Answer, Task, Unpack
 from quorate.sorting.workspace import MANIFEST, Workspace
+from quorate.store.credentials import without_password
 
 LOG: Final = logging.getLogger(__name__)
 BLOCK_BYTES: Final = 1 << 20
@@ -114,6 +115,7 @@ def open_sources(
         for number, name in enumerate(names)
     ]
     found = [address_input(path) if is_address(path) else input_of(path, BYTES) for path in paths]
+    names = [without_password(name) if is_address(name) else name for name in names]
     contents = [Content()] * len(paths)
     if isinstance(wanted, Text | Auto):
         contents = list(map(content_of, paths))

@@ -28,10 +28,12 @@ MONEY: Final = (
     r"(?:(?:US|A|C|NZ|HK|R)?\$|[€£¥₹₽₩₺₴₪฿₫₱₦]|kr\.?|zł|Kč|Ft|USD|EUR|GBP|CHF|JPY|CNY|INR|AUD|CAD|NZD|"
     r"SEK|NOK|DKK|PLN|CZK|HUF|RON|TRY|BRL|MXN|ZAR|KRW|SGD|HKD|UAH|ILS|THB)"
 )
+LEADING: Final = r"(?:[1-9]|\d{2,3})"
+"""The digits before the first separator of thousands. After a lone 0, it is a decimal separator."""
 DIGITS: Final = {
-    Kind.NUMBER: rf"(?:\d{{1,3}}(?:,\d{{2,3}})*,\d{{3}}|\d{{1,3}}(?:{GROUP}\d{{3}})+|\d+)(?:\.\d*)?"
+    Kind.NUMBER: rf"(?:{LEADING}(?:,\d{{2,3}})*,\d{{3}}|\d{{1,3}}(?:{GROUP}\d{{3}})+|\d+)(?:\.\d*)?"
     r"|\.\d+",
-    Kind.DECIMAL_COMMA: rf"(?:\d{{1,3}}(?:\.\d{{3}})+|\d{{1,3}}(?:{GROUP}\d{{3}})+|\d+)(?:,\d*)?"
+    Kind.DECIMAL_COMMA: rf"(?:{LEADING}(?:\.\d{{3}})+|\d{{1,3}}(?:{GROUP}\d{{3}})+|\d+)(?:,\d*)?"
     r"|,\d+",
 }
 DAY: Final = "(?:0?[1-9]|[12][0-9]|3[01])"
@@ -61,7 +63,7 @@ def decoded(text: bytes) -> str:
 def number_pattern(kind: Kind) -> str:
     """Return the pattern of a number, with its parts as groups."""
     return (
-        rf"^\s*(?P<sign>[+({MINUS}]?)\s*{MONEY}?\s*(?P<minus>[{MINUS}]?)(?P<digits>{DIGITS[kind]})"
+        rf"^\s*(?P<sign>[+({MINUS}]?)\s*{MONEY}?\s*(?P<minus>[({MINUS}]?)(?P<digits>{DIGITS[kind]})"
         rf"(?P<power>[eE][+-]?\d+)?\s*(?P<percent>%?)\s*{MONEY}?(?P<behind>-?)\)?\s*$"
     )
 
@@ -124,7 +126,13 @@ def kind_of(texts: Collection[str], column: str, delimiter: str) -> Kind | None:
         long = any(abs(int(text)) > INTEGER_MAX for text in found if len(text) > 18)
         return Kind.NUMBER if long else Kind.INTEGER
     if all(map(NUMBER.fullmatch, found)):
-        return Kind.DECIMAL_COMMA if _groups_by_points(found, delimiter) else Kind.NUMBER
+        if _may_group_by_points(found, delimiter):
+            raise UnclearError(
+                f"{next(text for text in found if '.' in text)} in column {column} can be read in "
+                f"two ways: add :number to the key, or :{Kind.DECIMAL_COMMA} if the point "
+                "separates thousands"
+            )
+        return Kind.NUMBER
     if all(TIME.fullmatch(text) or CLEAR_DATE.fullmatch(text) for text in found):
         return Kind.TIME
     if all(map(WRITTEN_CLOCK.fullmatch, found)):
@@ -132,8 +140,8 @@ def kind_of(texts: Collection[str], column: str, delimiter: str) -> Kind | None:
     return _number_kind(found, column, delimiter) or _date_kind(found, column) or Kind.TEXT
 
 
-def _groups_by_points(found: Collection[str], delimiter: str) -> bool:
-    """Return whether points separate thousands: spreadsheets that do so separate fields by `;`."""
+def _may_group_by_points(found: Collection[str], delimiter: str) -> bool:
+    """Return whether points may separate thousands: spreadsheets that do so use `;`."""
     pointed = [text for text in found if "." in text]
     return (
         delimiter == ";"

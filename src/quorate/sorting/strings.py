@@ -25,7 +25,7 @@ GATHERED_BYTES: Final = 1 << 20
 
 
 class Strings:
-    """Byte strings in one array. None of them is the beginning of another.
+    """Byte strings in one array. None of them is another one followed by zeros.
 
     `padded` has at least BLOCK_BYTES after the last string, with any content.
     """

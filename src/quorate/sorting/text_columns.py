@@ -5,6 +5,7 @@ Rows are not changed: each is one value, with its encoded key in a second column
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from json import dumps, loads
 from typing import Any, Final
@@ -23,7 +24,7 @@ from quorate.sorting.plan import ROW_BYTES
 from quorate.sorting.row_hashes import Bytes
 from quorate.sorting.row_order import Places
 from quorate.sorting.strings import LARGE, binary_array, data_of, ends_of, span_of
-from quorate.sorting.values import TIMES, TYPES, ValueFault, encode_values, has_large, parsed
+from quorate.sorting.values import TIMES, TYPES, ValueFault, encode_values, is_shortest, parsed
 
 SCHEMA: Final = pa.schema([pa.field("row", LARGE), KEY])
 Reader = Callable[..., tuple[Places, list[pa.LargeBinaryArray]]]
@@ -268,6 +269,10 @@ def _explain(fault: ValueFault, key: Key) -> str:
 PARSED_BYTES: Final = 4 << 20
 """How many bytes are parsed at once. Of the result, only the keys are kept."""
 BRACES: Final = b"{}"
+LONG_NUMBER: Final = (
+    rb"\s*:\s*(?=-?[\d.]{16}|-?[\d.]++[eE][+-]?\d{3})(-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?)"
+)
+"""A member's value with more digits than every float holds, or an exponent near their limits."""
 
 
 def read_objects(
@@ -350,10 +355,19 @@ def _read_typed(kind: JsonLines, padded: Bytes, offsets: Places) -> list[pa.Arra
         column = table[key.column].combine_chunks()
         if key.kind in TIMES:
             column = parsed(column.cast(pa.large_binary()), key.kind)
-        elif pa.types.is_floating(column.type) and has_large(column):
-            raise pa.ArrowInvalid("floats don't tell large integers apart")
+        elif pa.types.is_floating(column.type) and _has_rounded(data, key.column):
+            raise pa.ArrowInvalid("a float can't hold all digits of a number")
         columns.append(column)
     return columns
+
+
+def _has_rounded(data: Bytes, name: str) -> bool:
+    """Return whether a member with this name has a number that its float does not stand for."""
+    for spelled in {dumps(name, ensure_ascii=escaped).encode() for escaped in (True, False)}:
+        numbers = re.findall(re.escape(spelled) + LONG_NUMBER, data.data)
+        if not all(is_shortest(text.decode(), float(text)) for text in numbers):
+            return True
+    return False
 
 
 def _read_texts(kind: JsonLines, padded: Bytes, offsets: Places) -> list[pa.LargeBinaryArray]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Final
 
@@ -13,7 +15,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from quorate.sorting.formats import Key, Kind
-from quorate.sorting.key_encoding import encode, octets
+from quorate.sorting.key_encoding import encode
+from quorate.sorting.row_order import Places
 from quorate.sorting.spellings import (
     CLOCK,
     MINUS,
@@ -41,10 +44,9 @@ ZONED: Final = r"[ T]\d\d.*(Z|[+-]\d\d(:?\d\d)?)$"
 FRACTION: Final = r"(?P<kept>\.\d{6})(?P<rest>\d{1,3})"
 NANOSECONDS: Final = pa.decimal128(38, 0)
 THOUSAND: Final = pa.scalar(Decimal(1000), pa.decimal128(4, 0))
-EXACT_MAX: Final = 2.0**53
-"""Up to here, a float holds every integer."""
-DIGITS_MAX: Final = 1e34
-"""From here on, the distance between two floats does not fit into 64 bits."""
+AFTER_ANY_KEY: Final = b"\xff"
+"""It is greater than the first byte of the next key, which says whether that is null."""
+INVERTED: Final = bytes(range(255, -1, -1))
 
 
 class ValueFault(Exception):  # noqa: N818  it is the text that is wrong
@@ -61,17 +63,20 @@ def encode_values(
 ) -> pa.LargeBinaryArray:
     """Return the encoded keys of rows.
 
-    `texts` are those from which the columns were parsed. They are needed for large numbers, and for
+    `texts` are those from which the columns were parsed. They are needed for long numbers, and for
     literal keys.
     """
     done: list[pa.LargeBinaryArray] = []
     parts: list[pa.Array] = []
     chosen: list[Key] = []
     for column, key, text in zip(columns, keys, texts, strict=True):
-        parts.append(column)
+        rounded = None
+        if text is not None and pa.types.is_floating(column.type):
+            rounded = _rounded(column, text, key)
+        parts.append(column if rounded is None else rounded[0])
         chosen.append(key)
-        if text is not None and pa.types.is_floating(column.type) and has_large(column):
-            done += (encode(parts, chosen), _distances(column, text, key))
+        if rounded is not None:
+            done += (encode(parts, chosen), rounded[1])
             parts, chosen = [], []
         if text is not None and key.literal:
             parts.append(text)
@@ -83,37 +88,71 @@ def encode_values(
     return pc.binary_join_element_wise(*done, pa.scalar(b"", LARGE))
 
 
-def has_large(values: pa.DoubleArray) -> bool:
-    """Return whether there are numbers so large that floats don't tell all integers apart."""
-    return bool(len(_large(values)))
+def _rounded(
+    values: pa.DoubleArray, texts: pa.LargeBinaryArray, key: Key
+) -> tuple[pa.DoubleArray, pa.LargeBinaryArray] | None:
+    """Return floats and key suffixes that order numbers exactly, or None if the floats alone do.
 
-
-def _large(values: pa.DoubleArray) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
-    sizes = np.abs(np.frombuffer(values.buffers()[1], np.float64, len(values), 8 * values.offset))
-    found = np.flatnonzero((sizes >= EXACT_MAX) & (sizes < DIGITS_MAX))
-    return (
-        found
-        if not values.null_count
-        else found[values.take(found).is_valid().to_numpy(zero_copy_only=False)]
-    )
-
-
-def _distances(values: pa.DoubleArray, texts: pa.LargeBinaryArray, key: Key) -> pa.LargeBinaryArray:
-    """Encode how far each large integer is from its float, so that no two become equal.
-
-    For other numbers, there are no bytes.
+    A float stands for its shortest decimal form. Any other number gets the float that comes before
+    it in the key's order, and a suffix with all its digits. So no key depends on other rows.
     """
-    large = _large(values)
-    written = _plain_numbers(_strings(texts.take(large)), key.kind or Kind.NUMBER)
-    floats = values.take(large).to_pylist()
-    distances = [
-        int(Decimal(text)) - int(value)
-        for text, value in zip(written.to_pylist(), floats, strict=True)
-    ]
-    encoded = octets(pa.array(distances, pa.int64()), descending=key.descending)
+    places = _maybe_rounded(values, texts)
+    if not len(places):
+        return None
+    written = _plain_numbers(_strings(texts.take(places)), key.kind or Kind.NUMBER)
+    floats = values.to_numpy(zero_copy_only=False).copy()
     ends = np.zeros(len(values) + 1, np.int64)
-    ends[large + 1] = encoded.shape[1]
-    return binary_array(encoded.reshape(-1), np.cumsum(ends))
+    suffixes = bytearray()
+    for place, text, value in zip(
+        places.tolist(), written.to_pylist(), floats[places].tolist(), strict=True
+    ):
+        if math.isnan(value) or is_shortest(text, value):
+            continue
+        number = Decimal(text)
+        if (number < Decimal(repr(value))) != key.descending:
+            floats[place] = math.nextafter(value, math.inf if key.descending else -math.inf)
+        suffix = _suffix(number, descending=key.descending)
+        suffixes += suffix
+        ends[place + 1] = len(suffix)
+    if not suffixes:
+        return None
+    valid = values.is_valid().buffers()[1] if values.null_count else None
+    moved = pa.Array.from_buffers(values.type, len(values), [valid, pa.py_buffer(floats)])
+    return moved, binary_array(np.frombuffer(suffixes, np.uint8), np.cumsum(ends))
+
+
+def is_shortest(text: str, value: float) -> bool:
+    """Return whether a text has the value of the shortest decimal form of its float."""
+    shortest = repr(value)
+    try:
+        return text == shortest or Decimal(text) == Decimal(shortest)
+    except InvalidOperation:  # an exponent of more than 18 digits is as good as infinite
+        return True
+
+
+def _maybe_rounded(values: pa.DoubleArray, texts: pa.LargeBinaryArray) -> Places:
+    """Return the positions of numbers with many digits, or beyond the range of floats."""
+    sizes = np.abs(np.frombuffer(values.buffers()[1], np.float64, len(values), 8 * values.offset))
+    ends = np.frombuffer(texts.buffers()[1], np.int64, len(texts) + 1, 8 * texts.offset)
+    lengths = np.diff(ends)
+    extreme = np.isinf(sizes) | ((sizes < sys.float_info.min) & (lengths >= len("1e-308")))
+    found = np.flatnonzero((lengths > sys.float_info.dig) | extreme)
+    if not len(found):
+        return found
+    # Programs mostly write the shortest form: those rows are not converted in Python.
+    shortest = values.take(found).cast(pa.large_string()).cast(LARGE)
+    differs = pc.fill_null(pc.not_equal(shortest, texts.take(found)), fill_value=False)
+    places: Places = found[differs.to_numpy(zero_copy_only=False)]
+    return places
+
+
+def _suffix(number: Decimal, *, descending: bool) -> bytes:
+    """Encode a number other than 0, so that the bytes have its order and none is a prefix."""
+    digits = bytes(digit + 1 for digit in number.as_tuple().digits).rstrip(b"\1")
+    size = (number.adjusted() + (1 << 63)).to_bytes(8, "big") + digits + b"\0"
+    if number.is_signed() != descending:
+        return AFTER_ANY_KEY + b"\0" + size.translate(INVERTED)
+    return AFTER_ANY_KEY + b"\1" + size
 
 
 def parsed(texts: pa.LargeBinaryArray, kind: Kind) -> pa.Array:

@@ -12,8 +12,10 @@ import fcntl
 import hashlib
 import os
 import shutil
+import stat
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -240,6 +242,11 @@ class Workspace:
         written.write_bytes(manifest)
         for path in (*self._output_files(), Path(self.output_path), written):
             _sync(path)
+        if self.output.is_file():
+            replaced = self.output.stat()
+            _inherit_access(Path(self.output_path), replaced, 0o777)
+            # The manifest shows keys, so it is as private as the rows.
+            _inherit_access(written, replaced, FILE_MODE)
         # There must never be a manifest next to another output than its own.
         manifest_path.unlink(missing_ok=True)
         # This fails if another program has made a directory with this name and put files in it.
@@ -275,6 +282,19 @@ def storage_error(error: OSError) -> DiskFull | SortFailed:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return DiskFull(f"the disk is full: {error}; make room, or name an output elsewhere")
     return SortFailed(f"the sort failed: {error}")
+
+
+def _inherit_access(path: Path, replaced: os.stat_result, bits: int) -> None:
+    """Give a file the owner, the group and these mode bits of the one that it replaces."""
+    mode = stat.S_IMODE(replaced.st_mode) & bits
+    with suppress(OSError):
+        os.chown(path, -1, replaced.st_gid)
+    if path.stat().st_gid != replaced.st_gid:
+        # Another group gets no more than everybody had.
+        mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+    with suppress(OSError):  # not every file system has modes, and only root gives files away
+        path.chmod(mode)
+        os.chown(path, replaced.st_uid, -1)
 
 
 def _reserve(path: str, size: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pandas as pd
 import pyarrow as pa
 import pytest
 from msgspec.structs import replace
@@ -95,3 +96,33 @@ def test_files_that_differ_get_a_schema_for_all(
     found = read(kind, tmp_path / "out")
     assert found.to_pydict() == {"n": [1, None], "many": ["a000", "b000"], "few": ["a", "b"]}
     assert found.schema.types == [pa.int8(), pa.string(), few.type]
+
+
+def test_a_named_pandas_index_that_is_no_column_is_refused(tmp_path: Path) -> None:
+    frame = pd.DataFrame({"n": [3, 1, 2]}, pd.RangeIndex(100, 103, name="id"))
+    frame.to_parquet(tmp_path / "in")
+    with pytest.raises(quorate.InvalidRequest, match="pandas index id"):
+        quorate.sort(tmp_path / "in", tmp_path / "out", format=Parquet.by("n"))
+    frame.to_parquet(tmp_path / "in", index=True)
+    quorate.sort(tmp_path / "in", tmp_path / "out", format=Parquet.by("n"))
+    assert pd.read_parquet(tmp_path / "out").n.to_dict() == frame.n.to_dict()
+
+
+def test_the_row_numbers_of_a_pandas_slice_do_not_label_other_rows(tmp_path: Path) -> None:
+    pd.DataFrame({"n": [3, 1, 2]}, pd.RangeIndex(100, 103)).to_parquet(tmp_path / "in")
+    quorate.sort(tmp_path / "in", tmp_path / "out", format=Parquet.by("n"))
+    assert pd.read_parquet(tmp_path / "out").n.to_dict() == {0: 1, 1: 2, 2: 3}
+
+
+@pytest.mark.parametrize(
+    ("orders", "merged"), [(["lh", "lmh"], "lmh"), (["lh", "hl"], None), (["lh", "lm"], None)]
+)
+def test_categories_stay_ordered_if_the_files_determine_one_order(
+    tmp_path: Path, orders: list[str], merged: str | None
+) -> None:
+    for order in orders:
+        size = pa.DictionaryArray.from_arrays(list(range(len(order))), list(order), ordered=True)
+        write(Parquet, tmp_path / order, pa.table({"n": range(len(order)), "size": size}))
+    quorate.sort([tmp_path / order for order in orders], tmp_path / "out", format=Parquet.by("n"))
+    size = read(Parquet, tmp_path / "out")["size"].chunk(0)
+    assert ("".join(size.dictionary.to_pylist()) if size.type.ordered else None) == merged

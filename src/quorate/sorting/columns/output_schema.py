@@ -6,10 +6,13 @@ A template is a batch without rows that has the output's schema, and its diction
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -17,6 +20,7 @@ from pyarrow import ipc
 
 from quorate.sorting.columns.files import ColumnFiles, Writer
 from quorate.sorting.columns.reader import damaged, plain_schema
+from quorate.sorting.formats import FileFault
 
 DICTIONARY_BYTES: Final = 1 << 20
 """Larger dictionaries become plain values: each task carries them, and each row group."""
@@ -26,6 +30,7 @@ def template_of(files: ColumnFiles, paths: Sequence[str]) -> bytes:
     """Return the encoded template for files whose plain schemas are equal; empty if it is plain.
 
     A column in which the files differ stays plain. It is required only if it is in all files.
+    Raises FileFault if sorting would separate rows from their pandas index.
     """
     schemas = [files.schema(path) for path in paths]
     if not schemas:
@@ -39,11 +44,11 @@ def template_of(files: ColumnFiles, paths: Sequence[str]) -> bytes:
         column = None
         if pa.types.is_dictionary(kind):
             column = _categories(files, paths, place, kind, field.type)
-            kind = field.type if column is None else kind
+            kind = field.type if column is None else column.type
         fields.append(field.with_type(kind).with_nullable(any(each.nullable for each in found)))
         columns.append(pa.array([], kind) if column is None else column)
-    schema = pa.schema(fields, plain.metadata)
-    if schema.equals(plain):
+    schema = pa.schema(fields, _metadata(schemas, paths))
+    if schema.equals(plain) and schema.metadata == plain.metadata:
         return b""
     sink = pa.BufferOutputStream()
     with ipc.new_stream(sink, schema) as stream:
@@ -52,11 +57,40 @@ def template_of(files: ColumnFiles, paths: Sequence[str]) -> bytes:
     return encoded
 
 
+def _metadata(schemas: Sequence[pa.Schema], paths: Sequence[str]) -> dict[bytes, bytes] | None:
+    """Return the first file's metadata, without row labels that would name other rows afterwards.
+
+    pandas stores a RangeIndex as start and step, not as a column, so it does not move with rows.
+    """
+    for schema, path in zip(schemas, paths, strict=True):
+        for index in _range_indexes(schema):
+            if index.get("name") is not None:
+                raise FileFault(
+                    f"the pandas index {index['name']} of {path} is not stored as a column, so "
+                    "sorted rows would lose it: write the file with index=True, or after "
+                    "reset_index()"
+                )
+    first = schemas[0]
+    metadata: dict[bytes, bytes] | None = first.metadata
+    if all((each.get("start"), each.get("step")) == (0, 1) for each in _range_indexes(first)):
+        return metadata
+    pandas = {**first.pandas_metadata, "index_columns": []}
+    return {**first.metadata, b"pandas": json.dumps(pandas).encode()}
+
+
+def _range_indexes(schema: pa.Schema) -> list[dict[str, Any]]:
+    try:
+        return [each for each in schema.pandas_metadata["index_columns"] if isinstance(each, dict)]
+    except (ValueError, TypeError, KeyError):  # pandas did not write it
+        return []
+
+
 def _categories(
     files: ColumnFiles, paths: Sequence[str], place: int, kind: pa.DataType, plain: pa.DataType
 ) -> pa.Array | None:
     """Return an empty column with the dictionaries of all files, or None if they don't fit one."""
     values = pa.array([], plain)
+    steps: set[tuple[int, int]] = set()
     for found in _dictionaries(files, paths, place):
         if found.nbytes > DICTIONARY_BYTES:
             return None
@@ -67,9 +101,27 @@ def _categories(
             return None
         if values.nbytes > DICTIONARY_BYTES:
             return None
+        if kind.ordered:
+            own = pc.unique(found.cast(plain).drop_null())
+            steps.update(pairwise(pc.index_in(own, values).to_pylist()))
+    order = _only_order(len(values), steps) if kind.ordered else None
+    if order:
+        values = values.take(order)
     return pa.DictionaryArray.from_arrays(
-        pa.array([], kind.index_type), values.cast(kind.value_type), ordered=kind.ordered
+        pa.array([], kind.index_type), values.cast(kind.value_type), ordered=order is not None
     )
+
+
+def _only_order(count: int, steps: set[tuple[int, int]]) -> list[int] | None:
+    """Return the order of categories in which each step ascends, if there is exactly one."""
+    sorter: TopologicalSorter[int] = TopologicalSorter(dict.fromkeys(range(count), ()))
+    for lower, higher in steps:
+        sorter.add(higher, lower)
+    try:
+        order = list(sorter.static_order())
+    except CycleError:
+        return None
+    return order if steps.issuperset(pairwise(order)) else None
 
 
 def _dictionaries(files: ColumnFiles, paths: Sequence[str], place: int) -> Iterator[pa.Array]:
