@@ -38,7 +38,8 @@ def shell(tmp_path: Path) -> Shell:
 
 @pytest.mark.parametrize("rest", ["-- $UNSET", "--json >&-"])
 def test_an_element_that_nobody_would_get_stays(shell: Shell, rest: str) -> None:
-    done = shell(f"quorate queue put q -- -5; quorate queue take q {rest}; quorate queue take q")
+    take = "quorate queue take q --wait 5"
+    done = shell(f"quorate queue put q -- -5; {take} {rest}; {take}")
     assert done.stdout == "-5\n"
 
 
