@@ -54,12 +54,15 @@ def false_deaths(largest: int) -> report.Table:
                 nodes, config, stalled=stalled * SECOND, well=well * SECOND, lasts=lasts * SECOND
             )
             found[label] = [seen.verdicts]
-    metrics = [report.Metric(each, each, higher=False, floor=10) for each in samples[report.OURS]]
+    metrics = [
+        report.Metric(label, label, higher=False, limit=plain // 10, against=())
+        for label, (plain,) in samples["plain SWIM"].items()
+    ]
     method = (
         "Every 20th node stalls again and again: it receives messages and sends none, while its "
         "timers run. The table counts how often any node declared a healthy one dead within a "
         "minute of virtual time. Plain SWIM is the same code, but nodes never suspect themselves, "
-        "and all suspicions last equally long."
+        "and all suspicions last equally long. The goal is a tenth of its count."
     )
     return report.table("Gossip: false positives", method, samples, metrics)
 
