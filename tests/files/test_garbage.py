@@ -247,3 +247,22 @@ def test_a_file_that_is_published_just_before_a_sweep_keeps_its_bytes(
         assert await files.read("a") == b"1"
 
     with_files(body)
+
+
+def test_a_copy_that_was_made_in_vain_goes_before_the_regular_sweep(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(garbage, "SWEEP_SECONDS", 600.0)
+    monkeypatch.setattr(garbage, "SWEEP_SECONDS_MIN", 0.001)
+    monkeypatch.setattr(garbage, "SWEEP_PAUSE", 1)
+
+    async def body(files: Files, kept: Kept) -> None:
+        version = await files.write("a", b"1")
+        await kept(1)
+        service, claim = files._router._node.service, Claim(0, version, key_of(ROOT, "a"))
+        service.write((b"f" * 12, 0), 0, b"2", b"", claim, lambda _: None, ends=True)
+        await kept(2)
+        await files.rename("a", "b")
+        await kept(1)
+
+    with_files(body)

@@ -29,6 +29,10 @@ GRACE_SECONDS: Final = 60.0
 """How long the chunks of a replaced or deleted file stay."""
 SWEEP_SECONDS: Final = 600.0
 """How soon after the removal of a copy all chunks are compared with all names again."""
+SWEEP_SECONDS_MIN: Final = 10.0
+SWEEP_PAUSE: Final = 100
+"""After a repair that may have been in vain, the next sweep waits for so many times as long as the
+last one took, within these two bounds."""
 RECOUNT_SECONDS: Final = 24 * 3600.0
 """How often the store's leader corrects the counts of directories with quotas."""
 SLICE: Final = 1_000
@@ -68,6 +72,7 @@ class Garbage:
         """Files that are deleted soon, and when, by the loop's clock. The first come first."""
         self._sweep_at = 0.0
         """When to sweep again, by the loop's clock; 0: no need."""
+        self._pause = SWEEP_SECONDS
         self._recounted_at = 0.0
         self._suspects: dict[bytes, None] = {}
         """Bytes that one entry gave up, but another one may have: the next sweep finds out."""
@@ -101,7 +106,9 @@ class Garbage:
             # The history may be compacted during a sweep.
             while self._has_missed() or 0 < self._sweep_at <= loop.time():
                 self._sweep_at, self._sweeping = 0.0, True
+                begun = loop.time()
                 await self._sweep()
+                self._pause = max(SWEEP_PAUSE * (loop.time() - begun), SWEEP_SECONDS_MIN)
                 self._sweeping = False
             self._follow()
             self._drop_replaced()
@@ -187,13 +194,14 @@ class Garbage:
         if not _is_shared(version):
             return self._extents_of(version)
         for file in self._extents_of(version):
-            self._suspect(file)
+            self._suspect(file, SWEEP_SECONDS)
         return ()
 
-    def _suspect(self, file: bytes) -> None:
+    def _suspect(self, file: bytes, seconds: float) -> None:
+        """Let a sweep decide about some bytes, within so many seconds."""
         self._suspects[file] = None
-        if not self._sweep_at:
-            self._sweep_at = asyncio.get_running_loop().time() + SWEEP_SECONDS
+        due = asyncio.get_running_loop().time() + seconds
+        self._sweep_at = min(self._sweep_at or due, due)
 
     def _drop_unclaimed(self, files: Iterable[bytes]) -> None:
         """Delete chunks, unless a repair has asked for them again."""
@@ -213,7 +221,7 @@ class Garbage:
         for file in ended:
             if unpublished.pop(file).entry:
                 # The entry has changed since the copy was asked for, but may well list this node.
-                self._suspect(file)
+                self._suspect(file, min(self._pause, SWEEP_SECONDS))
         self._service.drop([file for file in ended if file not in self._suspects])
 
     def _is_unknown(self, claim: Claim) -> bool:
