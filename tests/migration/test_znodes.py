@@ -307,3 +307,14 @@ def test_a_missing_parent_gets_its_acl(address: str, source: Writer, url: str, c
     path = f"zookeeper://{address}{source.top}/app"
     assert here(capsys, "migrate", "--znodes", path, url, "--timeout", "60").code == 0
     assert copied(url, source.top)[""].acl == ((17, "world", "anyone"), ANN)
+
+
+def test_an_at_sign_in_the_path_is_no_login(address: str, source: Writer, url: str, capsys) -> None:
+    name = f"/etl@{address}"
+    for each in (name, "/other"):
+        source.create(each)
+    path = f"zookeeper://{address}{source.top}{name}"
+    assert here(capsys, "migrate", "--znodes", path, url, "--timeout", "60").code == 0
+    found = copied(url, source.top)
+    assert list(found) == ["", name]
+    assert found[""].sequence == 2

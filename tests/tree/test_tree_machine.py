@@ -204,7 +204,7 @@ def test_a_replaced_subtree_keeps_its_sequence_numbers_rising(driver: Driver) ->
     assert isinstance(driver.load("/q", [("", Znode())]), Refusal)
     assert driver.load("/q", [("", Znode()), ("/old", Znode())], token=8, replaces=True) == 2
     assert list(driver.machine.tree.children["/q"]) == ["old"]
-    assert driver.write(Create("/q/n", b"", (), is_sequential=True))[0] == "/q/n0000000003"
+    assert driver.write(Create("/q/n", b"", (), is_sequential=True))[0] == "/q/n0000000004"
     assert_consistent(driver.machine.tree)
 
 
@@ -243,6 +243,18 @@ def test_replaced_data_gets_a_version_that_the_znode_never_had(driver: Driver) -
     driver.write(Create("/a", b"bad", ()))
     driver.load("/a", [("", Znode(b"good"))], replaces=True)
     assert driver.write(SetData("/a", b"stale", 0)) == Code.BAD_VERSION
+
+
+def test_children_that_come_back_count_as_created(driver: Driver) -> None:
+    driver.write(Create("/q", b"", ()), Create("/q/a", b"", ()), Delete("/q/a", -1))
+    driver.load("/q", [("", Znode(sequence=1)), ("/a", Znode())], replaces=True)
+    assert driver.znodes["/q"].cversion == 3
+
+
+def test_the_ttl_of_a_restored_znode_begins_again(driver: Driver) -> None:
+    driver.load("/a", [("", Znode(ttl=8000, mtime=NOW - 9000))])
+    driver.apply(Collect("/a"))
+    assert "/a" in driver.znodes
 
 
 def test_deleting_the_root_unlocks_it(driver: Driver) -> None:

@@ -44,8 +44,9 @@ def _login(text: str) -> tuple[str, str]:
 
 
 async def _copy(arguments: argparse.Namespace, logins: list[tuple[str, str]]) -> ZnodesCopied:
-    login, rest = split_login(arguments.source.removeprefix(SCHEME), None)
-    hosts, _, path = rest.partition("/")
+    # The path first: an @ in a znode's name is no login.
+    authority, _, path = arguments.source.removeprefix(SCHEME).partition("/")
+    login, hosts = split_login(authority, None)
     console, tls = Console(stderr=True), client_tls_of(arguments, "target-")
     columns = TextColumn("reading znodes"), MofNCompleteColumn(), TimeElapsedColumn()
     is_hidden = arguments.json or not console.is_terminal

@@ -86,8 +86,13 @@ def publish(
     tree.zxid = max(tree.zxid, request.zxid + 1, newest + 1)
     is_new = root not in tree.znodes
     if is_new:
-        _add_ancestors(tree, root, request.above)
+        _add_ancestors(tree, root, [each.acl for each in request.above])
         tree.add(root, znodes[root])
+    if request.above and root != ROOT:
+        # Else a sequential create would get the name of this child, and fail again and again.
+        parent = tree.znodes[parent_of(root)]
+        sequence = max(parent.sequence, request.above[0].sequence)
+        tree.store(parent_of(root), replace(parent, sequence=sequence))
     for path in reversed(old):
         if path not in znodes:
             tree.remove(path)
@@ -99,10 +104,13 @@ def _store_all(
     tree: DataTree, root: str, znodes: Mapping[str, Znode], *, is_new: bool, is_watched: bool
 ) -> None:
     counts = Counter(map(parent_of, znodes.keys() - {root} | _built_in_below(root)))
+    added = Counter(parent_of(path) for path in znodes if not is_new and path not in tree.znodes)
     for path, staged_one in znodes.items():
         znode, before = staged_one, None if is_new else tree.znodes.get(path)
         if before is not None:
-            znode = _succeeding(before, znode)
+            znode = _succeeding(before, znode, added[path])
+        if znode.ttl > 0:  # its time begins again
+            znode = replace(znode, mtime=tree.time_ms)
         if znode.children != counts.get(path, 0):
             znode = replace(znode, children=counts.get(path, 0))
         if is_watched:
@@ -116,11 +124,11 @@ def _store_all(
         tree.store(path, znode)
 
 
-def _succeeding(old: Znode, new: Znode) -> Znode:
+def _succeeding(old: Znode, new: Znode, added: int = 0) -> Znode:
     """Return a znode whose numbers don't go back. Caches and conditional writes rely on these."""
     return replace(
         new,
-        sequence=max(new.sequence, old.sequence),
+        sequence=max(new.sequence, old.sequence + added),
         version=wrapped(max(new.version, old.version + (new.data != old.data))),
         aversion=wrapped(max(new.aversion, old.aversion + (new.acl != old.acl))),
     )

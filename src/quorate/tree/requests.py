@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.tree.znodes import ANY_VERSION, Acl, Znode
+from quorate.tree.znodes import ANY_VERSION, Znode
 
 SERVICE: Final = "znodes"
 VERSION: Final = 1
@@ -88,9 +88,9 @@ class PublishZnodes(_Message, frozen=True, tag=607):
     replaces: bool
     zxid: int
     """The last one of the source. Later transactions get higher ones."""
-    above: list[Acl] = []
-    """The ACLs of the source's ancestors, the parent first. Missing ancestors get them, since
-    who may delete a znode is decided by its parent."""
+    above: list[Znode] = []
+    """The source's ancestors without their data, the parent first. Missing ancestors get their
+    ACLs, which decide who may delete a child. The parent's sequence counter rises to theirs."""
 
 
 class ZnodeRead(_Message, frozen=True, tag=620):

@@ -14,7 +14,7 @@ from quorate.errors import InvalidRequest, UnsupportedByEngine
 from quorate.tree.client.router import TreeRouter
 from quorate.tree.client.znodes import check_path, first_in_use
 from quorate.tree.requests import Subtree
-from quorate.tree.znodes import BUILT_IN, ROOT, Acl, ancestors_of
+from quorate.tree.znodes import BUILT_IN, ROOT, Znode, ancestors_of
 
 
 class SavedTree(msgspec.Struct, frozen=True):
@@ -90,7 +90,7 @@ class Tree(Part):
         self, restoring: Restoring, item: Item, source: str, target: str, *, replace: bool
     ) -> None:
         load, top, done, is_found = self._router.load(), source.removesuffix("/"), 0, False
-        above = dict.fromkeys(ancestors_of(source), Acl())
+        above = dict.fromkeys(ancestors_of(source), Znode())
         await restoring.fence.check()
         async for block in restoring.blocks.content(item):
             for path, znode in _decode_block(block):
@@ -98,7 +98,7 @@ class Tree(Part):
                     is_found = True
                     await load.add(path.removeprefix(top), znode)
                 elif (path or ROOT) in above:
-                    above[path or ROOT] = znode.acl
+                    above[path or ROOT] = znode
             done += len(block)
             restoring.on_progress(self.name, min(done, item.size_bytes), item.size_bytes)
         if not is_found:

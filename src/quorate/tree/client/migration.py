@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from quorate.engines.zookeeper.session import Servers
-from quorate.errors import InvalidRequest
+from quorate.errors import InvalidRequest, PermissionDenied
 from quorate.runtime.real_ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.tree.acl import is_supported
 from quorate.tree.client.znodes import Znodes, check_path, first_in_use
 from quorate.tree.client.zookeeper_source import Source
-from quorate.tree.znodes import BUILT_IN, RESERVED, ROOT, ancestors_of
+from quorate.tree.znodes import BUILT_IN, RESERVED, ROOT, Znode, ancestors_of
 
 WALKS_MAX: Final = 4
 
@@ -62,9 +63,11 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
     digests = [f"{user}:{password}".encode() for user, password in logins]
     source = Source(servers, path, digests, timeout, on_progress)
     try:
-        quotas = await source.quotas()
-        above = await source.acls([e for e in ancestors_of(path) if not await target.get(e)])
+        quotas = []
+        with suppress(PermissionDenied):  # they are only named
+            quotas = await source.quotas()
         changing, zxid = await _walk_until_unchanged(source)
+        above = await _ancestors(source, target, path)
     finally:
         await source.close()
     if path not in source.copied:
@@ -75,6 +78,15 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
     await load.publish(path, replace=replace, zxid=zxid, above=above)
     count = sum(each not in BUILT_IN for each in source.copied)
     return ZnodesCopied(path, count, source.ephemerals, changing, _unknown_schemes(source), quotas)
+
+
+async def _ancestors(source: Source, target: Znodes, path: str) -> list[Znode]:
+    """Return those that the target lacks; else the parent, for its counter, if it is readable."""
+    if missing := [each for each in ancestors_of(path) if not await target.get(each)]:
+        return await source.without_data(missing)
+    with suppress(PermissionDenied):
+        return await source.without_data(ancestors_of(path)[:1])
+    return []
 
 
 async def _walk_until_unchanged(source: Source) -> tuple[list[str], int]:

@@ -27,7 +27,7 @@ from quorate.tree.requests import (
     ZnodesChanged,
     ZnodesPinned,
 )
-from quorate.tree.znodes import ROOT, Acl, Znode
+from quorate.tree.znodes import ROOT, Znode
 
 TOKEN_BITS: Final = 53
 
@@ -140,18 +140,19 @@ class TreeLoad:
             await self._flush()
 
     async def publish(
-        self, path: str, *, replace: bool, zxid: int, above: Sequence[Acl] = ()
+        self, path: str, *, replace: bool, zxid: int, above: Sequence[Znode] = ()
     ) -> None:
         """Make it the subtree at `path`. Later transactions get a higher zxid than `zxid`.
 
-        Missing ancestors get the ACLs `above`, the parent the first one.
+        `above` are the source's ancestors, the parent first: their ACLs and counters are kept.
         Raises InvalidRequest if that exists, unless it may `replace` it and it has no ephemerals.
         """
         if self._held:
             await self._flush()
+        bare = [msgspec.structs.replace(each, data=b"") for each in above]
         await self._router.call(
             lambda number: PublishZnodes(
-                number, self._token, self._pages, path, replace, zxid, list(above)
+                number, self._token, self._pages, path, replace, zxid, bare
             ),
             retry=Retry.SAFE,
         )

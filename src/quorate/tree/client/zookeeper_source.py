@@ -121,9 +121,10 @@ class Source:
             self._on_progress(seen, seen + len(waiting))
         return sorted({*changed, *(before.keys() - self.copied.keys())})
 
-    async def acls(self, paths: Sequence[str]) -> list[Acl]:
-        """Return the ACLs of those of some znodes that exist. Raises PermissionDenied."""
-        return [each.acl for each in await self._persistent(paths)] if paths else []
+    async def without_data(self, paths: Sequence[str]) -> list[Znode]:
+        """Return those of some znodes that exist. Raises PermissionDenied."""
+        found = await self._persistent(paths) if paths else []
+        return [_znode(b"", each.acl, each.stat, each.stat) for each in found]
 
     async def quotas(self) -> list[str]:
         """Return the paths that have a quota, in the subtree or above it."""
