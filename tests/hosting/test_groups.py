@@ -20,6 +20,7 @@ from quorate import AsyncClient, ReadConsistency
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import MembershipRefused, QuorateError
 from quorate.hosting.groups.catalogue import Plan
+from quorate.hosting.groups.snapshots import ReplicaSnapshots
 from quorate.protocol.raft.membership import AddLearner, Member
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.plan import draw_plan
@@ -134,6 +135,33 @@ def test_a_copy_that_was_removed_and_wanted_again_while_its_node_was_away_is_mad
             assert list(await shop.execute("SELECT a FROM t")) == [(1,)]
 
     Cluster().run(test)
+
+
+def test_a_snapshot_that_a_follower_takes_leaves_it_the_one_that_it_has_just_received(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    restore, restored = ReplicaSnapshots._restore, []
+
+    async def take_and_restore(snapshots, meta) -> None:
+        await snapshots.take()
+        await restore(snapshots, meta)
+        restored.append(meta)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(a)")
+            await cluster.replicated(client)
+            cluster.nodes[0].kill()
+            await asyncio.sleep(5)
+            for number in range(300):
+                await shop.execute("INSERT INTO t VALUES (?)", [number])
+            monkeypatch.setattr(ReplicaSnapshots, "_restore", take_and_restore)
+            cluster.nodes[0].start()
+            await asyncio.sleep(10)
+            assert restored
+
+    Cluster(snapshot_entries=50).run(test)
 
 
 def test_a_database_is_created_while_all_voters_are_drained() -> None:

@@ -107,6 +107,8 @@ class Link(asyncio.Protocol):
 
     def received(self, reader: Reader) -> None:
         session = self.session
+        if self.handshake.cancelled():
+            return
         if not self.handshake.done():
             self.handshake.set_result(records.session(reader))
             return

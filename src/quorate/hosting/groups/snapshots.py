@@ -52,7 +52,9 @@ class ReplicaSnapshots(GroupSnapshots):
         core = self._group.raft.core
         # An export may have overtaken this one. Without its file, no member could ever join.
         is_promise = core.snapshot is None or core.snapshot.checksum == NOT_MADE
-        if is_promise and not self._exports and not sends_snapshot(core):
+        # Raft knows of a received file only after the replica has installed it.
+        is_in_use = self._exports or self._busy or sends_snapshot(core)
+        if is_promise and not is_in_use:
             await self._background.run(self._store.clear)
         return promise
 

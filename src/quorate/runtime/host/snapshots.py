@@ -80,6 +80,7 @@ class GroupSnapshots:
         self._receiver: SnapshotReceiver | None = None
         self._receiving: SnapshotIdentity | None = None
         self._busy = False
+        """Whether a received chunk is being stored, or the snapshot that it completes installed."""
         self._log = ThrottledLog(logger)
         self.history_bytes: Callable[[], int] = lambda: 0
         """Returns how much of the state are old versions, which a snapshot has to contain."""
