@@ -12,9 +12,11 @@ from tests.simulation.workloads.znodes import TIMEOUT, Link, Session
 
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import CreateMode, Operation
+from quorate.hosting.groups.hosted_group import HostedGroup
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import Mix
 from quorate.simulation.world import World
+from quorate.tree.server.leader import TreeLeader
 
 
 @pytest.fixture(autouse=True)
@@ -64,5 +66,28 @@ def test_a_client_that_puts_its_ping_off_gets_events_at_once_and_still_expires()
             await asyncio.sleep(0.1 * TIMEOUT)
             assert len(silent.events) == count or count > 6
         assert (await writer.read(Operation.EXISTS, "/own"))[0] == records.Code.NO_NODE
+
+    run(story)
+
+
+def test_a_node_that_lags_answers_a_close_although_the_renewal_beside_it_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    received, renew = HostedGroup.received, TreeLeader.renew
+
+    def receive_late(group, *message) -> None:
+        has_client = group.replica._listener().by_token and not group.replica.leader
+        asyncio.get_running_loop().call_later(0.2 * bool(has_client), received, group, *message)
+
+    def renew_late(*arguments) -> None:
+        asyncio.get_running_loop().call_later(0.1, renew, *arguments)
+
+    async def story(connect) -> None:
+        for _ in range(10):
+            session = await connect()
+            monkeypatch.setattr(HostedGroup, "received", receive_late)
+            monkeypatch.setattr(TreeLeader, "renew", renew_late)
+            await asyncio.sleep(0.6)  # so that the next request renews the session
+            assert (await session.link.call(Operation.CLOSE_SESSION, b""))[0] == records.Code.OK
 
     run(story)
