@@ -155,10 +155,12 @@ class User:
         self.file.pragma("journal_mode", "wal")
         self.file.pragma("synchronous", "off")
         self._relations: list[Relation] = []
+        self.creates_virtual_table = False
+        """In this step, so that `_relations` lacks it."""
 
     @property
     def has_virtual_tables(self) -> bool:
-        return any(each.kind == "virtual" for each in self._relations)
+        return self.creates_virtual_table or any(e.kind == "virtual" for e in self._relations)
 
     @property
     def has_broken_view(self) -> bool:
@@ -233,12 +235,14 @@ class ClusterAndFile(RuleBasedStateMachine):
         # Hypothesis likes to repeat numbers.
         rng = Random(f"{self.salt} {number} {len(self.history)}")
         user = self.users[rng.random() < 0.15]
+        user.creates_virtual_table = False
         return user, Grammar(rng, user.relations())
 
     def run(self, user: User, *statements: Drawn) -> None:
         for drawn in statements:
             note(f"{user.name}: {drawn.text}  {drawn.parameters if '?' in drawn.text else ''}")
             self.history.append(drawn)
+            user.creates_virtual_table |= drawn.text.startswith("CREATE VIRTUAL")
             if not user.look() and user.has_missed_writes:
                 # SQLite would prepare the statement with a schema that it has cached.
                 self.run_on_both(user, Drawn("SELECT 1 FROM sqlite_master WHERE name = ''"))
@@ -274,8 +278,11 @@ class ClusterAndFile(RuleBasedStateMachine):
         elif isinstance(expected, Failure) and isinstance(got, Failure):
             assert is_same_failure(got, expected), (got, expected)
         else:
-            is_flush = user.has_virtual_tables and isinstance(got, Success) and not got.changed
-            if is_flush and isinstance(got, Success) and isinstance(expected, Success):
+            may_flush = user.has_virtual_tables and isinstance(got, Success)
+            is_flush = may_flush and (
+                not got.changed or verb_of(drawn.text) in ("UPDATE", "DELETE")
+            )
+            if is_flush and isinstance(expected, Success):
                 got = got._replace(last_row=expected.last_row)  # of an index's own tables
             assert got == expected, (got, expected)
         assert connection.in_transaction == file.in_transaction
