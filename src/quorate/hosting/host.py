@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
+from quorate.hosting.damage import DamageLog
 from quorate.hosting.peers import Peers
 from quorate.hosting.placement import PlacementDriver
 from quorate.hosting.replay import Replay
@@ -62,6 +63,7 @@ class Host:
     peers: Peers
     placement: PlacementDriver
     replication: Replication
+    damage: DamageLog
     fail: Callable[[BaseException], None]
     """Stops the node."""
 

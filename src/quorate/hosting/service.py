@@ -102,6 +102,12 @@ class Service(ABC):
     async def close(self) -> None:
         """Stop, and close the storage."""
 
+    async def scrub(self) -> None:  # noqa: B027  optional
+        """Read all that this node has stored, in `paced` pieces, and start to heal what is damaged.
+
+        Report damage to `host.damage`, as for damage that a read finds.
+        """
+
     def start(self) -> None:  # noqa: B027  optional, like the hooks below
         """Begin background work. All parts of the node exist by now."""
 

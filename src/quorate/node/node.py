@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.errors import ConfigurationError, HandshakeRefused
+from quorate.hosting.damage import DamageLog
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.messages import MESSAGES as GROUP_MESSAGES
 from quorate.hosting.host import STORE_GROUP, Host
@@ -24,6 +25,7 @@ from quorate.hosting.peers import HOSTING, HOSTING_VERSION, Peers
 from quorate.hosting.placement import Begin, PlacementDriver, Prepared
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
+from quorate.hosting.scrub import ScrubSchedule
 from quorate.hosting.service import Service
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.compaction import CompactionPolicy
@@ -153,6 +155,7 @@ class Node:
         )
         new_log = partial(ChangeLog, self._spill.store, self._tuning.history_bytes)
         self._machine = KeyValueMachine(self._limits, new_log)
+        self.damage = DamageLog()
         self._identity: Identity
         self._group: RaftGroup
         self._services: Sequence[Service] = ()
@@ -434,6 +437,7 @@ class Node:
         self._scope.spawn(self._revive(), "revival")
         for service in self._services:
             service.start()
+            self._scope.spawn(ScrubSchedule(service.scrub, self._clock).run(), "scrub")
 
     def _open_inbox(self) -> PeerInbox:
         inbox = PeerInbox(
@@ -541,6 +545,7 @@ class Node:
             peers=peers,
             placement=self.ring,
             replication=replication,
+            damage=self.damage,
             fail=self._fail,
         )
         self._groups = Groups(host)
