@@ -1,0 +1,51 @@
+"""Cost follows the work: each row runs at a size, and at ten times it. `-s` prints the costs."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+from tests.conformance.cluster import Cluster
+from tests.growth.row import FACTOR, Row, Run, grows, stays
+from tests.growth.rows import ROWS
+
+EVERY_ROW = [
+    pytest.param(row, id=name, marks=() if row.quick else pytest.mark.slow)
+    for name, row in ROWS.items()
+]
+
+
+def excess_of(row: Row, directory: Path) -> dict[str, tuple[int, int]]:
+    modules = len(sys.modules)
+    small = row.costs(row.size, directory / "small")
+    if len(sys.modules) > modules:  # the imports would hide what grows
+        small = row.costs(row.size, directory / "again")
+    large = row.costs(row.size * FACTOR, directory / "large")
+    print(*(f"{name} {small[name]:.0f} {large[name]:.0f}" for name in large), sep=" | ")  # noqa: T201
+    return row.excess(small, large)
+
+
+@pytest.mark.parametrize("row", EVERY_ROW)
+def test_cost_follows_the_work(row: Row, tmp_path: Path) -> None:
+    assert not excess_of(row, tmp_path)
+
+
+def test_work_that_grows_with_the_square_is_found(tmp_path: Path) -> None:
+    @grows(10, cluster=lambda: Cluster(1))
+    async def rewriting_a_list(run: Run) -> None:
+        with run.measured():
+            for count in range(run.size):
+                await run.client.store.put(b"list", bytes(200 * count))
+
+    assert {"sent", "written"} <= excess_of(rewriting_a_list, tmp_path).keys()
+
+
+def test_a_small_change_that_rewrites_all_is_found(tmp_path: Path) -> None:
+    @stays(10_000)
+    def copying_all_lines(run: Run) -> None:
+        with run.measured(), (run.directory / "copy").open("w") as file:
+            for _ in range(run.size):
+                file.write("a line\n")
+
+    assert {"calls", "left"} <= excess_of(copying_all_lines, tmp_path).keys()
