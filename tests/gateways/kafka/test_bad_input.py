@@ -8,6 +8,7 @@ import pytest
 from tests.gateways.kafka.wire import Wire, batch
 
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.gateways.kafka.connection import FRAME_BYTES_MAX
 
 pytestmark = pytest.mark.system
 GOOD = batch(b"value")
@@ -69,3 +70,12 @@ def test_what_is_not_offered_gets_kafkas_code(wire: Wire, topic: str) -> None:
     assert wire.ask("FindCoordinator", key="a", key_type=2).error_code == ErrorCode.INVALID_REQUEST
     wire.socket.sendall(framed(struct.pack(">hhih", 18, 99, 0, -1)))
     assert wire.frame()[4:6] == ErrorCode.UNSUPPORTED_VERSION.to_bytes(2)
+
+
+def test_only_a_request_with_batches_may_be_as_large_as_in_kafka(wire: Wire, name: str) -> None:
+    assert wire.create(name, 20) == 0
+    parts = [{"index": index, "records": batch(bytes(900_000))} for index in range(20)]
+    answer = wire.ask("Produce", acks=-1, topic_data=[{"name": name, "partition_data": parts}])
+    assert [each.error_code for each in answer.responses[0].partition_responses] == [0] * 20
+    wire.socket.sendall(framed(struct.pack(">hhih", 18, 0, 0, -1) + bytes(FRAME_BYTES_MAX)))
+    assert wire.is_closed()

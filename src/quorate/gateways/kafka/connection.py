@@ -20,7 +20,12 @@ from quorate.gateways.kafka.errors import DisconnectError
 from quorate.gateways.kafka.produce import ProducePipeline
 from quorate.gateways.kafka.sasl import MECHANISMS, Logins
 
+PRODUCE_BYTES_MAX: Final = 100 * 1024 * 1024
+"""Kafka's default. Some clients put all batches that wait for a broker into one request."""
 FRAME_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Of other requests, whose text has to be decoded."""
+PRODUCE: Final = bytes(2)
+"""The first bytes of such a request."""
 LOGIN_FRAME_BYTES_MAX: Final = 64 * 1024
 IDLE_SECONDS: Final = 600.0
 """Kafka's default. Its clients close their idle connections a little earlier."""
@@ -85,12 +90,14 @@ class Connection:
         await self._writer.drain()
         self._deadline = self._loop.time() + (IDLE_SECONDS if is_admitted else STALL_SECONDS)
         size = int.from_bytes(await self._reader.readexactly(SIZE_BYTES))
-        limit = FRAME_BYTES_MAX if is_admitted else LOGIN_FRAME_BYTES_MAX
+        limit = PRODUCE_BYTES_MAX if is_admitted else LOGIN_FRAME_BYTES_MAX
         if size > limit:
             hint = ": the client may expect TLS" if size >> 16 == 0x1603 else ""
             raise DisconnectError(f"a request has more than {limit} bytes{hint}")
         self._deadline = self._loop.time() + STALL_SECONDS
         frame = await self._reader.readexactly(size)
+        if size > FRAME_BYTES_MAX and not frame.startswith(PRODUCE):
+            raise DisconnectError(f"a request has more than {FRAME_BYTES_MAX} bytes")
         self._deadline = 0.0
         return frame
 
