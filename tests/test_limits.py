@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from quorate.codecs.kafka import batches
+from quorate.codecs.kafka import batches, wire
 from quorate.dht import change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
@@ -17,6 +17,12 @@ from quorate.files import entries
 from quorate.files.client import locks, writers
 from quorate.files.server import garbage_collector
 from quorate.gateways.etcd import long_ranges, services, translation, watch
+from quorate.gateways.kafka import config_admin
+from quorate.gateways.kafka import connection as kafka
+from quorate.gateways.kafka import groups as kafka_groups
+from quorate.gateways.kafka import offsets as kafka_offsets
+from quorate.gateways.kafka import server as kafka_server
+from quorate.gateways.kafka import transactions as kafka_transactions
 from quorate.gateways.libsql import application, callers, over_http, requests, results, statements
 from quorate.gateways.libsql.stream import STATEMENT_SECONDS
 from quorate.gateways.zookeeper import connection as zookeeper
@@ -24,6 +30,7 @@ from quorate.gateways.zookeeper.reads import MULTI_READ_BYTES_MAX
 from quorate.hosting.groups import staging
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
+from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
 from quorate.sql import entry
@@ -32,6 +39,7 @@ from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server import connection, private, streams, write_queue
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
+from quorate.streams.server import machine as shard
 from quorate.transactions import plans, records, transaction
 from quorate.transactions import results as transaction_results
 from quorate.transactions.databases.undo import changes
@@ -104,6 +112,29 @@ WRITTEN: Final = {
     "a compressed batch, unpacked": [batches.UNPACKED_BYTES_MAX, topics.BATCH_BYTES_MAX],
     "partitions": [topics.TOPIC_PARTITIONS_MAX, topics.PARTITIONS_MAX],
     "the name of a consumer group": [offsets.NAME_BYTES_MAX],
+    "the name of a topic": [topics.NAME_CHARACTERS_MAX],
+    "other settings of a topic, from Kafka's clients": [topics.LABELS_BYTES_MAX],
+    "pairs of a producer and a partition, of one topic in one shard": [
+        shard.PRODUCERS_MAX,
+        shard.CROWDED_MS / 60_000,
+    ],
+    "a request of Kafka": [kafka.PRODUCE_BYTES_MAX, kafka.FRAME_BYTES_MAX, wire.ELEMENTS_MAX],
+    "connections of Kafka's clients on one node": [kafka_server.CONNECTIONS_MAX],
+    "silence of a Kafka client": [kafka.IDLE_SECONDS, kafka.STALL_SECONDS],
+    "groups of Kafka's consumers that are in use": [kafka_groups.GROUPS_MAX],
+    "members of such a group": [
+        coordinator.MEMBERS_MAX,
+        coordinator.MEMBERS_BYTES_MAX,
+        coordinator.ASSIGNMENTS_BYTES_MAX,
+    ],
+    "the metadata of an offset": [kafka_offsets.METADATA_BYTES_MAX],
+    "partitions of a transaction of Kafka": [kafka_transactions.PARTITIONS_MAX],
+    "offsets of a transaction of Kafka": [
+        kafka_transactions.OFFSETS_MAX,
+        kafka_transactions.GROUPS_MAX,
+    ],
+    "the timeout of a transaction of Kafka": [kafka_transactions.TIMEOUT_MS_MAX / 60_000],
+    "topics whose configs one request describes": [config_admin.RESOURCES_MAX],
     "ZooKeeper: a value": [store.VALUE_BYTES],
     "ZooKeeper: a commit, with its keys": [session.REQUEST_BYTES_MAX + 1],
 }

@@ -8,7 +8,18 @@ from hypothesis import strategies as st
 
 from quorate.codecs.kafka import batches
 from quorate.streams.client.balance import shares
-from quorate.streams.commands import Append, Begin, Code, Cursor, Drop, End, Forget, Trim, Written
+from quorate.streams.commands import (
+    Append,
+    Begin,
+    Code,
+    Cursor,
+    Drop,
+    End,
+    Forget,
+    Trim,
+    Upgrade,
+    Written,
+)
 from quorate.streams.server import machine as machines
 from quorate.streams.server.machine import ShardMachine
 from quorate.streams.server.validation import checked
@@ -63,8 +74,22 @@ def test_a_new_epoch_fences_a_late_batch(apply: Restarting) -> None:
     assert apply.append(7, 0, 0)[0] is Code.FENCED
 
 
-def test_producers_are_forgotten_by_age_and_count_and_may_go_on(apply, monkeypatch) -> None:
+def test_a_crowded_topic_refuses_new_producers_and_doubles_no_retry(apply, monkeypatch) -> None:
     monkeypatch.setattr(machines, "PRODUCERS_MAX", 3)
+    monkeypatch.setattr(machines, "SHARED_PRODUCERS_MAX", 3)
+    quiet = Append(Partition("quiet", 2, 0), batch(1, 0, 0))
+    apply(Upgrade())
+    apply(quiet)
+    codes = [apply.append(producer, 0, 0)[0] for producer in range(5)]
+    assert codes == [Code.OK] * 3 + [Code.TOO_LARGE] * 2
+    assert apply(Begin(PLACE, 5, 0, 1))[0] is Code.TOO_LARGE
+    assert apply.append(0, 0, 0, now_ms=machines.CROWDED_MS - 1) == (Code.OK, 0)
+    assert apply.append(3, 0, 0, now_ms=machines.CROWDED_MS) == (Code.OK, 3)
+    assert apply(quiet, DAY_MS - 1) == (Code.OK, 0)
+
+
+def test_before_the_upgrade_producers_are_forgotten_as_on_older_nodes(apply, monkeypatch) -> None:
+    monkeypatch.setattr(machines, "SHARED_PRODUCERS_MAX", 3)
     apply(Begin(PLACE, 0, 0, 1))
     for producer in range(1, 20):
         apply.append(producer, 0, 0)
@@ -94,7 +119,7 @@ def test_late_commands_of_a_transaction_leave_the_next_one_alone(apply: Restarti
     apply(Begin(PLACE, 7, 0, 2))
     apply.append(7, 0, 0, batches.TRANSACTIONAL)
     apply(End(PLACE, 7, 0, 1, commits=False))
-    assert apply.machine.open_transactions() == {PLACE: [(7, 0, 2)]}
+    assert apply.machine.open_transactions(PLACE) == [(7, 0, 2)]
 
 
 def test_a_key_once_is_kept_until_the_store_has_lost_it(apply: Restarting) -> None:

@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import aclosing
+from random import Random
 
 import pytest
 from tests.conformance.cluster import Cluster, until, within
+from tests.seeds import rest_in_soak
 
 from quorate import AsyncClient
 from quorate.codecs.kafka import batches
-from quorate.errors import DiskFull, FileDamaged, OutcomeUnknown
+from quorate.errors import DiskFull, FileDamaged, OutcomeUnknown, SnapshotDamaged
+from quorate.hosting.scrub import START_SECONDS
 from quorate.simulation.cluster import SimulatedNode
+from quorate.simulation.disk import VirtualFiles
 from quorate.streams.client.outcomes import inspect_all
 from quorate.streams.client.saved_batches import PartitionReader
 from quorate.streams.server import backfill, segments
 from quorate.streams.server.hosted import Streams
 from quorate.streams.server.replica import ShardReplica
+from quorate.streams.server.state_file import ShardState, encode_state, read_state, write_state
 from quorate.streams.topics import TopicSettings
 
 VALUE = b"." * 2_000
@@ -223,18 +228,85 @@ def test_lists_name_an_unavailable_topic_and_show_the_others() -> None:
     Cluster(3, small=True, copies=1).run(test)
 
 
-def test_a_scrub_finds_damage_that_nobody_reads() -> None:
+def files_of(node: SimulatedNode) -> list[str]:
+    """Return the files of a node's only shard."""
+    return [e for e in node.files.paths() if e.startswith(f"{replica_on(node)._directory}/")]
+
+
+def harm(node: SimulatedNode, kind: str, how: str) -> None:
+    path, *others = [each for each in files_of(node) if each.endswith(kind)]
+    if how == "gone":
+        node.files.remove(path)
+    elif how == "swapped":
+        for source, target in ((path, "/data/x"), (others[0], path), ("/data/x", others[0])):
+            node.files.rename(source, target)
+    else:
+        size = len(node.files.content(path))
+        node.files.flip(path, 8 * size - 1 if how == "last bit" else 65)
+
+
+DAMAGE = [
+    (kind, how, leads, restarts)
+    for restarts in (True, False)
+    for leads in (True, False)
+    for how in ("bit", "gone", "swapped", "last bit")
+    for kind in ("state", ".index", ".log")
+    if (kind, how) != ("state", "swapped")
+]
+Random(3).shuffle(DAMAGE)
+
+
+@pytest.mark.parametrize(("kind", "how", "leads", "restarts"), rest_in_soak(DAMAGE, 4))
+def test_damage_that_nobody_reads_is_reported_and_healed(kind, how, leads, restarts) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
-            await send(client, range(30))
-            node = next(each for each in cluster.nodes if each is not leader_of(cluster))
-            path = segments_on(node)[0]
-            node.files.flip(path, 1000)
-            maintenance = node.node.service(Streams)._running[replica_on(node)][1]
-            node.process.start(maintenance.scrub())
-            await until(lambda: asyncio.sleep(0, path not in segments_on(node)))
+            await send(client, range(60))
+            await asyncio.sleep(1)
+            node = next(e for e in cluster.nodes if (e is leader_of(cluster)) == leads)
+            harm(node, kind, how)
+            if restarts:
+                node.kill()
+                node.start()
+            await asyncio.sleep(START_SECONDS + 3)
+            with within(10):
+                await cluster.replicated(client)
+            assert node.node.damage.healed_total["streams"]
+            assert not node.node.damage.report()
+            node.kill()
+            node.start()
             await lead_on(cluster, node)
-            assert await numbers_in(client) == list(range(30))
+            next(each for each in cluster.nodes if each is not node).kill()
+            assert await numbers_in(client) == list(range(60))
+            assert not node.node.damage.found_total
+
+    small().run(test)
+
+
+def test_the_state_of_another_shard_is_damage() -> None:
+    files = VirtualFiles()
+    for directory in ("/17", "/33"):
+        files.make_directory(directory)
+        write_state(files, directory, encode_state(ShardState(), "/17"))
+    assert read_state(files, "/17") is not None
+    with pytest.raises(SnapshotDamaged, match="another shard"):
+        read_state(files, "/33")
+
+
+def test_files_that_were_trimmed_before_a_restart_are_no_damage() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await send(client, range(55))
+            await client.topic("t").trim("latest")
+            await asyncio.sleep(2)
+            for node in cluster.nodes:
+                node.kill()
+            (first, *others) = cluster.nodes
+            first.start()
+            await asyncio.sleep(3)
+            for node in others:
+                node.start()
+            await asyncio.sleep(25)
+            assert not any(each.node.damage.found_total for each in cluster.nodes)
 
     small().run(test)
 
@@ -350,13 +422,43 @@ def test_retention_and_deletion_free_the_disk() -> None:
     small().run(test)
 
 
-def test_a_full_disk_refuses_producers_and_nothing_else() -> None:
+@pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
+@pytest.mark.parametrize("free", rest_in_soak([1_000_000, 0, 100_000], 1))
+def test_one_full_disk_stops_no_producer_and_is_freed_by_a_trim(leads, free) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            topic = client.topic("t")
+            await send(client, range(100))
+            cramped = next(e for e in cluster.nodes if (e is leader_of(cluster)) == leads)
+            cramped.files.capacity = cramped.files.used + free
+            with within(15):
+                for _ in range(60):
+                    await topic.send(VALUE * 20)
+            await asyncio.sleep(2)
+            health = await cluster.store(client).health()
+            (streams,) = (each for each in health.services if each.name == "streams")
+            assert (streams.under_replicated, streams.unavailable) == (1, 0)
+            await topic.trim("latest")
+            if free < 1_000_000:
+                cramped.files.capacity += 1_000_000
+            else:
+                assert cramped.node.status(0).healthy
+            await cluster.replicated(client)
+            await send(client, range(3))
+            await lead_on(cluster, cramped)
+            assert await numbers_in(client) == [0, 1, 2]
+
+    small().run(test)
+
+
+@pytest.mark.parametrize("full", rest_in_soak([2, 3], 1))
+def test_a_majority_of_full_disks_refuses_producers_and_nothing_else(full: int) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
             topic = client.topic("t")
             await topic.send(b"0")
-            cramped = next(each for each in cluster.nodes if each is not leader_of(cluster))
-            cramped.files.capacity = cramped.files.used + 3_000_000
+            for number, cramped in enumerate(cluster.nodes[:full]):
+                cramped.files.capacity = cramped.files.used + 3_000_000 + number * 300_000
             await asyncio.sleep(1)
             with pytest.raises(DiskFull, match="too full for messages"):
                 await send(client, range(1, 10_000))

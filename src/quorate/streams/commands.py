@@ -119,8 +119,12 @@ class Forget(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields
     revision: int
 
 
+class Upgrade(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
+    """Count producers by topic from now on. The leader proposes it once all nodes know it."""
+
+
 ClientCommand: TypeAlias = Append | Begin | End | Trim | Load
-Command: TypeAlias = ClientCommand | Drop | Forget
+Command: TypeAlias = ClientCommand | Drop | Forget | Upgrade
 
 
 class Entry(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

@@ -10,7 +10,8 @@ from quorate.streams.commands import ClientCommand, Code, Written
 from quorate.streams.topics import Partition, SettingsChange, TopicRecord, TopicSettings
 
 SERVICE: Final = "streams"
-VERSION: Final = 1
+VERSION: Final = 2
+"""2: the command `Upgrade`, and the message `Trimmed`."""
 WRITE_BYTES_MAX: Final = 5 * 1024 * 1024
 """The batches of one request. They become one entry."""
 FETCH_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -30,7 +30,8 @@ TOPIC_PARTITIONS_MAX: Final = 1_000
 PARTITIONS_MAX: Final = 10_000
 """Of all topics together."""
 LABELS_BYTES_MAX: Final = 4096
-_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
+NAME_CHARACTERS_MAX: Final = 249
+_NAME: Final = re.compile(rf"[A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}")
 
 
 class TopicSettings(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -22,6 +22,11 @@ def group_of(log_number: int) -> int:
     return log_number & ((1 << SHIFT) - 1)
 
 
+def group_in(directory: str) -> int:
+    """Return the group whose copy is in a directory."""
+    return int(directory.rpartition("/")[2].partition("-")[0])
+
+
 class Copies:
     """The copies below `directory`. Its methods block, but only for a moment."""
 

@@ -112,6 +112,8 @@ class HostedGroup(Generic[ReplicaT]):
         """Why it can't be used now; empty if it can."""
         self.is_broken = False
         """Whether this copy has to be made anew."""
+        self.takes_entries: Callable[[AppendRequest], bool] = lambda _: True
+        """Returns False to ignore a leader's entries for now."""
         self.group: RaftGroup
         self._host = host
         self._events = events
@@ -206,7 +208,10 @@ class HostedGroup(Generic[ReplicaT]):
     def received(self, sender: int, message: Message) -> None:
         """Process a message of the group."""
         # Entries for a full disk would pile up in memory: the leader sends them again.
-        if not self.trouble and not (type(message) is AppendRequest and self._journal.disk_full):
+        if not self.trouble and (
+            type(message) is not AppendRequest
+            or (not self._journal.disk_full and self.takes_entries(message))
+        ):
             self.group.receive(sender, message)
 
     def knows(self, node: int) -> bool:

@@ -63,9 +63,9 @@ class GroupLog:
         if self._group.raft.core.quiescent:
             self._group.step(TimerFired(self._group.now))
 
-    def hand_over(self) -> None:
-        """Let another node lead, if there is one."""
-        self._group.transfer(0)
+    def hand_over(self, node: int = 0) -> None:
+        """Let a node lead, or any other one."""
+        self._group.transfer(node)
 
     def step_aside(self) -> None:
         """Let the next voter lead that is up. So the lead goes round, until a node keeps it."""
@@ -140,6 +140,11 @@ class GroupLog:
     def members(self) -> Sequence[int]:
         """The voters and the learners."""
         return self._group.raft.configuration.identifiers
+
+    @property
+    def voters(self) -> Sequence[int]:
+        """The members that vote."""
+        return self._group.raft.configuration.voters
 
     def followers_within(self, entries: int) -> list[int]:
         """Return the followers of this leader that lack at most so many committed entries."""

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.codecs.kafka.batches import split
-from quorate.errors import FileDamaged, SnapshotDamaged
+from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged
 from quorate.streams.server.machine import ShardMachine
 from quorate.streams.server.messages import AskRange, RangeSent
 from quorate.streams.server.partition_log import PartitionLog
@@ -26,8 +26,6 @@ from quorate.streams.topics import Partition
 RANGE_BYTES: Final = 2 * 1024 * 1024
 WRITE_BYTES: Final = 8 * 1024 * 1024
 """So much is collected for one sync."""
-SAVE_SECONDS: Final = 0.5
-"""How often the progress is noted: with many partitions, that costs more than a range."""
 ANSWER_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.2
 
@@ -46,12 +44,13 @@ class Backfill:
         """The ids of topics whose batches are gone here, although the machine still has them."""
         self.lost: set[int] = set()
         """The damaged segments that no member which has answered can replace."""
+        self.may_take: Callable[[int], bool] = lambda _: True
+        """Returns whether the disk has room for so many more bytes of a later state."""
         self._storage = storage
         self._shard = storage.shard
         self._donors = donors
         self._ask = ask
         self._donor = 0
-        self._save_at = 0.0
         self._number = first_number
         self._answers: dict[int, asyncio.Future[RangeSent]] = {}
         self.turn = asyncio.Lock()
@@ -80,7 +79,7 @@ class Backfill:
             waiting.set_result(sent)
 
     async def catch_up(self, machine: ShardMachine) -> None:
-        """Fetch all batches of a later state. Raises SnapshotDamaged if it must begin again."""
+        """Fetch all batches of a later state. After DiskFull or SnapshotDamaged, call it again."""
         async with self.turn:
             await self._storage.flush()
             for partition, state in machine.partitions.items():
@@ -93,7 +92,11 @@ class Backfill:
 
     async def _extend(self, partition: Partition, log: PartitionLog, offset: int, end: int) -> None:
         storage = self._storage
+        if not self.may_take(0):
+            raise DiskFull("the disk is too full for the messages that this node lacks")
         batches, reached, lost_until = await self._collect(partition, log, offset, end)
+        size = sum(map(len, batches))
+        self.may_take(size)  # they have come, so they are written
         if reached == offset and not lost_until:
             raise SnapshotDamaged(f"no member has sent {partition}")
         async with storage.lock:
@@ -107,9 +110,7 @@ class Backfill:
             else:  # a member that comes back may still have it, and the rest needs its copies
                 lost = storage.new_segment(offset)
                 storage.put(log, Segment(lost.number, offset, lost_until, is_damaged=True))
-            if (now := asyncio.get_running_loop().time()) >= self._save_at:
-                self._save_at = now + SAVE_SECONDS
-                await storage.save()
+            await storage.changed(log.stored.segments[-1:], size)
 
     async def repair(self, *, is_alone: bool) -> None:
         """Replace the damaged segments that another member has. Raises DiskFull."""
@@ -134,9 +135,11 @@ class Backfill:
     async def _repair(self) -> None:
         tried: set[int] = set()
         while found := [each for each in self._storage.damaged() if each[1].number not in tried]:
-            partition, segment = found[0]
-            tried.add(segment.number)
-            await self._replace(partition, self._shard.logs[partition], segment)
+            for partition, segment in found:
+                tried.add(segment.number)
+                if (log := self._shard.logs.get(partition)) is not None:
+                    await self._replace(partition, log, segment)
+        await self._storage.settle()
 
     async def _replace(self, partition: Partition, log: PartitionLog, old: Segment) -> None:
         storage, purged = self._storage, None
@@ -161,7 +164,7 @@ class Backfill:
                 if now is not None and (now.number, now.end) == (old.number, old.end):
                     storage.put(log, new)
                     log.stored.cleaned = min(log.stored.cleaned, old.base)
-                    await storage.save()
+                    await storage.changed([new, old], new.size)
         finally:
             if new.blocks and all(each.number != new.number for each in log.stored.segments):
                 await storage.discard([new])

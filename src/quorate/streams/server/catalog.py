@@ -32,7 +32,6 @@ from quorate.store.types import Delete, DeleteRange, Operation, Put, prefix_end
 from quorate.streams import offsets
 from quorate.streams.requests import (
     SERVICE,
-    VERSION,
     AlterTopic,
     CreateTopic,
     DeleteTopic,
@@ -135,7 +134,7 @@ class Catalog:
         host = self._host
         check_settings(request.settings)
         members = host.store.raft.configuration.identifiers
-        if older := host.peers.older(members, SERVICE, VERSION):
+        if older := host.peers.older(members, SERVICE, 1):
             address = host.address_of(older[0])
             raise InvalidRequest(f"topics need all nodes upgraded, and {address} is not")
         empty = TopicRecord(request.name, host.ports.randomness.bits(53), (), token=request.token)

@@ -25,6 +25,7 @@ KEYS_MAX: Final = 500_000
 READ_BYTES: Final = 256 * 1024
 WRITE_BYTES: Final = 4 * 1024 * 1024
 SLICE_NS: Final = 2_000_000
+SLICE_RECORDS: Final = 2_000
 PAUSE_SECONDS: Final = 0.004
 DIGEST_BYTES: Final = 16
 
@@ -42,7 +43,10 @@ def is_due(log: PartitionLog, stable: int, now_ms: int, tombstone_ms: int) -> bo
 
 
 class Compaction:
-    """One pass over one partition. It raises FileDamaged, DiskFull and SnapshotDamaged."""
+    """One pass over one partition. It raises FileDamaged, DiskFull and SnapshotDamaged.
+
+    What it has done is durable after the storage's `settle`.
+    """
 
     def __init__(
         self, storage: ShardStorage, partition: Partition, tombstone_ms: int, clock: Clock
@@ -82,16 +86,15 @@ class Compaction:
             stored.cleaned = max(stored.cleaned, self._bound)
             if self._ripe or stored.ripening is None:
                 stored.ripening = (self._bound, self._now_ms) if self._has_tombstones else None
-            await storage.save()
+            await storage.changed((), 0)
 
     async def _find_latest(self) -> None:
         async for batch in self._batches(self._log.stored.cleaned, self._bound):
             if len(self._latest) >= KEYS_MAX:
                 self._bound = batches.header_of(batch).base_offset
                 return
-            for record in self._records(batch) or ():
-                if record.key is not None:
-                    self._latest[_short(record.key)] = record.offset
+            async for records in self._slices(self._records(batch) or []):
+                self._latest.update((_short(e.key), e.offset) for e in records if e.key is not None)
 
     async def _rewrite(self, waiting: list[Segment]) -> bool:
         """Replace the first segments by one. Return False if others have changed them meanwhile."""
@@ -103,7 +106,7 @@ class Compaction:
             while waiting and new.size + size < SEGMENT_BYTES:
                 olds.append(old := waiting.pop(0))
                 async for batch in self._batches(old.base, old.end):
-                    if smaller := self._compacted(batch):
+                    if smaller := await self._compacted(batch):
                         kept.append(smaller)
                         size += len(smaller)
                     if size >= WRITE_BYTES:
@@ -117,7 +120,7 @@ class Compaction:
                 log.replace(new.base, new.end, [new])
                 log.mark(new.base, new.end, is_sealed=True)
                 log.stored.purged = max(log.stored.purged, min(self._ripe, new.end))
-                await storage.save()
+                await storage.changed([new, *olds], sum(each.size for each in olds))
                 return True
         finally:
             if all(each.number != new.number for each in log.stored.segments):
@@ -128,9 +131,19 @@ class Compaction:
             data, offset = await self._storage.shard.read(self._partition, offset, end, READ_BYTES)
             for batch in batches.split(data):
                 yield batch
-                if self._clock.monotonic() - self._worked_since > SLICE_NS:
-                    await asyncio.sleep(PAUSE_SECONDS)
-                    self._worked_since = self._clock.monotonic()
+                await self._rest()
+
+    async def _slices(
+        self, records: list[batches.RawRecord]
+    ) -> AsyncIterator[list[batches.RawRecord]]:
+        for at in range(0, len(records), SLICE_RECORDS):
+            await self._rest()
+            yield records[at : at + SLICE_RECORDS]
+
+    async def _rest(self) -> None:
+        if self._clock.monotonic() - self._worked_since > SLICE_NS:
+            await asyncio.sleep(PAUSE_SECONDS)
+            self._worked_since = self._clock.monotonic()
 
     def _records(self, batch: bytes) -> list[batches.RawRecord] | None:
         """Return the records that count, or None if the batch can't be read."""
@@ -142,12 +155,12 @@ class Compaction:
         except ValueError:
             return None
 
-    def _compacted(self, batch: bytes) -> bytes:
+    async def _compacted(self, batch: bytes) -> bytes:
         header = batches.header_of(batch)
         records = self._records(batch) if header.base_offset < self._bound else None
         if records is None:
             return batch
-        kept = [each.encoded for each in records if self._stays(each)]
+        kept = [e.encoded async for some in self._slices(records) for e in some if self._stays(e)]
         if len(kept) == header.records or not kept:
             return batch if kept else b""
         return batches.assemble(header._replace(records=len(kept)), b"".join(kept))

@@ -11,6 +11,7 @@ from typing import ClassVar, Final
 import msgspec
 
 from quorate.errors import QuorateError
+from quorate.hosting.groups.copies import group_in
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.hosted_group import HostedGroup
 from quorate.hosting.groups.replica import GroupKind
@@ -22,7 +23,9 @@ from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
+from quorate.protocol.raft.messages import AppendRequest
 from quorate.runtime.prometheus import Metric, counter, gauge
+from quorate.runtime.tasks import ended
 from quorate.store.types import prefix_end
 from quorate.streams.commands import Append
 from quorate.streams.offsets import GROUPS
@@ -51,6 +54,7 @@ from quorate.streams.server.messages import (
     SpaceLeft,
     StreamMessage,
     TopicDropped,
+    Trimmed,
 )
 from quorate.streams.server.recovery import recover_shards
 from quorate.streams.server.replica import ShardReplica
@@ -59,6 +63,7 @@ from quorate.streams.server.space import Space
 
 KIND: Final = GroupKind(SERVICE, 1, "shard", has_own_log=True)
 NO_LEADER: Final = Refusal(RefusalCode.UNAVAILABLE, "the cluster has no leader now")
+FULL: Final = "its disk is too full for messages"
 NAMED_MAX: Final = 5
 
 
@@ -73,7 +78,7 @@ class Streams(Service):
         **dict.fromkeys((Fetch, Inspect, DescribeTopics, CreateTopic, AlterTopic, DeleteTopic), ""),
     }
     waiting_reads = (Fetch,)
-    messages = (AskRange, RangeSent, TopicDropped, SpaceLeft)
+    messages = (AskRange, RangeSent, TopicDropped, SpaceLeft, Trimmed)
     bulk_messages = (RangeSent,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
@@ -86,17 +91,33 @@ class Streams(Service):
         self._held: dict[object, list[tuple[ShardRequest, Caller]]] = {}
         """By client, the requests that wait for the store. They keep their order."""
         self._is_watching = False
+        self._scrubbed_ms = 0
+        self._opened: dict[str, None] = {}
+        """The shards that have or had a copy here. Its damage ends with a copy."""
 
     def _new_replica(self, host: Host, directory: str) -> ShardReplica:
-        return ShardReplica(host, directory, on_start=self._started)
+        group = group_in(directory)
+        name = next(name for name, place in self.all.places.items() if place.group == group)
+        host.damage.healed_all(SERVICE, name)
+        self._opened[name] = None
+        return ShardReplica(host, directory, name, on_start=self._started)
 
     def _started(self, replica: ShardReplica) -> None:
-        number = next((e for e, p in self.all.places.items() if p.group == replica.log.group), 0)
         self._running = {each: parts for each, parts in self._running.items() if not each.is_closed}
         self._running[replica] = (
             ShardLeader(self.host, self.catalog, self._space, replica),
-            Maintenance(self.host, self.catalog, int(number), replica),
+            Maintenance(self.host, self.catalog, self._space, replica),
         )
+        copy = self.all.hosted[replica.log.group]
+
+        def may_take(size: int) -> bool:
+            # A new copy knows no voters before its first snapshot.
+            return self._space.follows(replica.log.voters or copy.place.nodes, size)
+
+        def takes_entries(request: AppendRequest) -> bool:
+            return may_take(sum(len(each.data) for each in request.entries))
+
+        replica.backfill.may_take, copy.takes_entries = may_take, takes_entries
 
     def _begin_to_watch(self) -> None:
         """Start the background work with the first shard, so that other clusters have none."""
@@ -108,7 +129,17 @@ class Streams(Service):
     async def _collect_shards(self) -> None:
         while True:
             await asyncio.sleep(TICK_SECONDS)
+            for name in [each for each in self._opened if self._copy_of(each) is None]:
+                del self._opened[name]
+                self.host.damage.healed_all(SERVICE, name)
             await self.catalog.collect_shards()
+
+    async def scrub(self) -> None:
+        """Read the files of all copies."""
+        for replica in list(self._open_copies()):
+            if not replica.is_closed:
+                await ended(replica.scope.spawn(self._running[replica][1].scrub(), "shard-scrub"))
+        self._scrubbed_ms = self.host.ports.clock.wall() // 1_000_000
 
     def _open_copies(self) -> Iterator[ShardReplica]:
         return (copy.replica for copy in self.all.hosted.values() if not copy.trouble)
@@ -225,6 +256,8 @@ class Streams(Service):
                 self.host.post(sender, RangeSent(message.group, message.number))
         elif isinstance(message, RangeSent):
             copy.replica.backfill.received(message)
+        elif isinstance(message, Trimmed):
+            copy.replica.storage.trimmed = dict(message.starts)
         else:
             copy.replica.scope.spawn(self._send_range(sender, message, copy.replica), "send-range")
 
@@ -233,13 +266,19 @@ class Streams(Service):
 
     def status(self) -> ServiceStatus:
         """Return the state of this node's copies."""
-        own, hosted = self.host.node_id, self.all.hosted
-        full = self._space.why_full([own])
-        blocked = {name: full for name, e in self.all.places.items() if full and e.group in hosted}
-        scrubs = [self._running[each][1].last_scrub_ms for each in self._open_copies()]
-        status = self.all.status()
+        status, blocked, unusable = self.all.status(), {}, {}
+        if self._space.is_full(self.host.node_id):
+            for replica in self._open_copies():
+                if reason := self._space.why_full(replica.log.voters):
+                    blocked[replica.name] = reason
+                else:
+                    unusable[replica.name] = FULL
         return msgspec.structs.replace(
-            status, blocked=blocked, full=tuple(blocked), last_scrub_ms=min(scrubs, default=0)
+            status,
+            unusable=status.unusable | unusable,
+            blocked=blocked,
+            full=tuple(blocked),
+            last_scrub_ms=self._scrubbed_ms if self.all.hosted else 0,
         )
 
     async def replica_sets(self, statuses: Mapping[int, ServiceStatus]) -> Iterable[ReplicaSet]:

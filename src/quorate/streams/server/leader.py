@@ -123,11 +123,14 @@ class ShardLeader:
         if size > WRITE_BYTES_MAX:
             message = f"bytes of a request: {size}, the limit is {WRITE_BYTES_MAX}"
             return Refusal(RefusalCode.LIMIT_EXCEEDED, message, WRITE_BYTES_MAX)
-        if self._replica.log.is_full:
+        if self._replica.log.is_full and not self._space.stand_in(self._replica.log.voters):
             return Refusal(RefusalCode.STORAGE, "the disk is full: delete a topic, or other data")
         if self._replica.queued_bytes > QUEUED_BYTES_MAX:
             return BUSY
-        refusal = self._space.take(self._replica.log.members, size) if size else None
+        log = self._replica.log
+        refusal = self._space.take(log.voters, size) if size else None
+        if refusal is not None and (other := self._space.stand_in(log.voters)):
+            log.hand_over(other)
         self.appended_bytes += 0 if refusal else size
         return refusal
 

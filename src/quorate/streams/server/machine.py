@@ -5,10 +5,12 @@ It is pure, and keeps no messages: `on_batch` gets each one that is appended.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
+from collections import OrderedDict
 from collections.abc import Callable
 from operator import itemgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -24,15 +26,21 @@ from quorate.streams.commands import (
     Forget,
     Load,
     Trim,
+    Upgrade,
     Written,
 )
 from quorate.streams.topics import DAY_MS, UNLIMITED, Partition
 
 REMEMBERED_BATCHES: Final = 5
 """Kafka's producers have at most so many batches in flight."""
-PRODUCERS_MAX: Final = 20_000
-"""A shard remembers so many pairs of a producer and a partition, each for `PRODUCER_MS`."""
 PRODUCER_MS: Final = DAY_MS
+"""So long a partition remembers a silent producer."""
+PRODUCERS_MAX: Final = 100_000
+"""With so many pairs of a producer and a partition in a shard, a topic is crowded."""
+CROWDED_MS: Final = 15 * 60_000
+"""So long a crowded topic remembers one. Kafka's clients retry for two or five minutes."""
+SHARED_PRODUCERS_MAX: Final = 20_000
+"""Before `Upgrade`, all topics of a shard share so many pairs, as on nodes of version 1."""
 DROPPED_MAX: Final = 1_000
 SEQUENCES: Final = 1 << 31
 MARK_SHARE: Final = 16
@@ -65,6 +73,8 @@ class PartitionState(msgspec.Struct, array_like=True):
     cursors: dict[str, bytes] = {}
     forgotten: int = -1
     """The highest id of a producer that it has forgotten."""
+    longest: int = -1
+    """No aborted transaction spans more offsets. -1: a node of version 1 has saved this."""
 
     @property
     def stable(self) -> int:
@@ -74,7 +84,9 @@ class PartitionState(msgspec.Struct, array_like=True):
     def aborted_in(self, start: int, end: int) -> dict[int, list[tuple[int, int]]]:
         """Return the first and last offsets of the aborted transactions there, by producer."""
         found: dict[int, list[tuple[int, int]]] = {}
-        for last, first, producer in self.aborted[bisect_left(self.aborted, (start,)) :]:
+        aborted = self.aborted
+        stop = bisect_left(aborted, (end + self.longest,))
+        for last, first, producer in aborted[bisect_left(aborted, (start,)) : stop]:
             if first < end:
                 found.setdefault(producer, []).append((first, last))
         return found
@@ -113,12 +125,20 @@ class Image(msgspec.Struct, array_like=True):
     onces: dict[bytes, tuple[Partition, int, int]] = {}
     checked: int = 0
     dropped: list[int] = []
+    is_upgraded: bool = False
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Image).decode
 NO_PARTITION: Final = Written(Code.UNKNOWN_PARTITION, message="the topic was deleted")
 FENCED: Final = Written(Code.FENCED, message="a later epoch of this producer has begun")
+CROWDED: Final = Written(
+    Code.TOO_LARGE,
+    message=f"the topic has {PRODUCERS_MAX} pairs of a producer and a partition that were used in "
+    f"the last {CROWDED_MS // 60_000} minutes: keep producers open, or try again later",
+)
+_Producers: TypeAlias = OrderedDict[tuple[Partition, int], Producer]
+"""By partition and id. The one that was silent for longest comes first."""
 
 
 class ShardMachine:
@@ -133,8 +153,14 @@ class ShardMachine:
         """By key of the store: where its batch is, and a revision at which the key existed."""
         self.dropped = state.dropped
         """The ids of the topics that were deleted last."""
-        self._producers = {(where, number): each for where, number, each in state.producers}
-        """The one that was silent for longest comes first."""
+        self.is_upgraded = state.is_upgraded
+        self._producers: _Producers = OrderedDict()
+        self._by_topic: dict[int, _Producers] = {}
+        for where, number, each in state.producers:
+            self._remember((where, number), each)
+        for partition in self.partitions.values():
+            if partition.longest < 0:
+                partition.longest = max((e[0] - e[1] for e in partition.aborted), default=0)
         self._checked = state.checked
         """The newest revision at which keys of `onces` were found to be gone."""
         self._on_batch = on_batch
@@ -143,16 +169,14 @@ class ShardMachine:
         """Return the state."""
         producers = [(*key, each) for key, each in self._producers.items()]
         partitions = list(self.partitions.items())
-        return _encode(Image(partitions, producers, self.onces, self._checked, self.dropped))
+        rest = self.onces, self._checked, self.dropped, self.is_upgraded
+        return _encode(Image(partitions, producers, *rest))
 
-    def open_transactions(self) -> dict[Partition, list[tuple[int, int, int]]]:
-        """Return the producer, epoch and serial of each open transaction."""
-        found: dict[Partition, list[tuple[int, int, int]]] = {}
-        for partition, state in self.partitions.items():
-            for number in state.open:
-                producer = self._producers[partition, number]
-                found.setdefault(partition, []).append((number, producer.epoch, producer.serial))
-        return found
+    def open_transactions(self, partition: Partition) -> list[tuple[int, int, int]]:
+        """Return the producer, epoch and serial of each open transaction of a partition."""
+        state = self.partitions.get(partition)
+        found = ((e, self._producers[partition, e]) for e in (state.open if state else ()))
+        return [(number, each.epoch, each.serial) for number, each in found]
 
     def apply(self, command: Command, now_ms: int) -> Written:
         """Carry out a command. The leader has checked its batch."""
@@ -160,11 +184,14 @@ class ShardMachine:
             return self._drop(command.topic_id)
         if isinstance(command, Forget):
             return self._forget(command)
+        if isinstance(command, Upgrade):
+            self.is_upgraded = True
+            return Written()
         state = self.partitions.get(command.partition)
         if state is None:
             if command.partition.topic_id in self.dropped:
                 return NO_PARTITION
-            state = self.partitions[command.partition] = PartitionState()
+            state = self.partitions[command.partition] = PartitionState(longest=0)
         return self._change(command, state, now_ms)
 
     def _change(self, command: ClientCommand, state: PartitionState, now_ms: int) -> Written:
@@ -174,6 +201,9 @@ class ShardMachine:
             return _trim(command, state)
         if isinstance(command, Load):
             return self._load(command, state, now_ms)
+        # An end is never refused: it has to fence late commands.
+        if isinstance(command, Begin) and not self._admits(command, command.producer, now_ms):
+            return CROWDED
         producer = self._producer(command.partition, command.producer, state, now_ms)
         if isinstance(command, Begin):
             return _begin(command, producer)
@@ -191,6 +221,8 @@ class ShardMachine:
         if command.batch:
             header = batches.header_of(command.batch)
             if header.producer >= 0:
+                if not self._admits(command, header.producer, now_ms):
+                    return CROWDED
                 producer = self._producer(partition, header.producer, state, now_ms)
                 outcome = _check_sequence(header, producer, state, is_oldest=command.is_oldest)
                 if outcome is not None:
@@ -221,28 +253,46 @@ class ShardMachine:
                 return
         marks.append(Mark(end, now_ms, now_ms, len(batch)))
 
+    def _admits(self, command: ClientCommand, number: int, now_ms: int) -> bool:
+        """Return whether a producer is known or has room. No other one's retry may double."""
+        if not self.is_upgraded or (command.partition, number) in self._producers:
+            return True
+        own = self._by_topic.get(command.partition.topic_id)
+        if own is None or len(own) < PRODUCERS_MAX:
+            return True
+        self._evict(own, now_ms - CROWDED_MS)
+        return len(own) < PRODUCERS_MAX
+
     def _producer(
         self, partition: Partition, number: int, state: PartitionState, now_ms: int
     ) -> Producer:
-        producer = self._producers.pop((partition, number), None)
+        producer = self._producers.get((partition, number))
         if producer is None:
             producer = Producer(-1, now_ms, number > state.forgotten)
-            self._evict(now_ms)
+            keep = math.inf if self.is_upgraded else SHARED_PRODUCERS_MAX
+            self._evict(self._producers, now_ms - PRODUCER_MS, keep)
         producer.seen_ms = now_ms
-        self._producers[partition, number] = producer
+        self._remember((partition, number), producer)
         return producer
 
-    def _evict(self, now_ms: int) -> None:
-        """Forget the producers that were silent for longest. Two go for each new one at most."""
-        for _ in range(min(2, len(self._producers))):
-            key = next(iter(self._producers))
-            producer, state = self._producers[key], self.partitions[key[0]]
-            if len(self._producers) < PRODUCERS_MAX and producer.seen_ms > now_ms - PRODUCER_MS:
+    def _remember(self, key: tuple[Partition, int], producer: Producer) -> None:
+        if (topic := key[0].topic_id) not in self._by_topic:
+            self._by_topic[topic] = OrderedDict()
+        for producers in (self._producers, self._by_topic[topic]):
+            producers[key] = producer
+            producers.move_to_end(key)
+
+    def _evict(self, producers: _Producers, until_ms: int, keep: float = math.inf) -> None:
+        """Forget those that were last seen by a time, or are too many. Two go at most."""
+        for _ in range(min(2, len(producers))):
+            key, producer = next(iter(producers.items()))
+            if len(producers) < keep and producer.seen_ms > until_ms:
                 return
-            del self._producers[key]
             if producer.is_open:
-                self._producers[key] = producer
+                self._remember(key, producer)
             else:
+                del self._producers[key], self._by_topic[key[0].topic_id][key]
+                state = self.partitions[key[0]]
                 state.forgotten = max(state.forgotten, key[1])
 
     def _end(self, command: End, producer: Producer, state: PartitionState, now_ms: int) -> Written:
@@ -253,6 +303,7 @@ class ShardMachine:
                 commits, epoch = command.commits, max(command.epoch, producer.epoch)
                 if not commits:
                     state.aborted.append((state.end, first, command.producer))
+                    state.longest = max(state.longest, state.end - first)
                 marker = batches.marker(command.producer, epoch, now_ms, commits=commits)
                 batch = batches.at_offset(marker, state.end)
                 self._add(command.partition, state, batch, state.end + 1, now_ms)
@@ -281,7 +332,8 @@ class ShardMachine:
         if topic not in self.dropped:
             self.dropped = [*self.dropped[1 - DROPPED_MAX :], topic]
             self.partitions = {p: e for p, e in self.partitions.items() if p.topic_id != topic}
-            self._producers = {k: e for k, e in self._producers.items() if k[0].topic_id != topic}
+            for key in self._by_topic.pop(topic, ()):
+                del self._producers[key]
         return Written()
 
 

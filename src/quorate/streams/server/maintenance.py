@@ -11,23 +11,28 @@ from typing import Final
 
 from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged, StorageFailed
 from quorate.hosting.host import Host
+from quorate.hosting.scrub import paced
 from quorate.runtime.host import ProposalFailed
 from quorate.runtime.tasks import result_of
 from quorate.store.backup_keys import RUNNING
 from quorate.store.types import prefix_end
 from quorate.streams.commands import Command, Drop, Forget, Trim, Written
+from quorate.streams.requests import SERVICE, VERSION
 from quorate.streams.server.catalog import Catalog
 from quorate.streams.server.compaction import Compaction, is_due
+from quorate.streams.server.messages import Trimmed
 from quorate.streams.server.replica import ShardReplica
+from quorate.streams.server.space import Space
+from quorate.streams.server.state_file import STATE
 from quorate.streams.topics import UNLIMITED
 
 TICK_SECONDS: Final = 1.0
 FLUSH_SECONDS: Final = 10.0
 """How often the tails of compacted topics go to the disk, where compaction sees them."""
 RETRY_SECONDS: Final = 5.0
-SCRUB_SECONDS: Final = 24 * 3600.0
+TRIMMED_SECONDS: Final = 5.0
+"""How often a member with a full disk is told what it can delete."""
 SCRUB_BYTES: Final = 1024 * 1024
-SCRUB_PAUSE_SECONDS: Final = 0.05
 FORGET_MAX: Final = 10_000
 FAILURES_MAX: Final = 3
 
@@ -37,11 +42,12 @@ logger = logging.getLogger("quorate.streams")
 class Maintenance:
     """It runs in the replica's scope, where a disk that keeps failing gives the copy up."""
 
-    def __init__(self, host: Host, catalog: Catalog, shard: int, replica: ShardReplica) -> None:
-        self.last_scrub_ms = 0
+    def __init__(self, host: Host, catalog: Catalog, space: Space, replica: ShardReplica) -> None:
         self._host = host
         self._catalog = catalog
-        self._number = shard
+        self._space = space
+        self._number = int(replica.name)
+        self._is_state_damaged = False
         self._replica = replica
         self._storage = replica.storage
         self._shard = replica.storage.shard
@@ -51,7 +57,7 @@ class Maintenance:
             (TICK_SECONDS, self._repair),
             (TICK_SECONDS, self._compact),
             (FLUSH_SECONDS, self._flush),
-            (SCRUB_SECONDS, self.scrub),
+            (TRIMMED_SECONDS, self._tell_full_members),
         ):
             replica.scope.spawn(self._repeat(seconds, work), "shard-maintenance")
 
@@ -110,8 +116,22 @@ class Maintenance:
         return [*commands, Forget(tuple(gone[:FORGET_MAX]), store.revision)] if gone else commands
 
     async def _repair(self) -> None:
-        if self._storage.damaged():
+        if self._is_state_damaged:
+            async with self._storage.lock:
+                await self._storage.save()
+            self._is_state_damaged = False
+            self._host.damage.healed(SERVICE, self._replica.name, STATE)
+        # Until the store is current, the missing files of a deleted topic look like damage.
+        if self._host.replay.is_over():
             await self._replica.repair()
+
+    async def _tell_full_members(self) -> None:
+        host, log = self._host, self._replica.log
+        for node in filter(self._space.is_full, log.members if log.may_write else ()):
+            if node != host.node_id and (host.peers.version(node, SERVICE) or 0) >= VERSION:
+                states = self._shard.machine.partitions.items()
+                starts = [(partition, each.start) for partition, each in states if each.start]
+                host.post(node, Trimmed(log.group, starts))
 
     async def _flush(self) -> None:
         logs = self._shard.logs.items()
@@ -120,6 +140,14 @@ class Maintenance:
             await self._storage.flush()
 
     async def _compact(self) -> None:
+        try:
+            await self._compact_all()
+        except DiskFull:
+            await self._storage.settle()  # it deletes what was replaced so far
+            raise
+        await self._storage.settle()
+
+    async def _compact_all(self) -> None:
         clock = self._host.ports.clock
         for partition, log in list(self._shard.logs.items()):
             topic = self._catalog.topic_of(partition)
@@ -138,13 +166,15 @@ class Maintenance:
                             await Compaction(self._storage, partition, tombstone_ms, clock).run()
 
     async def scrub(self) -> None:
-        """Read all segments, slowly, so that damage is repaired while other copies are intact."""
+        """Read all files, slowly, so that damage is repaired while other copies are intact."""
+        if text := await paced(self._storage.check_state()):
+            self._is_state_damaged = True
+            self._host.damage.found(SERVICE, self._replica.name, STATE, text)
         for partition, log in list(self._shard.logs.items()):
             for segment in log.stored.segments:
                 offset = segment.base
                 with suppress(FileDamaged):
                     while offset < segment.end:
                         reading = self._shard.read(partition, offset, segment.end, SCRUB_BYTES)
-                        _, offset = await reading
-                        await asyncio.sleep(SCRUB_PAUSE_SECONDS)
-        self.last_scrub_ms = self._host.ports.clock.wall() // 1_000_000
+                        _, offset = await paced(reading)
+        self._replica.report_damage()

@@ -46,4 +46,11 @@ class SpaceLeft(msgspec.Struct, array_like=True, frozen=True, tag=543):
     room: int
 
 
-StreamMessage: TypeAlias = AskRange | RangeSent | TopicDropped | SpaceLeft
+class Trimmed(msgspec.Struct, array_like=True, frozen=True, tag=544):
+    """Tells a member whose disk is too full for entries where the partitions begin by now."""
+
+    group: int
+    starts: list[tuple[Partition, int]]
+
+
+StreamMessage: TypeAlias = AskRange | RangeSent | TopicDropped | SpaceLeft | Trimmed

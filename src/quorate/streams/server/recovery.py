@@ -31,7 +31,7 @@ from quorate.protocol.raft.membership import decode_configuration
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.store.types import Put, prefix_end
 from quorate.streams import offsets
-from quorate.streams.commands import Drop, Entry, decode_entry
+from quorate.streams.commands import Drop, Entry, Trim, decode_entry
 from quorate.streams.server.partition_log import PartitionLog, window
 from quorate.streams.server.segments import Segment, SegmentFiles
 from quorate.streams.server.shard import Shard
@@ -184,6 +184,12 @@ def _copy_in(
     for entry in entries:
         if entry.kind is EntryKind.NORMAL:
             shard.apply(decode_entry(entry.data))
+    for partition, kept in shard.logs.items():
+        # A node with a full disk deletes trimmed segments before its log says so.
+        segments, end = kept.stored.segments, shard.state(partition).end
+        first = segments[0].base if segments else kept.tail_start if kept.tail else end
+        if min(first, end) > shard.state(partition).start:
+            shard.apply(Entry(0, [Trim(partition, min(first, end))]))
     last = (entries[-1].term, entries[-1].index) if entries else (base.term, base.index)
     quorums = decode_configuration(configuration).quorums if configuration else ()
     yield Copy(node, SegmentFiles(node.ports.files, directory), shard, last, quorums)
@@ -223,7 +229,7 @@ def _take(survivors: Survivors, copies: Sequence[Copy], relative: str) -> Iterat
     if target is not None:
         files.sync_directory(directory)
         image = best.shard.machine.capture()
-        write_state(files, staged, encode_state(ShardState(Base(), image, partitions)))
+        write_state(files, staged, encode_state(ShardState(Base(), image, partitions), staged))
         files.sync_directory(staged.rpartition("/")[0])
 
 

@@ -9,16 +9,27 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorate.errors import DiskFull, SnapshotDamaged
+from quorate.errors import DiskFull, SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import ProposalFailed
 from quorate.runtime.tasks import TaskScope
-from quorate.streams.commands import Command, Entry, Written, decode_entry, encode_entry, size_of
+from quorate.streams.commands import (
+    Command,
+    Entry,
+    Upgrade,
+    Written,
+    decode_entry,
+    encode_entry,
+    size_of,
+)
+from quorate.streams.requests import SERVICE, VERSION
 from quorate.streams.server.backfill import Backfill
 from quorate.streams.server.machine import ShardMachine
 from quorate.streams.server.messages import AskRange
+from quorate.streams.server.segments import Segment
+from quorate.streams.server.state_file import STATE
 from quorate.streams.server.storage import ShardStorage
 from quorate.streams.topics import Partition
 
@@ -40,8 +51,10 @@ class ShardReplica:
     """A copy in `directory`. It has no threads and no files before `open`."""
 
     def __init__(
-        self, host: Host, directory: str, *, on_start: Callable[[ShardReplica], None]
+        self, host: Host, directory: str, name: str, *, on_start: Callable[[ShardReplica], None]
     ) -> None:
+        self.name = name
+        """That of its shard."""
         self._on_start = on_start
         self.storage: ShardStorage
         self.backfill: Backfill
@@ -56,6 +69,11 @@ class ShardReplica:
         self._directory = directory
         self._on_broken: Callable[[BaseException], None] = host.fail
         self._applied = 0
+        self._logged = 0
+        """The last entry that the log had at the start."""
+        self._reported: dict[int, str] = {}
+        """The damaged segments that the node's damage log has."""
+        self._is_installing = False
         self._outcomes: Sequence[Written] = ()
         self._queue: deque[tuple[Sequence[Command], int, Answer]] = deque()
         self._in_flight: deque[int] = deque()
@@ -73,12 +91,23 @@ class ShardReplica:
 
     @property
     def fault(self) -> str:
-        """Its first damaged segment, or ""."""
-        for partition, segment in self.storage.damaged():
-            return (
-                f"its copy of {partition} is damaged at the offsets {segment.base} to {segment.end}"
-            )
-        return ""
+        """Its first damaged segment, that it lacks batches of a snapshot, or ""."""
+        for each in self.storage.damaged():
+            return _damage_in(*each)
+        return "its copy is catching up" if self._is_installing else ""
+
+    def report_damage(self) -> None:
+        """Tell the node which segments are damaged now."""
+        # A file that is missing at the start may be trimmed by an entry that is not applied yet.
+        if self.log.applied_index < self._logged and self.log.entries_after(self._applied):
+            return
+        damage, found = self._host.damage, self.storage.damaged()
+        now = {e.number: _damage_in(partition, e) for partition, e in found if e.is_damaged}
+        for number, text in now.items():
+            damage.found(SERVICE, self.name, number, text)
+        for number in sorted(self._reported.keys() - now.keys()):
+            damage.healed(SERVICE, self.name, number)
+        self._reported = now
 
     async def open(self, founders: bytes) -> None:
         """Read the state file, or create it."""
@@ -86,8 +115,10 @@ class ShardReplica:
         self.storage = ShardStorage(host.ports, self._directory, host.tuning.segment_bytes)
         try:
             await self.storage.open(founders)
-        except BaseException:
+        except BaseException as error:
             self.storage.close()
+            if isinstance(error, StorageError) and not isinstance(error, DiskFull):
+                host.damage.found(SERVICE, self.name, STATE, str(error))
             raise
         self._applied = self.base.index
         # Answers to an earlier process must not be taken for those to this one.
@@ -97,12 +128,13 @@ class ShardReplica:
     def start(self, log: GroupLog, on_broken: Callable[[BaseException], None]) -> None:
         """Begin to serve."""
         self.log, self._on_broken = log, on_broken
+        self._logged = max((index for index, _ in log.entries_after(self._applied)), default=0)
         self._on_start(self)
 
     def apply(self, index: int, entry: bytes) -> None:
         """Apply a committed entry."""
         if index > self._applied:
-            self._applied = index
+            self._applied, self._is_installing = index, False
             self._outcomes = self.storage.shard.apply(decode_entry(entry))
 
     def update(self) -> None:
@@ -127,6 +159,8 @@ class ShardReplica:
         """Fetch all batches of a state, and only then take it: until then the copy has no say."""
         image, shard = await self._host.bulk.run(b"".join, parts), self.storage.shard
         machine = ShardMachine(image, lambda *_: None)
+        self._is_installing = True
+        self.report_damage()
         await self.backfill.catch_up(machine)
         if self._applied >= base.index:
             raise SnapshotDamaged("the log has overtaken the snapshot")
@@ -134,6 +168,7 @@ class ShardReplica:
         if self._applied < base.index:
             self._applied = base.index
             shard.restore(image)
+        self._is_installing = False
         for partition in [each for each in shard.logs if each not in shard.machine.partitions]:
             shard.drop(partition.topic_id)
 
@@ -182,6 +217,8 @@ class ShardReplica:
         self.queued_bytes -= size
         self._in_flight.append(size)
         commands = [command for each in taken for command in each[0]]
+        if not self.storage.shard.machine.is_upgraded and self.log.may_upgrade(SERVICE, VERSION):
+            commands.append(Upgrade())
         entry = encode_entry(Entry(self._host.ports.clock.wall() // 1_000_000, commands))
         self.log.propose(entry, partial(self._answer, [(len(e[0]), e[2]) for e in taken]))
         self._propose_soon()
@@ -206,8 +243,12 @@ class ShardReplica:
 
     async def repair(self) -> bool:
         """Replace damaged segments. Return False if some are left that a member may still have."""
+        self.report_damage()
+        if not self._reported and not self.storage.damaged():
+            return True
         with suppress(DiskFull):
             await self.backfill.repair(is_alone=len(self.log.members) == 1)
+        self.report_damage()
         damaged = {segment.number for _, segment in self.storage.damaged()}
         all_answer = all(map(self._host.peers.is_alive, self.log.members))
         return not damaged or (all_answer and damaged <= self.backfill.lost)
@@ -228,3 +269,7 @@ class ShardReplica:
     def _failed(self, _: str, error: BaseException) -> None:
         if not self.is_closed:
             self._on_broken(error)
+
+
+def _damage_in(partition: Partition, segment: Segment) -> str:
+    return f"its copy of {partition} is damaged at the offsets {segment.base} to {segment.end}"

@@ -182,7 +182,6 @@ class Shard:
 
     async def inspect(self, wanted: Sequence[tuple[Partition, int]]) -> list[PartitionInfo]:
         """Return the state of partitions, each with the first message from a time on."""
-        transactions = self.machine.open_transactions()
         onces: dict[Partition, list[bytes]] = {}
         for key, (partition, _, _) in self.machine.onces.items():
             onces.setdefault(partition, []).append(key)
@@ -197,7 +196,7 @@ class Shard:
             results.append(
                 PartitionInfo(
                     *(Code.OK, state.start, state.end, state.stable, self._size(partition), found),
-                    tuple(transactions.get(partition, ())),
+                    tuple(self.machine.open_transactions(partition)),
                     tuple(onces.get(partition, ())),
                     dict(state.cursors),
                 )

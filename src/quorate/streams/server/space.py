@@ -1,17 +1,21 @@
 """Stops producers before they fill a disk, so that everything else has space to go on.
 
-A node with little room tells the others. A leader takes no batches while one member has none.
+A node with little room tells the others. A full one is treated like a dead one: while the others
+are a majority with room, it does not lead and takes no entries. Without such a majority, the leader
+takes no batches.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+import math
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
+from quorate.protocol.quorum import quorum_size
 from quorate.streams.requests import SERVICE
 from quorate.streams.server.messages import SpaceLeft
 
@@ -48,8 +52,8 @@ class Space:
 
     def _tell(self, room: int) -> None:
         host = self._host
-        room = 0 if host.journal.is_short else room - self._unwritten()
-        if room < LOW_BYTES or self._room(host.node_id) is not None:
+        room = min(room, 0) if host.journal.is_short else room - self._unwritten()
+        if room < LOW_BYTES or self._room(host.node_id) < math.inf:
             for node in host.store.raft.configuration.identifiers:
                 if node != host.node_id and host.peers.version(node, SERVICE):
                     host.post(node, SpaceLeft(room))
@@ -63,27 +67,61 @@ class Space:
         else:
             self._notices.pop(node, None)
 
-    def _room(self, node: int) -> int | None:
+    def _room(self, node: int) -> float:
         until, room = self._notices.get(node, (0.0, 0))
-        return room if until and asyncio.get_running_loop().time() < until else None
+        return room if until and asyncio.get_running_loop().time() < until else math.inf
 
-    def why_full(self, nodes: Iterable[int]) -> str:
-        """Return why a shard on these nodes takes no messages, or ""."""
-        for node in nodes:
-            if (room := self._room(node)) is not None and room <= 0:
-                return (
-                    f"the disk of {self._host.address_of(node)} is too full for messages: delete "
-                    "a topic, shorten its retention, or free some space"
-                )
+    def is_full(self, node: int) -> bool:
+        """Return whether a node has no room for messages."""
+        return self._room(node) <= 0
+
+    def _must_wait(self, node: int) -> bool:
+        """Return whether a node has got all that it may get before its next notice."""
+        room = self._room(node)
+        return room <= 0 or self._spent.get(node, 0) > room / SHARE_OF_ROOM
+
+    def _roomiest(self, voters: Sequence[int]) -> list[int]:
+        """Return the majority with most room, or all that are up if they are fewer."""
+        alive = sorted(filter(self._host.peers.is_alive, voters), key=self._room, reverse=True)
+        return alive[: quorum_size(len(voters))]
+
+    def stand_in(self, voters: Sequence[int]) -> int:
+        """Return the voter with most room, if this node has to wait and a majority has more."""
+        own = self._host.node_id
+        if not self._must_wait(own):
+            return 0
+        others = [node for node in self._roomiest(voters) if self._room(node) > self._room(own)]
+        return others[0] if len(others) >= quorum_size(len(voters)) else 0
+
+    def why_full(self, voters: Sequence[int]) -> str:
+        """Return why a shard with these voters takes no messages, or ""."""
+        for node in filter(self.is_full, self._roomiest(voters) if self._notices else ()):
+            return (
+                f"the disk of {self._host.address_of(node)} is too full for messages: delete "
+                "a topic, shorten its retention, or free some space"
+            )
         return ""
 
-    def take(self, nodes: Iterable[int], size: int) -> Refusal | None:
-        """Count batches against the room of a shard's nodes, or return why they must wait."""
-        low = {node: room for node in nodes if (room := self._room(node)) is not None}
-        if reason := self.why_full(low):
+    def take(self, voters: Sequence[int], size: int) -> Refusal | None:
+        """As a leader, count batches against the room, or return why they must wait."""
+        if not self._notices:
+            return None
+        if reason := self.why_full(voters):
             return Refusal(RefusalCode.STORAGE, reason)
-        if any(self._spent.get(node, 0) > room // SHARE_OF_ROOM for node, room in low.items()):
+        needed = dict.fromkeys((self._host.node_id, *self._roomiest(voters)))
+        if any(map(self._must_wait, needed)):
             return SLOW_DOWN
-        for node in low:
-            self._spent[node] = self._spent.get(node, 0) + size
+        for node in needed:
+            self._spend(node, size)
         return None
+
+    def follows(self, voters: Sequence[int], size: int) -> bool:
+        """As a follower, count entries against the room, or return False to go without them."""
+        if self.stand_in(voters):
+            return False
+        self._spend(self._host.node_id, size)
+        return True
+
+    def _spend(self, node: int, size: int) -> None:
+        if node in self._notices:
+            self._spent[node] = self._spent.get(node, 0) + size

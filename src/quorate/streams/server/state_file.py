@@ -19,7 +19,10 @@ STATE: Final = "state"
 MAGIC: Final = b"QUORSHD\n"
 FORMAT: Final = 1
 BODY: Final = len(MAGIC) + 5
-"""After the magic come the format, and the checksum of the body."""
+"""After the magic come the format, and the checksum of the body.
+
+A later format has to include its number in the checksum: else it looks like a flipped bit.
+"""
 
 
 class ShardState(msgspec.Struct, array_like=True, frozen=True):
@@ -29,11 +32,13 @@ class ShardState(msgspec.Struct, array_like=True, frozen=True):
     image: bytes = b""
     partitions: list[tuple[Partition, Stored]] = []
     """The segments may be ahead of the machine."""
+    owner: str = ""
+    """The name of its directory, so that it is not taken for another shard's. It may be empty."""
 
 
-def encode_state(state: ShardState) -> bytes:
-    """Return the content of the file."""
-    body = msgspec.msgpack.encode(state)
+def encode_state(state: ShardState, directory: str) -> bytes:
+    """Return the content of the file for a directory."""
+    body = msgspec.msgpack.encode(msgspec.structs.replace(state, owner=_owner(directory)))
     checksum: int = google_crc32c.value(body)
     return MAGIC + bytes((FORMAT,)) + checksum.to_bytes(4, "little") + body
 
@@ -59,8 +64,17 @@ def read_state(files: Files, directory: str) -> ShardState | None:
         with closing(files.open(path)) as file:
             content = file.read(0, file.size())
     checksum, body = int.from_bytes(content[BODY - 4 : BODY], "little"), content[BODY:]
-    if not body or not content.startswith(MAGIC) or google_crc32c.value(body) != checksum:
-        raise SnapshotDamaged(f"{path} is damaged")
-    if content[len(MAGIC)] > FORMAT:
-        raise ConfigurationError(f"a newer release has written {path}: upgrade this node")
-    return msgspec.msgpack.decode(body, type=ShardState)
+    version = content[len(MAGIC) : len(MAGIC) + 1]
+    if body and content.startswith(MAGIC):
+        if version[0] == FORMAT and google_crc32c.value(body) == checksum:
+            state = msgspec.msgpack.decode(body, type=ShardState)
+            if state.owner not in ("", _owner(directory)):
+                raise SnapshotDamaged(f"{path} belongs to another shard")
+            return state
+        if version[0] > FORMAT and google_crc32c.value(version + body) == checksum:
+            raise ConfigurationError(f"a newer release has written {path}: upgrade this node")
+    raise SnapshotDamaged(f"{path} is damaged")
+
+
+def _owner(directory: str) -> str:
+    return directory.rpartition("/")[2]

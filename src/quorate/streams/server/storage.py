@@ -7,11 +7,10 @@ that another one replaces is deleted after the state file has stopped naming it.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from quorate.errors import FileDamaged, SnapshotDamaged, StorageFailed
+from quorate.errors import FileDamaged, SnapshotDamaged, StorageError, StorageFailed
 from quorate.hosting.groups.replica import Base
 from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import Ports
@@ -25,7 +24,6 @@ SEGMENT_SHARE_OF_LOG: Final = 16
 """A segment is not closed before it has this share of a segment of the log."""
 
 Result = TypeVar("Result")
-logger = logging.getLogger("quorate.streams")
 
 
 class Extension(NamedTuple):
@@ -45,6 +43,8 @@ class ShardStorage(SegmentReader):
         self.lock = asyncio.Lock()
         self.failures = 0
         """How many writes have failed since the state file was last written."""
+        self.trimmed: dict[Partition, int] = {}
+        """The first offsets that the leader has told a node which takes no entries."""
         self.segments = SegmentFiles(ports.files, directory)
         self._files = ports.files
         self._directory = directory
@@ -56,6 +56,9 @@ class ShardStorage(SegmentReader):
         self._next_number = 0
         self._named: set[int] = set()
         """The segments that the state file names, or may name."""
+        self._state_bytes = 0
+        self._unsaved_bytes = 0
+        """The size of the segments that `changed` has noted since the last `save`."""
 
     @property
     def size_bytes(self) -> int:
@@ -69,8 +72,12 @@ class ShardStorage(SegmentReader):
             (partition, segment)
             for partition, log in self.shard.logs.items()
             for segment in log.stored.segments
-            if segment.needs_repair and segment.end > self.shard.state(partition).start
+            if segment.needs_repair and segment.end > self._start_of(partition)
         ]
+
+    def _start_of(self, partition: Partition) -> int:
+        start = self.shard.state(partition).start
+        return max(start, self.trimmed.get(partition, 0)) if self.trimmed else start
 
     async def open(self, founders: bytes) -> None:
         """Read the state file, or create it. Raises StorageError and ConfigurationError."""
@@ -98,7 +105,7 @@ class ShardStorage(SegmentReader):
             if state is None or (founders and not state.base.configuration):
                 state = state or ShardState()
                 state = ShardState(Base(configuration=founders), state.image, state.partitions)
-                write_state(self._files, self._directory, encode_state(state))
+                write_state(self._files, self._directory, encode_state(state, self._directory))
             for each in (segment for _, stored in state.partitions for segment in stored.segments):
                 if found.get(each.number):
                     found[each.number] = self.segments.is_whole(each)
@@ -183,13 +190,39 @@ class ShardStorage(SegmentReader):
         """Write the state file, and delete the segments that it names no more. Hold `lock`."""
         stored = [(partition, log.stored) for partition, log in self.shard.logs.items()]
         named = {segment.number for _, each in stored for segment in each.segments}
-        content = encode_state(ShardState(self.base, self._image, stored))
+        content = encode_state(ShardState(self.base, self._image, stored), self._directory)
         self._named |= named
         await self._run(write_state, self._files, self._directory, content)
         unnamed, self._named = sorted(self._named - named), named
-        self.failures = 0
+        self.failures, self._state_bytes, self._unsaved_bytes = 0, len(content), 0
         if unnamed:
             await self._run(self.segments.remove, unnamed)
+
+    async def changed(self, segments: Sequence[Segment], size: int) -> None:
+        """Note that segments were replaced or extended, by work on `size` bytes. Hold `lock`.
+
+        The state file has all partitions, so it is written only once the work was as large.
+        Call `settle` when the work ends.
+        """
+        self._named.update(each.number for each in segments)
+        self._unsaved_bytes += size + 1
+        if self._unsaved_bytes > self._state_bytes:
+            await self.save()
+
+    async def settle(self) -> None:
+        """Save what `changed` has noted."""
+        if self._unsaved_bytes:
+            async with self.lock:
+                await self.save()
+
+    async def check_state(self) -> str:
+        """Read the state file. Return what is wrong with it, or ""."""
+        async with self.lock:
+            try:
+                found = await self._reader.run(read_state, self._files, self._directory)
+            except StorageError as error:
+                return str(error)
+        return "" if found is not None else f"{self._directory} has lost its file `state`"
 
     async def sweep(self) -> None:
         """Delete the segments that are trimmed, and those of deleted topics. It needs no space."""
@@ -199,7 +232,7 @@ class ShardStorage(SegmentReader):
     async def _sweep(self) -> None:
         gone: list[int] = []
         for partition, log in self.shard.logs.items():
-            segments, start = log.stored.segments, self.shard.state(partition).start
+            segments, start = log.stored.segments, self._start_of(partition)
             if segments and segments[0].end <= start:
                 gone += log.replace(0, max(e.end for e in segments if e.end <= start), ())
         for log in self.shard.dropped_logs:
@@ -234,11 +267,10 @@ class ShardStorage(SegmentReader):
         assert segment is not None
         try:
             return await self._reader.run(function, segment, offset, argument)
-        except FileDamaged as error:
+        except FileDamaged:
             now = log.segment_of(offset) if self.shard.logs.get(partition) is log else None
             if now is None or now.number != segment.number:
                 return None
             if not now.is_damaged:
-                logger.error("%s; it has %s", error, partition)  # noqa: TRY400  no trace helps
                 log.mark(now.base, now.end, is_damaged=True)
             raise
