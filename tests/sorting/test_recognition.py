@@ -16,7 +16,7 @@ from tests.cli.commands import here
 import quorate
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.sorting import Auto, Csv, Lines, check_sorted
-from quorate.sorting.formats import Format
+from quorate.sorting.formats import Format, OrderedLines
 
 ROWS = "name,amount\nZoe,9\nAdam,10\n"
 SORTED = "name,amount\nAdam,10\nZoe,9\n"
@@ -52,6 +52,13 @@ def test_text_in_the_encodings_of_windows_is_sorted_like_utf_8(
     path.write_bytes("b\r\na".encode(encoding))
     quorate.sort(path, output)
     assert output.read_bytes().removeprefix(b"\xef\xbb\xbf") == b"a\r\nb\r\n"
+
+
+@pytest.mark.parametrize("kind", [Auto(), OrderedLines()], ids=["lines", "with options"])
+def test_the_last_of_plain_lines_gets_no_carriage_return(tmp_path: Path, kind: Format) -> None:
+    (tmp_path / "in").write_bytes(b"b\r\nc\na")
+    quorate.sort(tmp_path / "in", tmp_path / "out", format=kind)
+    assert (tmp_path / "out").read_bytes() == b"a\nb\r\nc\n"
 
 
 def test_lines_in_utf_16_stay_whole_with_every_format(tmp_path: Path) -> None:

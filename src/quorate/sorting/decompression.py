@@ -53,9 +53,15 @@ def _recode(source: Any, encoding: str, file: Any, *, returns: bool) -> None:
     """Copy text as UTF-8 with newlines, and without a byte order mark."""
     # Bytes that are no text pass unchanged.
     decoder = codecs.getincrementaldecoder(encoding)("surrogateescape")
-    block = None
+    block, ending, last = None, "", "\n"
     while block != b"":
         block = source.read(BLOCK_BYTES)
         text = decoder.decode(block, final=not block)
         text = text.replace("\r", "\n") if returns else text
         file.write(text.encode(errors="surrogateescape"))
+        if not ending and (at := text.find("\n")) >= 0:
+            ending = "\r\n" if (last + text)[at] == "\r" else "\n"
+        last = text[-1:] or last
+    # Nothing shows later that this text is from Windows, whose last line ends like the first.
+    if last != "\n":
+        file.write(ending.encode())

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest
-from quorate.sorting.formats import Columns, Csv, Format, Keyed, Lines, Records, Text
+from quorate.sorting.formats import Columns, Csv, Format, Keyed, Lines, OrderedLines, Records, Text
 from quorate.sorting.header import heading_of
 from quorate.sorting.open_files import REMOTE, open_input, size_of_input
 from quorate.sorting.plan import Input, Plan, cost
@@ -54,7 +54,7 @@ def input_of(path: str, kind: Format) -> Input:
         size = size_of_input(path)
         if isinstance(kind, Text):
             heading = heading_of(path, kind)
-            ending = _missing_newline(path, heading, size, as_before=kind != Lines())
+            ending = _missing_newline(path, heading, size, kind)
         # Its name includes the version, so it needs no time.
         return Input(path, size - len(heading), 0, ending, len(heading))
     try:
@@ -65,22 +65,24 @@ def input_of(path: str, kind: Format) -> Input:
             raise InvalidRequest(f"{path} is not a regular file, and may never end")
         if isinstance(kind, Text):
             heading = heading_of(path, kind)
-            ending = _missing_newline(path, heading, status.st_size, as_before=kind != Lines())
+            ending = _missing_newline(path, heading, status.st_size, kind)
     except OSError as error:
         raise InvalidRequest(f"{path} can't be read: {error.strerror}") from error
     size = status.st_size - len(heading)
     return Input(os.path.realpath(path), size, status.st_mtime_ns, ending, len(heading))
 
 
-def _missing_newline(path: str, heading: bytes, size: int, *, as_before: bool) -> bytes:
+def _missing_newline(path: str, heading: bytes, size: int, kind: Format) -> bytes:
     """Return the newline that is missing after the last row of a file, if any.
 
-    It is the one of the first row, or always the same unless `as_before`.
+    It is that of the first row in a table, and after a byte order mark, which Windows writes. In
+    other lines, a carriage return is text.
     """
     if size == len(heading):
         return b""
+    is_plain = isinstance(kind, Lines | OrderedLines) and not heading
     with open_input(path) as file:
-        first = file.readline(BLOCK_BYTES) if as_before else b""
+        first = b"" if is_plain else file.readline(BLOCK_BYTES)
         file.seek(-1, os.SEEK_END)
         if file.read() == NEWLINE:
             return b""
