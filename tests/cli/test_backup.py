@@ -72,3 +72,14 @@ def test_the_saves_of_one_kind_say_what_they_leave_out(run: Callable[..., Done])
         done = run(*command)
         assert done.code == 0
         assert all(word in done.error for word in (*left_out, "quorate backup save"))
+
+
+def test_a_save_whose_keep_fails_exits_with_1(run: Callable[..., Done]) -> None:
+    assert run("backup", "save", "place").code == 0
+    (manifest,) = Path("place/backups").iterdir()
+    manifest.write_text('{"format": 99}')
+    assert run("backup", "save", "place").code == 0
+    done = run("backup", "save", "place", "--keep", "1")
+    assert (done.code, "--keep has failed" in done.error) == (1, True)
+    manifest.unlink()
+    assert run("backup", "save", "place", "--keep", "1").code == 0

@@ -45,6 +45,8 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
     """What can't be read from its place, as far as this was checked; at most 100."""
     warnings: tuple[str, ...] = ()
     """What went wrong in its save or restore, without harm to the data."""
+    keep_failed: bool = False
+    """Whether its save could not delete the backups beyond `keep`, or free their space."""
 
     @property
     def whole(self) -> bool:

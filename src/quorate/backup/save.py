@@ -71,6 +71,7 @@ class Save:
             await self._repository.collect_garbage()
         except StorageError as error:
             warnings.append(str(error))
+            info = replace(info, keep_failed=keep is not None)
         return replace(info, warnings=tuple(warnings))
 
     async def _series(self) -> str:

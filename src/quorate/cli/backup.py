@@ -43,7 +43,8 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "save",
         "save everything, while programs write",
-        about="If the cluster can't give some data, the rest is saved, and the exit code is 1.",
+        about="If the cluster can't give some data, the rest is saved, and the exit code is 1. "
+        "It is also 1 if --keep fails.",
         example="quorate backup save /backups/quorate --keep 14",
     )
     save.add_argument(
@@ -121,7 +122,9 @@ async def _save(backups: Backups, arguments: argparse.Namespace) -> int:
     _print_result(
         arguments, info, f"{state} {info.id}, with {decimal(info.new_bytes)} new", contents=True
     )
-    return 0 if info.whole else 1
+    if info.keep_failed:
+        print("--keep has failed: older backups still take their space", file=sys.stderr)
+    return 0 if info.whole and not info.keep_failed else 1
 
 
 async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
