@@ -6,9 +6,12 @@ made on purpose stays. It is an object if a client of S3 has put it, or while it
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
+from typing import Final
 
 import msgspec
 
@@ -24,6 +27,9 @@ from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import FOLDER, KEPT, META, OF_THE_ACL, TAGS, Notes
 from quorate.gateways.s3.versions import NULL, Version, Versions, with_notes
+
+AT_ONCE: Final = 32
+"""How many directories are removed at the same time."""
 
 
 def versions_of(tree: Tree, bucket: str, key: str) -> Versions:
@@ -125,15 +131,19 @@ async def remove_empty(tree: Tree, bucket: str, keys: Iterable[str]) -> None:
         path = (bucket, *key.split("/")[:-1])
         above.update(path[:length] for length in range(2, len(path) + 1))
     needed: set[Path] = set()
-    for path in sorted(above, key=len, reverse=True):
-        if path in needed:
-            continue
+
+    async def remove(path: Path) -> None:
         try:
             await tree.change(partial(_remove_if_implied, path), [path])
         except DirectoryNotEmpty:
             needed.update(path[:length] for length in range(len(path)))
         except QuorateError:
-            continue  # it is gone, or what stays is only an empty directory
+            pass  # it is gone, or what stays is only an empty directory
+
+    for _, level in groupby(sorted(above, key=lambda path: (-len(path), path)), len):
+        paths = [path for path in level if path not in needed]
+        for start in range(0, len(paths), AT_ONCE):
+            await asyncio.gather(*map(remove, paths[start : start + AT_ONCE]))
 
 
 async def _remove_if_implied(path: Path, stage: Stage) -> None:
