@@ -154,3 +154,27 @@ def test_dropping_a_top_directory_frees_all_that_belongs_to_it() -> None:
             assert await files.quota("docs") is None
 
     Cluster().run(test)
+
+
+@pytest.mark.parametrize("own", [False, True], ids=["cluster", "top directory"])
+def test_running_programs_and_open_files_follow_a_raised_number(own) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as program, cluster.client() as operator:
+            await program.files.write("docs/first", CONTENT)
+            long = bytes(range(256)) * 10_000
+            async with program.files.writer("docs/open") as writer:
+                await writer.write(long)
+                await asyncio.sleep(1)
+                await (
+                    operator.files.set_copies("docs", 3)
+                    if own
+                    else store_of(operator).set_copies(3)
+                )
+                await becomes(lambda: copies(operator, "docs/first"), 3)
+            assert await copies(operator, "docs/open") == 3
+            await program.files.write("docs/new", CONTENT)
+            cluster.nodes[0].kill()
+            assert await copies(operator, "docs/new") == 3
+            assert await operator.files.read("docs/open") == long
+
+    Cluster(copies=1).run(test)

@@ -21,7 +21,9 @@ from tests.files.clusters import (
 
 from quorate import AsyncClient
 from quorate.errors import MembershipRefused
-from quorate.files.server import scrubber
+from quorate.files.server.copies import Copies
+from quorate.files.server.scrubber import SAVE_SECONDS
+from quorate.hosting.scrub import START_SECONDS
 from quorate.protocol.raft.membership import Remove
 
 
@@ -67,30 +69,54 @@ def test_a_file_is_unavailable_only_if_all_of_its_own_copies_are_damaged() -> No
     Cluster().run(test)
 
 
-def test_the_scrubber_finds_damage_and_keeps_its_schedule_over_restarts(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(scrubber, "START_SECONDS", 5.0)
-    monkeypatch.setattr(scrubber, "INTERVAL_SECONDS", 70.0)
-
+@pytest.mark.parametrize("how", ["bit", "gone", "swapped"])
+def test_a_damaged_chunk_that_nobody_reads_is_reported_and_healed(how: str) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
             await client.files.write("docs/a", CONTENT)
             machine = cluster.nodes[0]
             (path,) = chunks_on(machine)
-            machine.files.flip(path, 7)
-            await asyncio.sleep(25)
+            await client.files.write("docs/b", CONTENT[::-1])
+            (other,) = set(chunks_on(machine)) - {path}
+            machine.kill()
+            if how == "bit":
+                machine.files.flip(path, 7)
+            elif how == "gone":
+                machine.files.remove(path)
+            else:
+                for source, target in ((path, "/data/x"), (other, path), ("/data/x", other)):
+                    machine.files.rename(source, target)
+            machine.start()
+            await asyncio.sleep(START_SECONDS + 10)
             assert machine.files.content(path) == CONTENT
-            first = await last_scrubs(client)
-            assert all(first)
-            for is_due in (False, False, True):
-                machine.kill()
-                machine.restart_later(0)
-                await asyncio.sleep(24)
-                assert (await last_scrubs(client) != first) == is_due
-            assert not set(first).intersection(await last_scrubs(client))
+            damage, count = machine.node.damage, 1 + (how == "swapped")
+            assert damage.found_total == damage.healed_total == {"files": count}
+            assert all(await last_scrubs(client))
 
     Cluster().run(test)
+
+
+def test_a_scrub_goes_on_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    verify, read = Copies.verify, []
+
+    async def slow(self, place, **options) -> bool:
+        await asyncio.sleep(SAVE_SECONDS)
+        read.append(place)
+        return await verify(self, place, **options)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for number in range(4):
+                await client.files.write(f"docs/{number}", b"small")
+            await asyncio.sleep(START_SECONDS + 3.5 * SAVE_SECONDS)
+            cluster.nodes[0].kill()
+            cluster.nodes[0].start()
+            await asyncio.sleep(START_SECONDS + 3 * SAVE_SECONDS)
+            assert all(await last_scrubs(client))
+            assert len(set(read)) == 4 >= len(read) - 1
+
+    monkeypatch.setattr(Copies, "verify", slow)
+    Cluster(1).run(test)
 
 
 def test_a_drained_node_holds_no_files() -> None:

@@ -20,7 +20,7 @@ def test_all_copies_stay_as_long_as_no_holders_are_known() -> None:
     cluster = Cluster(1, lambda: (), lambda _: True, unused, unused, lambda: (1, 2, 3), unused)
     extent = extent_of(b"f" * 12, 5, [(1, 2, 3)])
     service: Any = SimpleNamespace(store=SimpleNamespace(has=lambda *_: True))
-    repair = Repair(cluster, unused, unused, service, unused)
+    repair = Repair(cluster, unused, unused, service, unused, unused)
     assert asyncio.run(repair._repaired(extent, unused, 3)) == extent
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import cProfile
 import gc
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -60,11 +61,12 @@ def left_in(directory: Path) -> int:
 
 
 def _real_costs() -> dict[str, int]:
-    """Return what this process has used. SQLite, backups and sorts have real files."""
+    """Return what this process and its ended children have used. Some files are real."""
     io = Path("/proc/self/io")
     found = dict(line.split(": ") for line in io.read_text().splitlines()) if io.exists() else {}
     read, written = int(found.get("rchar", 0)), int(found.get("wchar", 0))
-    return {"cpu_ms": time.process_time_ns() // 1_000_000, "read": read, "written": written}
+    seconds = time.process_time() + os.times().children_user + os.times().children_system
+    return {"cpu_ms": round(seconds * 1000), "read": read, "written": written}
 
 
 def _count_simulated_bytes(patch: pytest.MonkeyPatch, costs: Counter[str]) -> None:

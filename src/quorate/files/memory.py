@@ -150,11 +150,12 @@ class LocalRouter(ChunkRouter):
             raise error_of(answer.refusal)
         return answer
 
-    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> None:
-        """Let the node write a piece. Raises its refusal."""
+    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> int:
+        """Let the node write a piece, and return 0. Raises its refusal."""
         await self.ask(
             node, lambda number: msgspec.structs.replace(make(number), data=memoryview(data))
         )
+        return 0
 
     def is_usable(self, node: int) -> bool:
         """Return True."""

@@ -11,6 +11,8 @@ import msgspec
 
 from quorate.kv.requests import Failed, encode
 
+SERVICE: Final = "files"
+"""Nodes that name it among their services know of numbers of copies other than three."""
 PIECE_BYTES: Final = 1024 * 1024
 """How much of a chunk a message has at most. It is a multiple of a block."""
 LOCATES: Final = 2
@@ -80,6 +82,8 @@ class ChunkWritten(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4
     """The node has the piece, and the whole chunk is on disk if it was the last one."""
 
     id: int
+    copies: int = 0
+    """The cluster's number of copies, which the writer may not know yet. 0: it is not told."""
 
 
 class ChunkBlocks(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=401):

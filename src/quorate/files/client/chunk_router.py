@@ -12,7 +12,14 @@ from typing import Any, Final, Protocol, TypeAlias
 from quorate.engines.cluster.node_link import WithData
 from quorate.engines.cluster.pool import AnyNode, NodePool, OneNode
 from quorate.errors import InvalidRequest, Unavailable
-from quorate.files.requests import FileAnswer, FileRequest, WriteChunk, encode_write
+from quorate.files.requests import (
+    SERVICE,
+    ChunkWritten,
+    FileAnswer,
+    FileRequest,
+    WriteChunk,
+    encode_write,
+)
 from quorate.kv.requests import AskMembers, AskRing, AskStatus
 from quorate.protocol.placement import PlacedNode, View, decode_view, partition_of
 
@@ -20,9 +27,6 @@ RING_SECONDS: Final = 30.0
 """How often a client asks where new chunks belong."""
 POLL_SECONDS: Final = 0.05
 """How often it asks a cluster that has no placement or members yet."""
-
-SERVICE: Final = "files"
-"""Nodes that name it among their services know of numbers of copies other than three."""
 
 Make: TypeAlias = Callable[[int], FileRequest]
 """Makes a request from its number."""
@@ -54,8 +58,11 @@ class ChunkRouter(Protocol):
         `until` is the deadline by the loop's clock, if several requests share one.
         """
 
-    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> None:
-        """Let a node write a piece. Raises the errors of `ask`."""
+    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> int:
+        """Let a node write a piece. Return the number of copies that it knows, or 0.
+
+        Raises the errors of `ask`.
+        """
 
     def is_usable(self, node: int) -> bool:
         """Return False if the node failed a moment ago."""
@@ -129,9 +136,13 @@ class NodeRouter(ChunkRouter):
         status: Any = await self._ask(node, AskStatus, until)
         return int(status.services.get(SERVICE, 0))
 
-    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> None:
-        """Let a node write a piece. Raises the errors of `ask`."""
-        await self._ask(node, lambda number: WithData(encode_write(make(number), data), data), 0.0)
+    async def write(self, node: int, make: Callable[[int], WriteChunk], data: bytes) -> int:
+        """Let a node write a piece. Return the number of copies that it knows, or 0."""
+        answer = await self._ask(node, lambda id_: WithData(encode_write(make(id_), data), data), 0)
+        assert isinstance(answer, ChunkWritten)
+        if answer.copies not in (0, self.copies):
+            self._view_until = 0.0
+        return answer.copies
 
     async def ask(self, node: int, make: Make, *, until: float = 0.0) -> FileAnswer:
         """Return a node's answer. Raises its refusal, and Unavailable if it can't be reached."""

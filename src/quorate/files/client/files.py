@@ -695,7 +695,10 @@ class Files:
         nonce = self._ports.randomness.bits(8 * NONCE_BYTES).to_bytes(NONCE_BYTES)
         permit = await self._writers.permit(path)
         copies = await self._tree.own_copies(path[:1]) if len(path) > 1 else 0
-        return Upload(extent_id(nonce, top_in(path)), self._router, permit, self._scope, copies)
+        upload = Upload(extent_id(nonce, top_in(path)), self._router, permit, self._scope, copies)
+        if len(path) > 1:
+            upload.own_copies = partial(self._tree.own_copies, path[:1])
+        return upload
 
     async def _copy_bytes(
         self, source: Path, target: str, expected: int | None, noted: Mapping[str, bytes] | None

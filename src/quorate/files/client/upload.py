@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
 from typing import Final
 from weakref import WeakSet
 
@@ -14,6 +14,7 @@ import msgspec
 from quorate.errors import DiskFull, PermissionDenied, QuorateError, Unavailable
 from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
+from quorate.files.client.download import Place, fetch
 from quorate.files.client.replay_buffer import ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
@@ -84,6 +85,10 @@ class Upload:
         self, file: bytes, router: ChunkRouter, permit: Permit, scope: TaskScope, copies: int = 0
     ) -> None:
         self._copies = copies
+        self._told = 0
+        """The highest number of copies that a node has named for the cluster."""
+        self.own_copies: Callable[[], Awaitable[int]] | None = None
+        """Returns `copies` as it is now."""
         self.file = file
         self.permit = permit
         permit.uploads.add(self)
@@ -128,7 +133,42 @@ class Upload:
         await self._wait_for_disks(0)
         if not self.size:
             return ()
-        return (extent_of(self.file, self.size, [tuple(each.holders) for each in self._chunks]),)
+        # The number of copies may have been raised since the first piece, and the health says so.
+        if self.own_copies is not None:
+            self._copies = await self.own_copies()
+        for chunk in self._chunks:
+            if len(chunk.holders) <= self._wanted // 2:
+                await self._widen(chunk)
+        return (self._extent(),)
+
+    @property
+    def _wanted(self) -> int:
+        return self._copies or max(self._router.copies, self._told)
+
+    def _extent(self) -> Extent:
+        return extent_of(self.file, self.size, [tuple(each.holders) for each in self._chunks])
+
+    async def _widen(self, chunk: _Chunk) -> None:
+        """Give a stored chunk to more nodes, if a majority of its copies needs that now."""
+        nodes, wanted = await self._nodes_for(chunk.number)
+        if len(chunk.holders) > wanted // 2:
+            return
+        others = [node for node in nodes if node not in chunk.holders]
+        more, count = _Chunk(chunk.number, chunk.pieces), wanted - len(chunk.holders)
+        more.holders, spares = dict.fromkeys(others[:count]), tuple(others[count:])
+        enough, first = wanted // 2 + 1, chunk.number * CHUNK_BYTES
+        more.enough = enough - len(chunk.holders)
+        offset, size = 0, min(CHUNK_BYTES, self.size - first)
+        whole = Place(self._extent(), first, first + size)
+        async with aclosing(fetch(self._router, [whole])) as pieces:
+            async for piece in pieces:
+                ends = offset + len(piece) == size
+                await self._send_piece(more, offset, bytes(piece), spares, ends=ends)
+                offset, spares = offset + len(piece), ()
+        if len(holders := chunk.holders | more.holders) < enough:
+            more.holders, more.enough = holders, enough
+            raise self._error(more)
+        chunk.holders = holders
 
     def release(self) -> None:
         """Note that the file needs its permit no more: it was published, or never will be.
@@ -229,7 +269,7 @@ class Upload:
     async def _nodes_for(self, chunk: int) -> tuple[tuple[int, ...], int]:
         """Return all nodes in the order in which they get a chunk, and how many should."""
         nodes = await self._router.nodes_for(self.file, chunk)
-        return nodes, min(self._copies or self._router.copies, len(nodes))
+        return nodes, min(self._wanted, len(nodes))
 
     async def _send_piece(
         self, chunk: _Chunk, offset: int, data: bytes, spares: tuple[int, ...], *, ends: bool
@@ -243,7 +283,8 @@ class Upload:
         async def send(node: int) -> None:
             self._nodes[node] = None
             try:
-                await self._router.write(node, make, data)
+                told = await self._router.write(node, make, data)
+                self._told = max(self._told, told)
             except QuorateError as error:
                 # The others go on. A new copy is made later.
                 self._trouble = error

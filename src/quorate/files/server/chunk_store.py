@@ -106,6 +106,7 @@ class ChunkStore(abc.ABC):
         """The keys of the chunks that have to be copied from another node."""
         self.used_bytes = 0
         """The size of all chunks that the table lists."""
+        self._chunk_count = 0
 
     @property
     def is_writable(self) -> bool:
@@ -152,13 +153,15 @@ class ChunkStore(abc.ABC):
         added: dict[bytes, int] = {}
         for file, chunk, row in rows:
             key, noted = _key(file, chunk), row
-            added[key] = row.size if self._table.get(key) is None else 0
+            if self._table.get(key) is None:
+                added[key] = row.size
             if row.data is not None:
                 changes.append((_data_key(key), row.data))
                 noted = msgspec.structs.replace(row, data=b"")
             changes.append((key, _encode(noted)))
         self._table.write(changes)
         self.used_bytes += sum(added.values())
+        self._chunk_count += len(added)
         self._damaged.difference_update([_key(file, chunk) for file, chunk, _ in rows])
 
     def read(self, file: bytes, chunk: int, offset: int, size: int) -> tuple[bytes, bytes] | None:
@@ -178,7 +181,9 @@ class ChunkStore(abc.ABC):
         sums = row.sums[first * _SUM_BYTES : last * _SUM_BYTES]
         if row.data is not None:
             data = self._table.get(_data_key(key))
-            return None if data is None else (data[offset:end], sums)
+            if data is None:
+                raise StorageFailed(f"the table lacks the bytes of {_name_of(key)}")
+            return data[offset:end], sums
         return self._read(file, chunk, offset, end - offset), sums
 
     def has(self, file: bytes, chunk: int) -> bool:
@@ -200,6 +205,10 @@ class ChunkStore(abc.ABC):
     def mark_intact(self, file: bytes, chunk: int) -> None:
         """Count a chunk again that was read without an error after all."""
         self._damaged.discard(_key(file, chunk))
+
+    def is_damaged(self, file: bytes, chunk: int) -> bool:
+        """Return whether a chunk was found damaged. This does not block."""
+        return _key(file, chunk) in self._damaged
 
     def damaged(self) -> list[tuple[bytes, int]]:
         """Return the chunks that were found damaged, in order."""
@@ -224,6 +233,11 @@ class ChunkStore(abc.ABC):
         self._table.write([(key, None) for key in gone])
         self._damaged.difference_update(gone)
         self.used_bytes -= sum(_decode(encoded).size for _, encoded in rows)
+        self._chunk_count -= len(rows)
+
+    def totals(self) -> tuple[int, int]:
+        """Return the size and the number of the chunks that are on disk."""
+        return self.used_bytes, self._chunk_count
 
     def stored(self, after: tuple[bytes, int] | None = None) -> Iterator[Stored]:
         """Return all chunks that are on disk, in order, or those after one."""
@@ -308,12 +322,18 @@ class DiskChunks(ChunkStore):
             # The chunks of a disk that fails just now are absent, like those of a failed one.
             with suppress(OSError):
                 found |= names_in(directory)
-        absent, used = set(), 0
+        absent, used, count = set(), 0, 0
         for key, row in self._rows():
-            used += row.size
+            used, count = used + row.size, count + 1
             if row.data is None and _name_of(key) not in found:
                 absent.add(key)
-        self._absent, self.used_bytes = absent, used
+        self._absent, self.used_bytes, self._chunk_count = absent, used, count
+
+    def totals(self) -> tuple[int, int]:
+        """Return the size and the number of the chunks that are on disk."""
+        rows = filter(None, map(self._table.get, self._absent.copy()))
+        absent = [_decode(each).size for each in rows]
+        return self.used_bytes - sum(absent), self._chunk_count - len(absent)
 
     def _names(self, directory: str) -> set[str]:
         folders = (f"{directory}/{number:02x}" for number in range(FOLDERS))
@@ -322,6 +342,11 @@ class DiskChunks(ChunkStore):
     def has(self, file: bytes, chunk: int) -> bool:
         """Return whether this node has a chunk."""
         return _key(file, chunk) not in self._absent and super().has(file, chunk)
+
+    def is_damaged(self, file: bytes, chunk: int) -> bool:
+        """Return whether a chunk was found damaged, or is gone though all disks work."""
+        is_gone = _key(file, chunk) in self._absent and not self.failed
+        return is_gone or super().is_damaged(file, chunk)
 
     def add(self, rows: Sequence[tuple[bytes, int, Row]]) -> None:
         """Note chunks whose bytes are on disk. Raises DiskFull and StorageFailed."""

@@ -14,6 +14,7 @@ from quorate.files.messages import AskPiece, FileMessage, Piece, TakeChunk, Take
 from quorate.files.requests import PIECE_BYTES
 from quorate.files.server.chunk_store import Claim
 from quorate.files.server.service import FileService, Place
+from quorate.hosting.scrub import paced
 from quorate.runtime.tasks import TaskScope, result_of
 
 PIECE_SECONDS: Final = 3.0
@@ -75,21 +76,17 @@ class Copies:
             del self._verified[next(iter(self._verified))]
         return True
 
-    async def verify(self, place: Place, *, pause: float = 0.0) -> bool:
-        """Read this node's copy, and return whether it is whole and good. Damage is reported.
-
-        After each piece it rests for `pause` times as long as that took.
-        """
-        loop, offset = asyncio.get_running_loop(), 0
+    async def verify(self, place: Place, *, slowly: bool = False) -> bool:
+        """Read this node's copy, and return whether it is whole and good. Damage is reported."""
+        offset = 0
         while True:
-            begun = loop.time()
-            found, error = await result_of(partial(self._read, place, offset))
+            reading = result_of(partial(self._read, place, offset))
+            found, error = await (paced(reading) if slowly else reading)
             if error is not None or (found is not None and not are_right(*found)):
                 self._service.on_damage(place)
                 return False
             if found is None:
                 return False
-            await asyncio.sleep((loop.time() - begun) * pause)
             if len(found[0]) < PIECE_BYTES:
                 return True
             offset += PIECE_BYTES

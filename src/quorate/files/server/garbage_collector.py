@@ -9,6 +9,7 @@ long as a client holds it or a backup runs, unless a disk is full.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from itertools import groupby, islice, takewhile
 from operator import attrgetter
@@ -43,6 +44,10 @@ RECOUNT_SECONDS: Final = 24 * 3600.0
 """How often the store's leader corrects the counts of directories with quotas."""
 SLICE: Final = 1_000
 """How many entries are read in one turn of the event loop."""
+OLD_SLICE: Final = 50
+"""The same for old versions, each of which may be in another block on the disk."""
+DROP_SLICE: Final = 500
+"""How many files are deleted at a time. New small files wait for that."""
 
 
 class GarbageCollector:
@@ -75,6 +80,8 @@ class GarbageCollector:
         """The revision up to which all changes were looked at; -1 before the first sweep."""
         self._waiting: dict[bytes, float] = {}
         """Files that are deleted soon, and when, by the loop's clock. The first come first."""
+        self._doomed: dict[bytes, None] = {}
+        """Files that are deleted next."""
         self._holds: dict[bytes, float] = {}
         """The files that clients have open, and until when. The first end first."""
         self._all_held_until = 0.0
@@ -108,8 +115,15 @@ class GarbageCollector:
         self._holds.pop(file, None)
         self._holds[file] = asyncio.get_running_loop().time() + GRACE_SECONDS
 
-    def _drop(self, files: list[bytes]) -> None:
-        """Delete chunks. Those that a client may have open wait for another grace period."""
+    async def _drop_some(self) -> None:
+        """Delete some doomed chunks, unless a repair has asked for them again.
+
+        Those that a client may have open wait for another grace period.
+        """
+        files = list(islice(self._doomed, DROP_SLICE))
+        for file in files:
+            del self._doomed[file]
+        files = [file for file in files if file not in self._service.unpublished]
         now = asyncio.get_running_loop().time()
         for file, _ in list(takewhile(lambda each: each[1] <= now, self._holds.items())):
             del self._holds[file]
@@ -119,6 +133,7 @@ class GarbageCollector:
                     self._waiting.setdefault(file, now + GRACE_SECONDS)
             files = [file for file in files if file not in self._waiting]
         self._service.drop(files)
+        await self._service.written()
 
     def _is_held(self) -> bool:
         """Return whether a backup may still read files that were deleted since its moment."""
@@ -143,22 +158,26 @@ class GarbageCollector:
                 took = loop.time() - begun
                 self._pause = max(SWEEP_PAUSE * took, SWEEP_SECONDS_MIN)
                 self._short_pause = max(SHORT_SWEEP_PAUSE * took, SHORT_GRACE_SECONDS)
-            self._follow()
+            if not await self._follow():
+                continue
             if not self._is_held():
-                self._drop_replaced()
-                self._drop_abandoned()
+                self._doom_replaced()
+                self._doom_abandoned()
+            if self._doomed:
+                await self._drop_some()
             if self._suspects and self.is_short_of_space():
                 self._sweep_within(self._short_pause)
             await self._empty_trash()
             if loop.time() - self._recounted_at >= RECOUNT_SECONDS:
                 self._recounted_at = loop.time()
-                if steps := await corrections(self._machine()):
-                    await self._commit(steps)
-            await asyncio.sleep(POLL_SECONDS)
+                for correction in await corrections(self._machine()):
+                    await self._commit([correction])
+            await asyncio.sleep(0 if self._doomed else POLL_SECONDS)
 
     async def _empty_trash(self) -> None:
         while steps := next_step(self._machine(), self._now_ms()):
-            if not await self._commit(steps):
+            # The collection has to keep up, or it misses changes and sweeps.
+            if not await self._commit(steps) or not await self._follow():
                 return
 
     async def _sweep(self) -> None:
@@ -176,53 +195,62 @@ class GarbageCollector:
             await self._sweep()
             return
         # What was renamed meanwhile may have been missed at its old and its new place.
-        while changes := history.changes(seen + 1, SLICE):
+        while seen < history.revision and (changes := history.changes(seen + 1, SLICE)):
             for change in changes:
                 needed.update(self._extents_of(change))
             seen = changes[-1].mod_revision
+            await asyncio.sleep(0)
         del pin
-        # `_follow` may not see what was published before the end of this sweep.
-        self._keep(needed)
         suspects, self._suspects = self._suspects, {}
-        self._drop_suspects([file for file in suspects if file not in needed])
-        if self._has_missed():
-            self._seen = machine.revision
-        else:
-            self._follow()
+        # Later changes wait: what they publish is not in `needed`, and `_follow` has to keep it.
+        if not await self._follow(until=seen):
+            self._seen = seen
+        # `_follow` may not have seen what was published before the end of this sweep.
+        for files in (self._waiting, self._doomed, self._service.unpublished):
+            self._keep(needed.intersection(files))
+        self._doom_suspects([file for file in suspects if file not in needed])
+        await self._claim_others(needed)
+
+    async def _claim_others(self, needed: set[bytes]) -> None:
+        """Let the chunks that no name needs stay only as long as their claims."""
+        decided = self._waiting, self._doomed, self._suspects
         for count, stored in enumerate(self._service.store.stored(), 1):
             # What is known to have lost its name need not wait for the end of its permit.
-            is_known = any(stored.file in each for each in (needed, self._waiting, self._suspects))
+            is_known = any(stored.file in each for each in (needed, *decided))
             if not is_known and not self._is_unknown(stored.claim):
                 self._service.unpublished.setdefault(stored.file, stored.claim)
             if not count % SLICE:
                 await asyncio.sleep(0)
 
-    def _follow(self) -> None:
-        """Look at the changes since the last time."""
-        history = self._machine().history
-        gone: dict[bytes, None] = {}
-        while changes := history.changes(self._seen + 1, SLICE):
+    async def _follow(self, until: float = math.inf) -> bool:
+        """Look at the changes up to a revision, or up to now. Return False if some are gone."""
+        while not self._has_missed():
+            history = self._machine().history
+            changes = history.changes(self._seen + 1, SLICE)
+            changes = [each for each in changes if each.mod_revision <= until]
+            if not changes:
+                return True
             entries = [change for change in changes if change.key.startswith(ENTRIES)]
+            befores = iter(await _replaced_by(history, entries))
+            due = asyncio.get_running_loop().time() + GRACE_SECONDS
             for _, step in groupby(entries, attrgetter("mod_revision")):
                 together = list(step)
-                for change in together:
-                    before = history.at(change.key, change.mod_revision - 1)
-                    gone |= dict.fromkeys(self._replaced(before))
+                for before in islice(befores, len(together)):
+                    for file in self._replaced(before):
+                        self._waiting.setdefault(file, due)
                 for change in together:
                     # It may have got another name in the same step.
-                    files = self._extents_of(change)
-                    self._keep(files)
-                    for file in files:
-                        gone.pop(file, None)
+                    self._keep(self._extents_of(change))
             self._seen = changes[-1].mod_revision
-        due = asyncio.get_running_loop().time() + GRACE_SECONDS
-        for file in gone:
-            self._waiting.setdefault(file, due)
+            if len(changes) >= SLICE:
+                await asyncio.sleep(0)
+        return False
 
     def _keep(self, files: Iterable[bytes]) -> None:
         """Note that names have these bytes."""
         for file in files:
             self._waiting.pop(file, None)
+            self._doomed.pop(file, None)
             self._service.unpublished.pop(file, None)
 
     def _replaced(self, version: KeyValue | None) -> tuple[bytes, ...]:
@@ -244,28 +272,24 @@ class GarbageCollector:
         due = asyncio.get_running_loop().time() + seconds
         self._sweep_at = min(self._sweep_at or due, due)
 
-    def _drop_suspects(self, files: list[bytes]) -> None:
+    def _doom_suspects(self, files: list[bytes]) -> None:
         """Delete what a sweep has found no name for, or leave it to one after the backup."""
         if self._is_held():
             for file in files:
                 self._suspect(file, SWEEP_SECONDS)
         else:
-            self._drop_unclaimed(files)
+            self._doomed |= dict.fromkeys(files)
 
-    def _drop_unclaimed(self, files: Iterable[bytes]) -> None:
-        """Delete chunks, unless a repair has asked for them again."""
-        self._drop([file for file in files if file not in self._service.unpublished])
-
-    def _drop_replaced(self) -> None:
+    def _doom_replaced(self) -> None:
         now = asyncio.get_running_loop().time()
         if self.is_short_of_space():
             now += GRACE_SECONDS - SHORT_GRACE_SECONDS
         due = [file for file, _ in takewhile(lambda each: each[1] <= now, self._waiting.items())]
         for file in due:
             del self._waiting[file]
-        self._drop_unclaimed(due)
+        self._doomed |= dict.fromkeys(due)
 
-    def _drop_abandoned(self) -> None:
+    def _doom_abandoned(self) -> None:
         """Delete what no name can get any more."""
         unpublished = self._service.unpublished
         ended = [file for file, claim in unpublished.items() if self._has_ended(claim)]
@@ -273,7 +297,7 @@ class GarbageCollector:
             if unpublished.pop(file).entry:
                 # The entry has changed since the copy was asked for, but may well list this node.
                 self._suspect(file, min(self._pause, SWEEP_SECONDS))
-        self._drop([file for file in ended if file not in self._suspects])
+        self._doomed |= {file: None for file in ended if file not in self._suspects}
 
     def _is_unknown(self, claim: Claim) -> bool:
         return any(first <= claim.birth <= last for first, last in self._lost_revisions)
@@ -309,6 +333,21 @@ async def all_entries(history: History) -> AsyncIterator[list[KeyValue]]:
         yield found
         place = found[-1].key + b"\0"
         await asyncio.sleep(0)
+
+
+async def _replaced_by(history: History, changes: Sequence[KeyValue]) -> list[KeyValue | None]:
+    """Return the version that each change has replaced. Between slices, others get as much time."""
+    now, pin = asyncio.get_running_loop().time, history.pin()
+    found: list[KeyValue | None] = []
+    begun, looked_up = now(), 0
+    for change in changes:
+        found.append(None if change.version == 1 else history.replaced_by([change])[0])
+        looked_up += change.version != 1
+        if looked_up >= OLD_SLICE:
+            await asyncio.sleep(now() - begun)
+            begun, looked_up = now(), 0
+    del pin
+    return found
 
 
 def _is_shared(version: KeyValue) -> bool:

@@ -19,6 +19,7 @@ from quorate.files.messages import FILE_MESSAGES, FileMessage, Piece, ReplaceEnt
 from quorate.files.requests import (
     FILE_REQUESTS,
     LOCATES,
+    SERVICE,
     ChunkBlocks,
     ChunkRequest,
     FilePath,
@@ -34,7 +35,7 @@ from quorate.files.server.copies import Copies
 from quorate.files.server.departures import Departures
 from quorate.files.server.disks import Disk, directories_of, failed_directories
 from quorate.files.server.garbage_collector import GarbageCollector, entry_in
-from quorate.files.server.health import NEW_FILES, ReplicaCount, chunk_name, for_new_files, label
+from quorate.files.server.health import NEW_FILES, ReplicaCount, chunk_name, for_new_files
 from quorate.files.server.inventory import Inventory
 from quorate.files.server.recovery import CHUNKS, FILES, TABLE, recover_files
 from quorate.files.server.repair import Cluster, Repair
@@ -71,7 +72,7 @@ logger: logging.Logger = logging.getLogger("quorate.files")
 class Files(Service):
     """The files of one node."""
 
-    name = "files"
+    name = SERVICE
     unit = "files"
     version = LOCATES
     requests: ClassVar[Mapping[type, str]] = {
@@ -206,9 +207,9 @@ class Files(Service):
             )
         lost = self._repair.lost if self._repair is not None else {}
         listed = islice(lost.items(), LOST_MAX)
-        groups = map(self._inventory.group_of, islice(lost, LOST_MAX, None))
-        tops = dict.fromkeys(group.top for group in groups if group is not None)
-        lacking = dict.fromkeys(map(label, tops), f"it lacks copies of {len(lost)} files")
+        tops = self._repair.lost_in.values() if self._repair is not None else ()
+        fault = f"it lacks copies of {len(lost)} files"
+        lacking = dict.fromkeys(islice(tops, LOST_MAX, None), fault)
         return ServiceStatus(
             self._store.used_bytes,
             unusable=lacking | self._refusal(),
@@ -255,6 +256,13 @@ class Files(Service):
             self._departures = self._begin_departures()
         return self._departures.removal_blocker(node, self._counted)
 
+    async def scrub(self) -> None:
+        """Read all chunks. After an error of the disk, it goes on where it was."""
+        if self._opening is not None:
+            await ended(self._opening)
+        if self._scrubber is not None and (task := self._supervise(self._scrubber.scrub, "scrub")):
+            await ended(task)
+
     def received(self, sender: int, message: FileMessage) -> None:
         """Process a message of another node. The first one may open the storage."""
         if isinstance(message, ReplaceEntry):
@@ -280,7 +288,9 @@ class Files(Service):
         if self._service is not None and not any(disk.hangs for disk in self._disks):
             self._service.close()
 
-    def _supervise(self, work: Callable[[], Awaitable[None]], name: str) -> None:
+    def _supervise(
+        self, work: Callable[[], Awaitable[None]], name: str
+    ) -> asyncio.Task[None] | None:
         """Run background work. It starts again after a disk's error; others stop the node."""
 
         async def run() -> None:
@@ -292,8 +302,13 @@ class Files(Service):
                 await asyncio.sleep(RETRY_SECONDS)
                 self._recheck()
 
-        if not self._closed:
-            self._tasks.append(self._scope.spawn(run(), name))
+        if self._closed:
+            return None
+        self._tasks = [
+            *(each for each in self._tasks if not each.done()),
+            self._scope.spawn(run(), name),
+        ]
+        return self._tasks[-1]
 
     def _recheck(self) -> None:
         """Compare this node's chunks with the files again, in both directions."""
@@ -415,6 +430,7 @@ class Files(Service):
                 )
             self._store, self._service = store, FileService(store, self._ports.background)
             self._service.on_damage = self._damaged
+            self._service.copies = lambda: self.host.replication.copies
             self._service.shrink()
             self._begin_copies(self._service)
             self._supervise(self._follow_disks, "files-disks")
@@ -431,7 +447,7 @@ class Files(Service):
     def _begin_copies(self, service: FileService) -> None:
         self._copies = Copies(service, self.host.post, self._scope)
         self._scrubber = Scrubber(service, self._copies, self._now_ms)
-        self._supervise(self._scrubber.run, "files-scrub")
+        self._supervise(self._scrubber.run, "files-progress")
         early, self._early = self._early, []
         for sender, message in early:
             self._copies.received(sender, message)
@@ -453,7 +469,9 @@ class Files(Service):
             lost_revisions=self.host.lost_revisions,
         )
         self._garbage.is_short_of_space = self._is_short_of_space
-        self._repair = Repair(self._cluster, self._machine, self._inventory, service, self._copies)
+        self._repair = Repair(
+            self._cluster, self._machine, self._inventory, service, self._copies, self.host.damage
+        )
         self._supervise(self._garbage.run, "files-garbage")
         self._supervise(self._repair.scan, "files-scan")
         self._supervise(self._repair.run, "files-repair")

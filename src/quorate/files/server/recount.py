@@ -42,9 +42,8 @@ async def corrections(machine: KeyValueMachine) -> list[Operation]:
     history, revision = machine.history, machine.revision
     pin = history.pin()
     entries_in = _entries_at(history, revision)
-    inside = content_of(ROOT)
     steps: list[Operation] = []
-    for top in list(history.versions_at(inside.start, inside.end, revision)):
+    async for top in _versions_in(history, ROOT, revision):
         entry = decode_entry(top.value)
         if limits_in(entry) is not None:
             keys = count_keys(entry.id)
@@ -81,12 +80,19 @@ def _correction(history: History, top: KeyValue, missing: Usage) -> Commit:
 
 def _entries_at(history: History, revision: int) -> EntriesIn:
     async def entries_in(directory: bytes) -> AsyncGenerator[Entry, None]:
-        inside = content_of(directory)
-        start = inside.start
-        while found := list(islice(history.versions_at(start, inside.end, revision), SLICE)):
-            for version in found:
-                yield decode_entry(version.value)
-            start = found[-1].key + b"\0"
-            await asyncio.sleep(0)
+        async for version in _versions_in(history, directory, revision):
+            yield decode_entry(version.value)
 
     return entries_in
+
+
+async def _versions_in(
+    history: History, directory: bytes, revision: int
+) -> AsyncGenerator[KeyValue, None]:
+    inside = content_of(directory)
+    start = inside.start
+    while found := list(islice(history.versions_at(start, inside.end, revision), SLICE)):
+        for version in found:
+            yield version
+        start = found[-1].key + b"\0"
+        await asyncio.sleep(0)

@@ -20,11 +20,14 @@ import msgspec
 from quorate.errors import StorageError
 from quorate.files.entries import Entry, Extent, encode_entry, extent_of
 from quorate.files.messages import ReplaceEntry
+from quorate.files.requests import SERVICE
 from quorate.files.server.chunk_store import Claim
 from quorate.files.server.copies import Copies
 from quorate.files.server.garbage_collector import SLICE, all_entries, entry_in
+from quorate.files.server.health import label
 from quorate.files.server.inventory import Inventory, Replicas
 from quorate.files.server.service import FileService, Place
+from quorate.hosting.damage import DamageLog
 from quorate.kv.machine import KeyValueMachine
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.placement.choice import choose
@@ -66,9 +69,15 @@ class Repair:
         inventory: Inventory,
         service: FileService,
         copies: Copies,
+        damage: DamageLog,
     ) -> None:
         self.lost: dict[bytes, list[Place]] = {}
         """The chunks that this node should have and does not, by the key of their file."""
+        self.lost_in: dict[bytes, str] = {}
+        """The top directory of each of these files."""
+        self.scans = 0
+        """How often all files were compared with this node's chunks."""
+        self._damage = damage
         self._cluster = cluster
         self._machine = machine
         self._inventory = inventory
@@ -92,6 +101,7 @@ class Repair:
                     for version in found:
                         if self._inventory.group_of(version.key) is not None:
                             self._note(version.key, entry_in(version))
+                self.scans += 1
             await asyncio.sleep(POLL_SECONDS)
 
     async def run(self) -> None:
@@ -107,10 +117,19 @@ class Repair:
             await asyncio.sleep(POLL_SECONDS)
 
     def _note(self, key: bytes, entry: Entry | None) -> None:
-        if entry is not None and (places := [place for place, _ in self._missing(entry)]):
-            self.lost[key] = places
-        else:
-            self.lost.pop(key, None)
+        group, before = self._inventory.group_of(key), self.lost_in.get(key)
+        places = [place for place, _ in self._missing(entry)] if entry and group else []
+        top = label(group.top) if group and places else None
+        damaged = [place for place in places if self._service.store.is_damaged(*place)]
+        if before is not None and (before != top or not damaged):
+            self._damage.healed(SERVICE, before, key)
+        if top is not None:
+            self.lost[key], self.lost_in[key] = places, top
+            for file, chunk in damaged[:1]:
+                text = f"its copy of the chunk {file.hex()}-{chunk} is damaged, or gone"
+                self._damage.found(SERVICE, top, key, text)
+        elif before is not None:
+            del self.lost[key], self.lost_in[key]
 
     def _missing(self, entry: Entry) -> Iterator[tuple[Place, Sequence[int]]]:
         """Iterate over the chunks that this node should have and does not, and who has them."""
@@ -162,7 +181,7 @@ class Repair:
         entry = None if version is None else entry_in(version)
         group = self._inventory.group_of(key)
         if version is None or entry is None or group is None:
-            self.lost.pop(key, None)
+            self._note(key, None)
             return
         for place, holders in list(self._missing(entry)):
             await self._fetch(place, holders, version)

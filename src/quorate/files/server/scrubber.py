@@ -1,6 +1,6 @@
-"""Reads all chunks of a node once a week, to find damage before the other copies have some, too.
+"""Reads all chunks of a node, to find damage before the other copies have some, too.
 
-Its schedule, its progress and what it has found are in the node's table, and survive restarts.
+Its progress and what it has found are in the node's table, and survive restarts.
 """
 
 from __future__ import annotations
@@ -16,13 +16,8 @@ from quorate.errors import StorageError
 from quorate.files.server.copies import Copies
 from quorate.files.server.service import FileService, Place
 
-INTERVAL_SECONDS: Final = 7 * 24 * 3600.0
-START_SECONDS: Final = 60.0
-"""How long a node that has started leaves its disks to others."""
-POLL_SECONDS: Final = 10.0
-"""How often the schedule is checked, and the progress is saved."""
-PAUSE: Final = 4
-"""After each piece, the scrubber rests for this many times as long as it took to read it."""
+SAVE_SECONDS: Final = 10.0
+"""How often the progress and the damage are saved."""
 DAMAGED_MAX: Final = 10_000
 NOTE: Final = b"scrub"
 
@@ -56,29 +51,18 @@ class Scrubber:
         self._after = self._saved.after
 
     async def run(self) -> None:
-        """Scrub whenever it is due."""
+        """Look again at the damage that was known before the start, and keep saving."""
         for place in self._saved.damaged:
             await self._copies.verify(place)
-        loop = asyncio.get_running_loop()
-        start = loop.time() + START_SECONDS
         while True:
-            age = (self._now_ms() - self.finished_ms) / 1_000
-            # A last scrub far in the future means that the clock was wrong.
-            is_due = self._after or not self.finished_ms or abs(age) >= INTERVAL_SECONDS
-            if is_due and loop.time() >= start:
-                await self._scrub()
             await self._save()
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(SAVE_SECONDS)
 
-    async def _scrub(self) -> None:
-        loop = asyncio.get_running_loop()
-        save_at = loop.time() + POLL_SECONDS
+    async def scrub(self) -> None:
+        """Read all chunks, or those that an interrupted scrub has left. Raises StorageError."""
         for stored in self._service.store.stored(self._after):
-            await self._copies.verify((stored.file, stored.chunk), pause=PAUSE)
+            await self._copies.verify((stored.file, stored.chunk), slowly=True)
             self._after = stored.file, stored.chunk
-            if loop.time() >= save_at:
-                await self._save()
-                save_at = loop.time() + POLL_SECONDS
         self._after, self.finished_ms = None, self._now_ms()
 
     async def _save(self) -> None:

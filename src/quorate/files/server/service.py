@@ -76,6 +76,8 @@ class FileService:
         """Called with the id of bytes that a client has open."""
         self.on_damage: Callable[[Place], None] = lambda _: None
         """Called when a copy on this node turns out to be damaged, or can't be read."""
+        self.copies: Callable[[], int] = int
+        """Returns the cluster's number of copies, which writers are told."""
         self._pieces = new_thread("quorate-files-write")
         self._syncs = [new_thread("quorate-files-sync") for _ in range(SYNC_THREADS)]
         self._table = new_thread("quorate-files-table")
@@ -128,6 +130,10 @@ class FileService:
     async def set_note(self, name: bytes, value: bytes) -> None:
         """Save a note of this node in the table. Raises StorageError."""
         await self._table.run(self.store.set_note, name, value)
+
+    async def written(self) -> None:
+        """Wait until the table has all changes that were begun, also those of `drop`."""
+        await self._table.run(bool)
 
     async def rescan(self) -> None:
         """Find out which chunks the working disks have. No chunk is added or dropped meanwhile."""
@@ -228,14 +234,13 @@ class FileService:
             request.data,
             request.sums,
             Claim(request.permit, request.birth),
-            partial(_answer, request.id, tell),
+            partial(_answer, request.id, tell, copies=self.copies()),
             ends=request.ends,
         )
 
     def _describe(self, request: DescribeDisk, tell: Tell) -> None:
         def describe() -> DiskState:
-            sizes = [stored.size for stored in self.store.stored()]
-            return DiskState(request.id, *self.store.space(), sum(sizes), len(sizes))
+            return DiskState(request.id, *self.store.space(), *self.store.totals())
 
         def done(state: DiskState, error: BaseException | None) -> None:
             if error is None:
@@ -273,9 +278,9 @@ class FileService:
         self.read((request.file, request.chunk), request.offset, request.size, done)
 
 
-def _answer(request: int, tell: Tell, error: BaseException | None) -> None:
+def _answer(request: int, tell: Tell, error: BaseException | None, copies: int = 0) -> None:
     if error is None:
-        tell(ChunkWritten(request))
+        tell(ChunkWritten(request, copies))
     elif isinstance(error, QuorateError):
         tell(Failed(request, refusal_of(error)))
     else:
