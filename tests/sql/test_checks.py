@@ -1,4 +1,4 @@
-"""A copy equals the leader's, or is kept and replaced. The database stays available."""
+"""A copy equals most others, or is kept and replaced. The database stays available."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ import quorate
 from quorate.errors import InvalidRequest, OutcomeUnknown, StorageFailed, Unavailable
 from quorate.hosting.groups.replica import GroupLog
 from quorate.sql.client.database import Database
+from quorate.sql.entry import Digest
 from quorate.sql.server import comparison, group_replica
+from quorate.sql.server.checksums import connect
 from quorate.sql.server.hosted import Databases
 
 ROWS = [("apples", 10), ("pears", 3)]
@@ -46,8 +48,7 @@ async def meddle(cluster: Cluster, database: Database, followers: int, statement
     pairs = zip(cluster.nodes, copies_of(cluster), strict=True)
     chosen = [(node.address, path) for node, path in pairs if node.address != leader][:followers]
     for _, path in chosen:
-        with closing(apsw.Connection(str(path))) as file:
-            file.execute(statement)
+        change(path, statement)
     return [address for address, _ in chosen]
 
 
@@ -60,23 +61,76 @@ async def kept_rows(cluster: Cluster, client: quorate.AsyncClient) -> list[list[
     return [rows_of(re.findall(r" as (\S+);", each)[0]) for each in notes]
 
 
-@pytest.mark.parametrize("followers", [1, 2])
-def test_a_check_finds_replaces_and_keeps_the_copies_that_differ(followers: int) -> None:
+def change(path: Path, statement: str) -> None:
+    """Change a copy as a fault of its node's memory would: its checksums fit afterwards."""
+    with closing(connect(str(path))) as file:
+        file.execute(statement)
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_equal_copies_outvote_one_which_is_replaced_and_kept(*, leads: bool) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
             database = await stock(client)
             assert [each.is_equal for each in await database.check()] == [True] * 3
-            changed = await meddle(
-                cluster, database, followers, "UPDATE stock SET number = 3.0 WHERE number = 3"
-            )
-            differing = [each for each in await database.check() if not each.is_equal]
-            assert sorted(each.node for each in differing) == sorted(changed)
-            assert all("'stock'" in each.finding for each in differing)
-            assert (
-                await kept_rows(cluster, client) == [[("apples", 10), ("pears", 3.0)]] * followers
-            )
+            leader = (await database.about()).leader
+            pairs = zip(cluster.nodes, copies_of(cluster), strict=True)
+            node, path = next(each for each in pairs if (each[0].address == leader) == leads)
+            change(path, "UPDATE stock SET number = 3.0 WHERE number = 3")
+            (differing,) = [each for each in await database.check() if not each.is_equal]
+            assert differing.node == node.address
+            assert "'stock'" in differing.finding
+            assert repr(await kept_rows(cluster, client)) == "[[('apples', 10), ('pears', 3.0)]]"
             assert [each.is_equal for each in await database.check()] == [True] * 3
-            assert list(map(rows_of, copies_of(cluster))) == [ROWS] * 3
+            assert repr(list(map(rows_of, copies_of(cluster)))) == repr([ROWS] * 3)
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 0), (3, 1)])
+def test_without_a_majority_of_equal_copies_none_is_replaced_and_the_health_says_so(
+    size: int, down: int, tmp_path: Path
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async def is_reported() -> bool:
+            problems = (await cluster.store(client).health()).problems
+            return any("no majority of them is equal" in each.text for each in problems)
+
+        async with cluster.client() as client:
+            database = await stock(client)
+            await database.save(tmp_path / "saved.db")
+            for number, path in enumerate(copies_of(cluster)):
+                change(path, f"UPDATE stock SET number = {number}")
+            before = list(map(rows_of, copies_of(cluster)))
+            for node in cluster.nodes[:down]:
+                node.kill()
+            findings = [each.finding for each in await database.check()]
+            assert sum("none is replaced" in each for each in findings) == size - down
+            for node in cluster.nodes:
+                node.kill()
+                node.start()
+            await asyncio.sleep(60)
+            assert await is_reported()
+            assert list(map(rows_of, copies_of(cluster))) == before
+            await database.load(tmp_path / "saved.db", replace=True)
+            await cluster.replicated(client)
+
+    Cluster(size).run(test)
+
+
+def test_the_digest_of_an_earlier_release_replaces_no_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    def own_digest(self: comparison.Comparison) -> Digest | None:
+        return None if self._own is None else Digest(self._index, self._own)
+
+    monkeypatch.setattr(comparison.Comparison, "_tally", own_digest)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await stock(client)
+            await meddle(cluster, database, 2, "DELETE FROM stock")
+            assert sum(each.is_equal for each in await database.check()) == 1
+            await asyncio.sleep(30)
+            assert sorted(map(rows_of, copies_of(cluster))) == [[], [], ROWS]
 
     Cluster().run(test)
 

@@ -1,20 +1,27 @@
-"""A damaged copy is never saved. Good ones replace it, and the last one stays."""
+"""Damage is never served, copied or saved. Good copies replace it, and the last one stays."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from random import Random
 
 import apsw
 import pytest
-from tests.conformance.cluster import Cluster
+from tests.conformance.cluster import Cluster, until
+from tests.seeds import rest_in_soak
 from tests.sql.test_drawn_files import content, copies_of
 from tests.sql.test_replacing import holders
 
+from quorate import AsyncClient
 from quorate.errors import StatementFailed, Unavailable
 from quorate.simulation.cluster import SimulatedNode
+from quorate.sql.client.database import Database
 from quorate.sql.plain_file import find_damage
+from quorate.sql.server.checksums import SEAL, SUMS
+from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
 
 
@@ -60,10 +67,7 @@ def test_a_good_copy_is_saved_and_replaces_the_damaged_ones(
                 assert content(tmp_path / "saved.db") == content(original)
             await asyncio.sleep(30)
             assert not (await cluster.store(client).health()).problems
-            # A copy that nobody has asked for is not checked.
-            intact = [not find_damage(str(each), indexes=True) for each in copies_of(cluster)]
-            assert len(intact) == 3
-            assert sum(intact) > 3 - count
+            assert [find_damage(str(each), indexes=True) for each in copies_of(cluster)] == [""] * 3
             if way == "backup":
                 await backups.restore_database("shop", replace=True)
                 await database.save(tmp_path / "saved.db")
@@ -96,3 +100,162 @@ def test_without_a_good_copy_nothing_is_saved_and_the_last_one_stays(
             await database.save(tmp_path / "saved.db")
 
     Cluster(size).run(test)
+
+
+PAGE = 4096
+ROWS = [(number, f"EUR {number:04}" * 20) for number in range(100)]
+Harm = Callable[[Path, Random], None]
+
+
+def flip(path: Path, offset: int, bit: int = 0) -> None:
+    with path.open("r+b") as file:
+        file.seek(offset)
+        (byte,) = file.read(1)
+        file.seek(offset)
+        file.write(bytes([byte ^ 1 << bit]))
+
+
+def flip_in(suffix: str, end: int | None = None) -> Harm:
+    def harm(path: Path, rng: Random) -> None:
+        path = Path(f"{path}{suffix}")
+        flip(path, rng.randrange(end or path.stat().st_size), rng.randrange(8))
+
+    return harm
+
+
+def flip_value(path: Path, _: Random) -> None:
+    flip(path, path.read_bytes().index(b"EUR 0050") + 4)
+
+
+def misplace_page(path: Path, _: Random) -> None:
+    content = bytearray(path.read_bytes())
+    one, other = (content.index(each) // PAGE * PAGE for each in (b"EUR 0020", b"EUR 0080"))
+    content[one : one + PAGE] = content[other : other + PAGE]
+    path.write_bytes(content)
+
+
+def cut(path: Path, _: Random) -> None:
+    path.write_bytes(path.read_bytes()[:-PAGE])
+
+
+HARMS: dict[str, Harm] = {
+    "value": flip_value,
+    "misplaced page": misplace_page,
+    "cut": cut,
+    "header": flip_in("", 100),
+    "anywhere": flip_in(""),
+    "checksums": flip_in(SUMS),
+    "position": flip_in("-base"),
+}
+
+
+def copy_on(node: SimulatedNode) -> DatabaseReplica:
+    (copy,) = node.node.service(Databases).all.hosted.values()
+    return copy.replica
+
+
+async def accounts(client: AsyncClient) -> Database:
+    database = client.database("bank")
+    await database.execute("CREATE TABLE account(id INTEGER PRIMARY KEY, balance)")
+    await database.executemany("INSERT INTO account VALUES (?, ?)", ROWS)
+    return database
+
+
+async def rows_in(database: Database) -> list[tuple[object, ...]]:
+    return list(map(tuple, await database.execute("SELECT * FROM account")))
+
+
+async def scrub(node: SimulatedNode) -> None:
+    task = node.process.start(node.node.service(Databases).scrub())
+    while not task.done():  # noqa: ASYNC110  it runs in another process
+        await asyncio.sleep(0.1)
+    task.result()
+
+
+async def assert_healed(cluster: Cluster, client: AsyncClient, node: SimulatedNode) -> None:
+    log = node.node.service(Databases).host.damage
+
+    async def is_healed() -> bool:
+        return bool(log.healed_total["databases"]) and not log.report()
+
+    await until(is_healed)
+    assert not (await cluster.replicated(client)).notes
+    assert [each.is_equal for each in await client.database("bank").check()] == [True] * 3
+
+
+@pytest.mark.parametrize("seed", rest_in_soak(range(10), 1))
+@pytest.mark.parametrize("harm", HARMS)
+def test_a_leader_with_damage_serves_none_of_it_and_gets_another_copy(harm: str, seed: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            await asyncio.sleep(30)
+            leader = (await holders(cluster, database))[0]
+            assert copy_on(leader).service is None, "all is in the file"
+            HARMS[harm](Path(copy_on(leader).path), Random(seed))
+            assert await rows_in(database) == ROWS
+            await scrub(leader)
+            await assert_healed(cluster, client, leader)
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize("harm", ["value", "cut", "header", "checksums", "position"])
+def test_a_scrub_finds_damage_in_a_copy_that_nobody_uses(harm: str) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            await asyncio.sleep(30)
+            follower = (await holders(cluster, database))[1]
+            await scrub(follower)
+            assert copy_on(follower).service is None, "a scrub wakes no intact copy"
+            HARMS[harm](Path(copy_on(follower).path), Random(1))
+            await scrub(follower)
+            await assert_healed(cluster, client, follower)
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize("way", ["statement", "transaction", "stream"])
+def test_a_damaged_page_in_the_log_of_sqlite_reaches_no_client_and_no_other_copy(way: str) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            leader = (await holders(cluster, database))[0]
+            await asyncio.sleep(0.1)
+            flip_value(Path(f"{copy_on(leader).path}-wal"), Random())
+            copy_on(leader).service._writer._shared.sqlite.release_memory()
+            double = "UPDATE account SET balance = balance || balance"
+            if way == "stream":
+                assert [tuple(e) async for e in database.stream("SELECT * FROM account")] == ROWS
+            if way == "transaction":
+                await database.run(lambda transaction: transaction.execute(double))
+            else:
+                await database.execute(double)
+            await assert_healed(cluster, client, leader)
+            assert await rows_in(database) == [(key, text * 2) for key, text in ROWS]
+
+    Cluster().run(test)
+
+
+def test_a_file_that_an_earlier_release_has_written_gains_checksums() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            await asyncio.sleep(30)
+            for node, path in zip(cluster.nodes, copies_of(cluster), strict=True):
+                path.with_name(SEAL).unlink()
+                with closing(apsw.Connection(str(path))) as file:
+                    file.execute("DELETE FROM account WHERE id = 0")
+                node.kill()
+                node.start()
+            assert await rows_in(database) == ROWS[1:]
+            await asyncio.sleep(30)
+            logs = [node.node.service(Databases).host.damage for node in cluster.nodes]
+            assert not any(log.found_total for log in logs)
+            leader = (await holders(cluster, database))[0]
+            flip_value(Path(copy_on(leader).path), Random())
+            assert await rows_in(database) == ROWS[1:]
+            await assert_healed(cluster, client, leader)
+
+    Cluster().run(test)

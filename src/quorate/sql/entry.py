@@ -194,10 +194,14 @@ class Check(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=15):
 
 
 class Digest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
-    """The leader's result of the `Check` in the entry `index`, by table; "" is the schema."""
+    """What most copies had at the `Check` in the entry `index`, by table; "" is the schema."""
 
     index: int
     tables: dict[str, bytes]
+    has_majority: bool = False
+    """Whether a majority of the voters had it. Earlier releases sent the leader's own."""
+    dispute: str = ""
+    """Without a majority: where the copies that took part differ, if they do."""
 
 
 Part: TypeAlias = Effect | Prepared | Decided | Chunk | Spooled | Check | Digest

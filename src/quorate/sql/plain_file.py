@@ -15,6 +15,7 @@ import apsw
 
 from quorate.errors import InvalidRequest
 from quorate.sql.names import quoted
+from quorate.sql.server.checksums import connect
 from quorate.sql.server.functions import add_functions
 
 STATEMENT_ERRORS: Final = (
@@ -76,7 +77,7 @@ def damaged(title: str, finding: str) -> InvalidRequest:
 
 @contextmanager
 def _opened(path: str) -> Iterator[apsw.Connection]:
-    with closing(apsw.Connection(path, flags=apsw.SQLITE_OPEN_READONLY)) as file:
+    with closing(connect(path, apsw.SQLITE_OPEN_READONLY)) as file:
         add_functions(file)
         yield file
 

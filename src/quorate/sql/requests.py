@@ -21,6 +21,9 @@ LOADS: Final = 2
 CHECKS: Final = 3
 """The version that has the current format of entries, and compares copies."""
 
+VOTES: Final = 4
+"""The version in which equal copies outvote the others in a comparison."""
+
 ANY_GROUP: Final = -1
 
 CORRUPT: Final = 11

@@ -24,7 +24,7 @@ class CopyCheck:
     node: str
     """The node's address."""
     is_equal: bool
-    """Whether the copy is intact, and has exactly the leader's content."""
+    """Whether the copy is intact, and has exactly the content of most copies."""
     finding: str = ""
     """Why not, or why it was not compared."""
 
@@ -55,7 +55,7 @@ async def check_copies(router: SqlRouter, name: str) -> list[CopyCheck]:
 async def _results(
     router: SqlRouter, name: str, nodes: tuple[str, ...], index: int
 ) -> dict[str, CopyChecked | None]:
-    """Ask until all nodes have a result, or none is left that could give the leader's digest."""
+    """Ask until all nodes have a result, or none is left that could give the result."""
     answers: dict[str, CopyChecked | None] = {}
     pause, open_nodes = PAUSE_SECONDS[0], list(nodes)
     leaderless = 0.0

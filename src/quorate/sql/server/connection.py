@@ -30,6 +30,7 @@ from quorate.sql.server import rowids
 from quorate.sql.server.allowed_functions import ALLOWED
 from quorate.sql.server.capture import Capture, StateCapture
 from quorate.sql.server.changeset_capture import ChangesetCapture
+from quorate.sql.server.checksums import connect
 from quorate.sql.server.functions import add_functions
 from quorate.sql.server.rules import OUTDATED, STATE_TABLE, Kind, Rules
 from quorate.sql.server.tables import OWN, RELOAD_SCHEMA, Layouts
@@ -114,7 +115,7 @@ class UserConnection:
     """
 
     def __init__(self, path: str, *, foreign_keys: bool) -> None:
-        self.sqlite = apsw.Connection(path, flags=apsw.SQLITE_OPEN_READWRITE)
+        self.sqlite = connect(path)
         if path == EMPTY:
             create_own_tables(self.sqlite)
         self.sqlite.pragma("foreign_keys", foreign_keys)

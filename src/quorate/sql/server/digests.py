@@ -8,6 +8,7 @@ from typing import Final
 import apsw
 
 from quorate.sql.server.capture import HEADER
+from quorate.sql.server.checksums import connect
 from quorate.sql.server.functions import add_functions
 from quorate.sql.server.rules import STATE_TABLE
 from quorate.sql.server.schema_diff import read_schema, tables_of
@@ -20,7 +21,7 @@ DIGEST_BYTES: Final = 16
 
 def pin(path: str) -> apsw.Connection:
     """Return a connection that goes on seeing the current state of a file. Raises apsw.Error."""
-    connection = apsw.Connection(path, flags=apsw.SQLITE_OPEN_READONLY)
+    connection = connect(path, apsw.SQLITE_OPEN_READONLY)
     try:
         add_functions(connection)
         ask(connection, f"BEGIN; {RELOAD_SCHEMA}")

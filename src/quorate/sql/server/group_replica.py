@@ -9,22 +9,31 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import apsw
 
-from quorate.errors import DiskFull, QuorateError, SnapshotDamaged, StorageFailed
+from quorate.errors import (
+    ConfigurationError,
+    DiskFull,
+    QuorateError,
+    SnapshotDamaged,
+    StorageFailed,
+)
 from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.replica import Base, GroupLog, Result
 from quorate.hosting.host import Host
+from quorate.hosting.scrub import paced
 from quorate.sql.entry import Check
-from quorate.sql.requests import CHECKS
+from quorate.sql.requests import CHECKS, VOTES
 from quorate.sql.server import comparison
 from quorate.sql.server.checked_copy import CopyDamaged
+from quorate.sql.server.checksums import SUMS, add_checksums, has_checksums, share
 from quorate.sql.server.kept_copies import keep, kept_path
+from quorate.sql.server.messages import Vote
 from quorate.sql.server.replica import (
     Replica,
     Sync,
@@ -36,10 +45,10 @@ from quorate.sql.server.replica import (
     write_base,
     write_parts,
 )
-from quorate.sql.server.service import DatabaseService
+from quorate.sql.server.service import DatabaseService, disputed
 from quorate.sql.server.spool import UNFINISHED
 from quorate.sql.server.uploads import SEED
-from quorate.sql.server.write_queue import MILLISECOND, SERVICE
+from quorate.sql.server.write_queue import MILLISECOND, SERVICE, ignore
 
 EXPORT: Final = "copy"
 """The name of the file that is being exported."""
@@ -57,16 +66,45 @@ _PASSING: Final = (apsw.CantOpenError, apsw.IOError, apsw.BusyError, OSError)
 logger = logging.getLogger("quorate.groups")
 
 
+class Reports(Protocol):
+    """Who learns what is wrong with a copy."""
+
+    def note_difference(self, replica: DatabaseReplica) -> None:
+        """Note that a copy differs from the others."""
+
+    def note_damage(self, replica: DatabaseReplica, text: str) -> None:
+        """Note what is damaged in a copy, or with "" that nothing is any more."""
+
+
+class _Voters(comparison.Voters):
+    def __init__(self, host: Host, log: GroupLog) -> None:
+        self._host = host
+        self._log = log
+
+    @property
+    def own(self) -> int:
+        return self._host.node_id
+
+    @property
+    def all(self) -> Sequence[int]:
+        return self._log.voters
+
+    def is_alive(self, node: int) -> bool:
+        return self._host.peers.is_alive(node)
+
+    def send(self, index: int, digests: comparison.Digests | None) -> None:
+        leader = self._log.leader
+        if leader and (self._host.peers.version(leader, SERVICE) or 0) >= VOTES:
+            self._host.post(leader, Vote(self._log.group, index, digests))
+
+
 class DatabaseReplica:
-    """One node's copy of a database in `directory`. See `hosting.groups.replica.Replica`.
+    """One node's copy of a database in `directory`. See `hosting.groups.replica.Replica`."""
 
-    `on_difference` gets the copy when it is found to differ from the leader's.
-    """
-
-    def __init__(
-        self, host: Host, directory: str, on_difference: Callable[[DatabaseReplica], None]
-    ) -> None:
-        self._on_difference = on_difference
+    def __init__(self, host: Host, directory: str, reports: Reports) -> None:
+        self._reports = reports
+        self.group = int(Path(directory).name.partition("-")[0])
+        self._has_checksums = False
         self._is_kept = False
         """Whether the copy differs, and may be replaced."""
         self._is_open = False
@@ -110,7 +148,7 @@ class DatabaseReplica:
 
     @property
     def differs(self) -> bool:
-        """Whether it is known not to be the leader's."""
+        """Whether it is known not to be like the others."""
         return bool(self.service and self.service.difference)
 
     @property
@@ -123,12 +161,20 @@ class DatabaseReplica:
         """Why this copy is no good one although it serves, or ""."""
         service = self.service
         if service is None:
-            return self.wake_error
-        if service.difference:
-            return f"it differs from the leader's copy {service.difference}"
-        if service.finding:
+            return self.wake_error or self._damage
+        if service.is_damaged and not self._damage:
+            return "its file is damaged, and is being checked"
+        return self._damage
+
+    @property
+    def _damage(self) -> str:
+        service = self.service
+        if service and service.finding:
             return f"its file is damaged: {service.finding}"
-        return "its file is damaged, and is being checked" if service.is_damaged else ""
+        if service and service.difference:
+            return f"it differs {service.difference}"
+        dispute = service.dispute if service else self._file.state.dispute
+        return disputed(dispute) if dispute else ""
 
     @property
     def wants_replacement(self) -> bool:
@@ -151,15 +197,58 @@ class DatabaseReplica:
 
     async def open(self, founders: bytes) -> None:
         """Read the state of the newest file, or create the first one."""
-        self._file = await self._host.bulk.run(self._open_file, founders)
+        try:
+            self._file = await self._host.bulk.run(self._open_file, founders)
+        except (QuorateError, OSError) as error:
+            self._report_failure(error)
+            raise
 
     def start(self, log: GroupLog, on_broken: Callable[[BaseException], None]) -> None:
         """Begin to serve statements."""
         self._log, self._on_broken = log, on_broken
         self._is_open, self._is_kept = True, False
         self._tick_later()
+        self._report()
         if Path(kept_path(self.path)).exists() and not log.is_alone and (service := self.wake()):
-            service.set_aside("as a check has found")
+            service.set_aside("from the others, as a check has found")
+
+    async def scrub(self) -> None:
+        """Read all that the copy has stored, in `paced` pieces. A sleeping one sleeps on."""
+        file, bulk = self._file, self._host.bulk
+        if self.service is None and file.has_log:
+            self.wake()  # only SQLite knows which pages a log of an earlier process replaces
+        try:
+            finding = await paced(bulk.run(file.verify_rest)) or await self._scrub_pages(file.path)
+        except (apsw.CorruptError, FileNotFoundError) as error:
+            finding = str(error)
+        except (apsw.Error, OSError) as error:
+            logger.warning("a database can't be scrubbed now: %s", error)
+            return
+        if not self._is_open or file.path != self.path:
+            return  # it was replaced or deleted meanwhile
+        if finding and (service := self.wake()):
+            service.found_damage(finding)
+        elif self.service is not None and self.service.has_bad_pages and self._log.is_alone:
+            self.service.found_intact()  # writes may have replaced the damaged pages
+            self._report()
+
+    async def _scrub_pages(self, path: str) -> str:
+        if not self._has_checksums:
+            return ""
+        bulk, file = self._host.bulk, share(path)
+        try:
+            if self._log.is_alone:
+                file.finding = ""
+            if await bulk.run(file.repair_sums):
+                self._reports.note_damage(self, f"the checksums in {path}{SUMS} are damaged")
+                self._report()
+            for piece in file.pieces():
+                if file.finding or not self._is_open:
+                    break
+                await paced(bulk.run(piece))
+            return file.finding
+        finally:
+            bulk.start(ignore, file.release)  # after a piece that a cancelled scrub has left
 
     def wake(self) -> DatabaseService | None:
         """Return the service, or None if the file can't be opened now."""
@@ -222,6 +311,7 @@ class DatabaseReplica:
         await host.bulk.run(_write_file, path, base, parts, sync)
         file = await host.bulk.run(self._file_at, path)
         await host.bulk.run(file.close)
+        await host.bulk.run(self._add_checksums, path)
         self._sleep()
         self._file, self._missed = file, []
         self.start(self._log, self._on_broken)
@@ -261,9 +351,10 @@ class DatabaseReplica:
                 file,
                 self._log,
                 host.ports,
-                on_broken=self._on_broken,
-                on_damage=self._log.report_damage,
+                on_broken=self._break,
+                on_damage=self._is_damaged,
                 on_difference=self._differs,
+                voters=_Voters(host, self._log),
             )
             undo.pop_all()
         self._file = file
@@ -282,7 +373,24 @@ class DatabaseReplica:
     def _give_up(self, error: Exception) -> None:
         if self._is_open:
             self._is_open = False
-            asyncio.get_running_loop().call_soon(self._on_broken, error)
+            asyncio.get_running_loop().call_soon(self._break, error)
+
+    def _break(self, error: BaseException) -> None:
+        self._report_failure(error)
+        self._on_broken(error)
+
+    def _report_failure(self, error: BaseException) -> None:
+        if not isinstance(error, DiskFull | ConfigurationError):
+            self._reports.note_damage(self, str(error))
+
+    def _is_damaged(self) -> None:
+        self._report()
+        self._log.report_damage()
+
+    def _report(self) -> None:
+        # A new copy that waits for its content has healed nothing yet.
+        if self._is_open and self.base.configuration:
+            self._reports.note_damage(self, self._damage)
 
     def _sleep(self) -> None:
         service, self.service = self.service, None
@@ -300,6 +408,9 @@ class DatabaseReplica:
         self._tick_later()
         self._quiet_ticks += 1
         log, service = self._log, self.service
+        if service is not None:
+            service.notice_damage()
+            self._report()
         may_upgrade = not self._file.is_upgraded and log.may_upgrade(SERVICE, CHECKS)
         if service is not None and not Path(self.path).exists():
             self._give_up(StorageFailed(f"{self.path} is gone"))
@@ -316,7 +427,8 @@ class DatabaseReplica:
             service.empty_log(partial(self._sleep_if_idle, service))
 
     def _is_due(self) -> bool:
-        return comparison.is_due(self._file, self._host.ports.clock.wall() // MILLISECOND)
+        is_due = comparison.is_due(self._file, self._host.ports.clock.wall() // MILLISECOND)
+        return is_due and not self._log.older_member(SERVICE, VOTES)
 
     def _is_idle(self, service: DatabaseService) -> bool:
         ticks = DIGEST_TICKS if service.awaits_digest else 1
@@ -328,8 +440,13 @@ class DatabaseReplica:
 
     def _differs(self) -> None:
         assert self.service is not None
-        self._on_difference(self)
-        self._keep(self.service)
+        self._report()
+        if self.service.has_bad_pages:
+            self._is_kept = True  # it can't be the right one
+            self._log.report_damage()
+        else:
+            self._reports.note_difference(self)
+            self._keep(self.service)
 
     def _keep(self, service: DatabaseService) -> None:
         def done(_: object, error: BaseException | None) -> None:
@@ -347,8 +464,14 @@ class DatabaseReplica:
             self._host.bulk.start(done, keep, self.path, self._host.ports.local.sync)
 
     def _file_at(self, path: str) -> Replica:
-        group = int(Path(self._directory).name.partition("-")[0])
-        return Replica(path, self._host.ports.local.sync, self._host.cluster_id, group)
+        return Replica(path, self._host.ports.local.sync, self._host.cluster_id, self.group)
+
+    def _add_checksums(self, path: str) -> None:
+        try:
+            add_checksums(path, self._host.ports.local.sync)
+        except OSError as error:  # a full disk must not keep a database from being read
+            logger.warning("%s gets its checksums at the next start: %s", path, error)
+        self._has_checksums = has_checksums(path)
 
     def _open_file(self, founders: bytes) -> Replica:
         ports = self._host.ports
@@ -364,6 +487,7 @@ class DatabaseReplica:
                 f"{path} has lost the entries {file.index + 1} to {file.base.reached}: it is an "
                 "older file, or lacks its -wal"
             )
+        self._add_checksums(path)
         if founders and not file.base.configuration:
             start = file.state.index // GENERATION * GENERATION
             # Any term above 0 makes the log of a seed newer than an empty one.
@@ -374,6 +498,8 @@ class DatabaseReplica:
     def _first_file(self, *, is_founder: bool) -> str:
         path, seed = file_in(self._local, 0), Path(self._local, SEED)
         if is_founder and seed.exists():
+            with suppress(FileNotFoundError):
+                Path(f"{seed}{SUMS}").replace(path + SUMS)
             seed.replace(path)
             self._host.ports.local.sync(self._local)
         return path

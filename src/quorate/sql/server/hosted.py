@@ -27,6 +27,7 @@ from quorate.runtime.prometheus import Metric, gauge
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     CHECKS,
+    VOTES,
     AskChangedRows,
     CheckCopies,
     CheckState,
@@ -60,6 +61,7 @@ from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.growth import may_grow
 from quorate.sql.server.kept_copies import kept_files, kept_path
 from quorate.sql.server.loads import Loads
+from quorate.sql.server.messages import Vote
 from quorate.sql.server.missing import MissingDatabases
 from quorate.sql.server.pins import Pins
 from quorate.sql.server.recovery import recover_databases
@@ -93,7 +95,7 @@ class Databases(Service):
 
     name = SERVICE
     unit = "databases"
-    version = CHECKS
+    version = VOTES
     requests: ClassVar[Mapping[type, str]] = {
         RunStatements: "sql",
         RunInTransaction: "sql_transaction",
@@ -104,6 +106,7 @@ class Databases(Service):
         **dict.fromkeys((PinState, SavePinned, UnpinState, CheckCopies), ""),
     }
     waiting_reads = (OpenStream, ReadStream, AskChangedRows, SavePinned, ExportCopy)
+    messages = (Vote,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
@@ -111,12 +114,13 @@ class Databases(Service):
         self._branches = BranchRights(host.machine)
         self._differences: dict[int, tuple[int, str]] = {}
         """By group: at which entry this node's copy has differed last, and how."""
-        self.all = groups.define(
-            KIND, partial(DatabaseReplica, on_difference=self._note_difference)
-        )
+        self._damaged: dict[int, str] = {}
+        """The groups whose damage is reported, with the names of their databases."""
+        self.all = groups.define(KIND, partial(DatabaseReplica, reports=self))
         new_thread = partial(host.ports.background, "quorate-sql-query")
         self._missing = MissingDatabases(new_thread)
         self._loads = Loads(host, self.all)
+        self.all.on_change = self._catalogue_changed
         sending = partial(host.ports.local.directory, f"{host.directory}/{KIND.name}/sending")
         rmtree(sending(), ignore_errors=True)  # copies that the last process was sending
         self._pins = Pins(sending, new_thread)
@@ -189,6 +193,7 @@ class Databases(Service):
 
     def status(self) -> ServiceStatus:
         """Return the state of this node's copies."""
+        self._forget_given_up_copies()
         names = {place.group: name for name, place in self.all.places.items()}
         directory = self.host.ports.local.directory(f"{self.host.directory}/{KIND.name}")
         kept = {path: names.get(group, "") for group, path in kept_files(directory)[:SHOWN_MAX]}
@@ -202,6 +207,18 @@ class Databases(Service):
     def recover(cls, survivors: Survivors) -> ServiceRecovery:
         """Take the best copy of each database, with the entries of its log."""
         return recover_databases(survivors, KIND)
+
+    async def scrub(self) -> None:
+        """Verify all pages of all copies."""
+        for copy in list(self.all.hosted.values()):
+            if not copy.trouble:
+                await copy.replica.scrub()
+
+    def received(self, sender: int, message: Vote) -> None:
+        """Count a vote in a comparison of the copies."""
+        copy = self.all.hosted.get(message.group)
+        if copy is not None and not copy.trouble and copy.replica.service is not None:
+            copy.replica.service.count_vote(sender, message.index, message.tables)
 
     async def close(self) -> None:
         """Stop to answer for missing databases. The node closes the groups."""
@@ -274,11 +291,38 @@ class Databases(Service):
         place = self.all.places.get(name)
         return None if place is None else self.all.hosted.get(place.group)
 
-    def _note_difference(self, replica: DatabaseReplica) -> None:
+    def note_difference(self, replica: DatabaseReplica) -> None:
+        """Remember that a copy differs, for the check that has found it."""
         text = f"{replica.fault}; it is replaced, and kept as {kept_path(replica.path)}"
-        for group, copy in self.all.hosted.items():
-            if copy.replica is replica:
-                self._differences[group] = copy.group.raft.commit_index, text
+        if copy := self.all.hosted.get(replica.group):
+            self._differences[replica.group] = copy.group.raft.commit_index, text
+
+    def note_damage(self, replica: DatabaseReplica, text: str) -> None:
+        """Report what is damaged in a copy, or with "" that nothing is any more."""
+        group = replica.group
+        if text and group not in self._damaged:
+            for name, place in self.all.places.items():
+                if place.group == group:
+                    self._damaged[group] = name
+                    self.host.damage.found(SERVICE, name, group, text)
+        elif not text and group in self._damaged:
+            self.host.damage.healed(SERVICE, self._damaged.pop(group), group)
+
+    def _catalogue_changed(self) -> None:
+        self._loads.end_uploads()
+        self._forget_given_up_copies()
+
+    def _forget_given_up_copies(self) -> None:
+        """Count damage as healed if its copy is deleted, and this node need not get another."""
+        host = self.host
+        for group, name in list(self._damaged.items()):
+            place = self.all.places.get(name)
+            if place is not None and place.group == group:
+                wanted = place.copies or host.replication.copies
+                is_short = len(place.nodes) < min(wanted, len(host.placement.voting_holders()))
+                if is_short or group in self.all.hosted or host.node_id in place.nodes:
+                    continue
+            host.damage.healed(SERVICE, self._damaged.pop(group), group)
 
     def _report_check(self, request: CheckCopies, caller: Caller) -> None:
         """Report the result of this node's copy, even if that was replaced since."""

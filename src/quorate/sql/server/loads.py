@@ -25,7 +25,6 @@ class Loads:
         self._host = host
         self._groups = groups
         self._uploads: dict[int, Upload] = {}
-        groups.on_change = self._end_uploads
 
     def older_member(self) -> str:
         """Return the address of a member whose release can't load files, or ""."""
@@ -91,7 +90,8 @@ class Loads:
             )
         return self._uploads.get(request.group)
 
-    def _end_uploads(self) -> None:
+    def end_uploads(self) -> None:
+        """End the uploads whose groups are not staged any more."""
         staged = {each.place.group for each in self._groups.staged.values()}
         for group in sorted(self._uploads.keys() - staged):
             self._uploads.pop(group).close()

@@ -22,6 +22,7 @@ from quorate.runtime.ports import Background
 from quorate.runtime.private_files import make_private_directory
 from quorate.sql.requests import PinState, ReadStream, SavePinned, StatementsRan, UnpinState
 from quorate.sql.server.checked_copy import CopyDamaged
+from quorate.sql.server.checksums import connect
 from quorate.sql.server.readers import CLOSED
 from quorate.sql.server.replica import copy_from
 from quorate.sql.server.streams import ENDED, OnCheck, Part, Stream, read_file
@@ -44,7 +45,7 @@ class _Pin:
         self._sqlite: apsw.Connection | None = None
 
     def open(self) -> None:
-        self._sqlite = apsw.Connection(self._path, flags=apsw.SQLITE_OPEN_READONLY)
+        self._sqlite = connect(self._path, apsw.SQLITE_OPEN_READONLY)
         self._sqlite.pragma("cache_size", 16)
         self._sqlite.execute("BEGIN; PRAGMA schema_version").fetchall()
 

@@ -31,6 +31,7 @@ from quorate.protocol.raft import Entry, EntryKind
 from quorate.protocol.raft.membership import decode_configuration
 from quorate.runtime.private_files import make_private_directory
 from quorate.sql.plain_file import find_damage
+from quorate.sql.server.checksums import SUMS, has_checksums, seal
 from quorate.sql.server.replica import (
     BASE,
     NAME_DIGITS,
@@ -165,7 +166,8 @@ def _take(survivors: Survivors, copy: Copy, relative: str) -> bool:
 def _duplicate(copy: Copy, directory: Path, sync: Sync) -> str:
     """Return the path of a duplicate. SQLite would write beside the file, even to read it."""
     path = str(directory / Path(copy.path).name)
-    for suffix in ("", "-wal", BASE, SPOOL):
+    seal(path)
+    for suffix in ("", "-wal", BASE, SPOOL, *[SUMS] * has_checksums(copy.path)):
         if Path(copy.path + suffix).exists():
             write_parts(path + suffix, read_parts(copy.path + suffix), sync)
     return path

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
+from zlib import crc32
 
 import apsw
 import msgspec
@@ -38,6 +39,7 @@ from quorate.sql.entry import (
     decode_effect,
     decode_entry,
 )
+from quorate.sql.server.checksums import SEAL, SUMS, CheckedFile, connect, open_file
 from quorate.sql.server.connection import LOG_BYTES_KEPT, create_own_tables
 from quorate.sql.server.effects import apply_effects
 from quorate.sql.server.functions import add_functions
@@ -49,7 +51,9 @@ from quorate.sql.server.tables import Layouts
 SUFFIX: Final = ".db"
 NAME_DIGITS: Final = 16
 """A file's name is a hexadecimal number: 0 for the first one, and higher for each later one."""
-_OWN_NAME: Final = re.compile(r"[0-9a-f]{16}\.db(-wal|-shm|-journal|-base|-spool)?(\.unfinished)?")
+_OWN_NAME: Final = re.compile(
+    r"[0-9a-f]{16}\.db(-wal|-shm|-journal|-base|-spool|-sums)?(\.unfinished)?"
+)
 STATE_FORMAT: Final = 2
 STATE_BEFORE_UPGRADE: Final = 1
 STATE_KEY: Final = 0
@@ -115,11 +119,19 @@ class State(msgspec.Struct, array_like=True, frozen=True):
     """When the last comparison of the copies began or ended."""
     group: int = 0
     """The group whose copy it is; 0 if this is unknown."""
+    dispute: str = ""
+    """Where the copies differed in the last comparison, if no majority of them was equal."""
+
+
+class _StoredBase(Base, frozen=True):
+    """A `Base` in its file. Earlier releases wrote no checksum, and ignore it."""
+
+    checksum: int | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_state: Final = msgspec.msgpack.Decoder(State).decode
-_decode_base: Final = msgspec.msgpack.Decoder(Base).decode
+_decode_base: Final = msgspec.msgpack.Decoder(_StoredBase).decode
 _decode_prepared: Final = msgspec.msgpack.Decoder(Prepared).decode
 _decode_chunk: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
 _decode_names: Final = msgspec.msgpack.Decoder(tuple[str, ...]).decode
@@ -151,7 +163,13 @@ class Replica:
         """Gets these parts with the index of their entry, while that is the file's last."""
         self._spool = Spool(path, sync)
         self._has_marked = self._is_ended = False
+        self._checked: CheckedFile | None = None
         self._open()
+
+    @property
+    def damage(self) -> str:
+        """The first damaged page that any connection has met since the file was opened, or ""."""
+        return self._checked.finding if self._checked else ""
 
     @property
     def index(self) -> int:
@@ -255,6 +273,7 @@ class Replica:
             (index, entry.time_ms) if writes else last.written,
             last.checked_ms if writes else entry.time_ms,
             self._group,
+            first.dispute if isinstance(first, Digest) else last.dispute,
         )
         if upgrades:
             execute(MARK, 1)
@@ -279,6 +298,15 @@ class Replica:
                     self.sessions.expire(session, known.last_index)
         return (*times[len(old) :], (time_ms, index))
 
+    def verify_rest(self) -> str:
+        """Return the damage in what the copy has beside its pages, or "". Any thread may ask."""
+        try:
+            if not read_base(self.path).configuration and self.base.configuration:
+                return f"{self.path}{BASE} is gone"
+            return "" if self._spool.is_intact() else f"{self.path}{SPOOL} is damaged"
+        except (msgspec.DecodeError, OSError) as error:
+            return f"{self.path}{BASE} is damaged: {error}"
+
     def mark(self, base: Base) -> None:
         """Make everything up to `base` durable, so that the log before it can go.
 
@@ -300,7 +328,9 @@ class Replica:
         """Make this file the seed of a new group, which stands for its log up to `index`."""
         with self.sqlite:
             written = index, self.state.written[1]
-            self.state = msgspec.structs.replace(self.state, index=index, written=written, group=0)
+            self.state = msgspec.structs.replace(
+                self.state, index=index, written=written, group=0, dispute=""
+            )
             self._execute(SAVE, STATE_KEY, _encode(self.state))
             # A transaction that was prepared without rowids would number its rows freely.
             if self.prepared is None:
@@ -314,9 +344,10 @@ class Replica:
         """
         self._spool.end(self.state.index)
         if self._has_marked:
+            with suppress(QuorateError):  # the next `mark` tries again
+                # If damage cuts SQLite's log short of what is in the file, `reached` shows it.
+                self.mark(self.base)
             self._has_marked = False
-            with suppress(apsw.Error):  # the next `mark` tries again
-                self._checkpoint()
 
     def _checkpoint(self) -> None:
         if not self.sqlite.in_transaction:  # else the writer is comparing a large table
@@ -336,6 +367,13 @@ class Replica:
                 size += Path(path).stat().st_size
         return size
 
+    @property
+    def has_log(self) -> bool:
+        """Whether SQLite's own log may have pages."""
+        with suppress(OSError):
+            return Path(f"{self.path}-wal").stat().st_size > 0
+        return False
+
     def empty_log(self) -> None:
         """Move all from SQLite's own log to the file, as far as possible. Then `close` is quick."""
         with suppress(apsw.Error):
@@ -350,7 +388,8 @@ class Replica:
     def _open(self) -> None:
         try:
             self.base = read_base(self.path)
-            self.sqlite = apsw.Connection(private_file(self.path))
+            self.sqlite = connect(private_file(self.path))
+            self._checked = open_file(self.path)
             self.layouts = Layouts(self.sqlite)
             add_functions(self.sqlite)
             self.sqlite.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
@@ -376,7 +415,7 @@ class Replica:
             self._take_chunks()
         except (apsw.Error, OSError, QuorateError, msgspec.DecodeError, TypeError) as error:
             if hasattr(self, "sqlite"):
-                self.sqlite.close()
+                self.close()
             if isinstance(error, msgspec.DecodeError | TypeError):
                 raise CopyDiffers(f"the position of {self.path} is damaged: {error}") from error
             raise explained(error, self.path) from error
@@ -510,15 +549,18 @@ def copy_to(path: str, target: str) -> int:
     Others may use the database meanwhile. Raises DiskFull and StorageFailed.
     """
     try:
-        source = apsw.Connection(path, flags=apsw.SQLITE_OPEN_READONLY)
+        source = connect(path, apsw.SQLITE_OPEN_READONLY)
     except apsw.Error as error:
         raise explained(error, path) from error
     with closing(source):
         return copy_from(source, target)
 
 
-def copy_with_spool(path: str, target: str) -> None:
-    """Copy a database with the chunks of a large transaction under way. Raises as `copy_to`."""
+def copy_with_spool(path: str, target: str, index: int = 0) -> None:
+    """Copy a database with the chunks of a large transaction under way.
+
+    Raises as `copy_to`, also if damage keeps the copy from reaching the entry `index`.
+    """
     with ExitStack() as stack:
         # If the transaction ends after this, the copy has its end.
         spool = None
@@ -529,6 +571,10 @@ def copy_with_spool(path: str, target: str) -> None:
             copy = stack.enter_context(closing(apsw.Connection(target)))
             for number, chunk in enumerate(read_spool(spool, reached)):
                 copy.execute(SAVE, (CHUNK_KEY - number, _encode(chunk)))
+                reached = chunk[0]
+    if reached < index:
+        error = apsw.CorruptError("the spool of a large transaction is damaged")
+        raise explained(error, path) from error
 
 
 def copy_from(source: apsw.Connection, target: str) -> int:
@@ -577,15 +623,20 @@ def write_parts(path: str, parts: Iterable[bytes], sync: Sync) -> None:
 
 def write_base(path: str, base: Base, sync: Sync) -> None:
     """Note durably up to which entry the file `path` is on disk. Raises DiskFull, StorageFailed."""
-    write_parts(path + BASE, [_encode(base)], sync)
+    stored = _StoredBase(*msgspec.structs.astuple(base), crc32(_encode(base)))  # type: ignore[call-arg]  # the fields of a base
+    write_parts(path + BASE, [_encode(stored)], sync)
 
 
 def read_base(path: str) -> Base:
-    """Return up to which entry the file `path` is on disk."""
+    """Return up to which entry the file `path` is on disk. Raises msgspec.DecodeError."""
     try:
-        return _decode_base(Path(path + BASE).read_bytes())
+        stored = _decode_base(Path(path + BASE).read_bytes())
     except FileNotFoundError:
         return Base()
+    base = Base(*msgspec.structs.astuple(stored)[:-1])
+    if stored.checksum not in (None, crc32(_encode(base))):
+        raise msgspec.DecodeError("it does not have its checksum")
+    return base
 
 
 def file_in(directory: str, number: int) -> str:
@@ -611,14 +662,14 @@ def newest_file(directory: str) -> str | None:
     if not complete and any(name.endswith(BASE) for name in names):
         raise StorageFailed(f"the database's file in {directory} is gone")
     for name in names:
-        if not complete or not name.startswith(complete[-1]):
+        if name != SEAL and not (complete and name.startswith(complete[-1])):
             (Path(directory) / name).unlink()
     return f"{directory}/{complete[-1]}" if complete else None
 
 
 def remove(path: str) -> None:
     """Delete a database's file, and SQLite's files beside it."""
-    for suffix in ("", "-wal", "-shm", "-journal", BASE, SPOOL):
+    for suffix in ("", "-wal", "-shm", "-journal", BASE, SPOOL, SUMS):
         Path(path + suffix).unlink(missing_ok=True)
 
 

@@ -26,6 +26,7 @@ from quorate.sql.plain_file import find_damage
 from quorate.sql.requests import (
     CHECKS,
     CORRUPT,
+    VOTES,
     AskChangedRows,
     CheckCopies,
     CheckState,
@@ -40,7 +41,7 @@ from quorate.sql.requests import (
 )
 from quorate.sql.server.change_feed import ChangeFeed
 from quorate.sql.server.checked_copy import CopyDamaged, write_checked
-from quorate.sql.server.comparison import Comparison
+from quorate.sql.server.comparison import Alone, Comparison, Digests, Voters
 from quorate.sql.server.private import PrivateConnection, PrivateConnections
 from quorate.sql.server.readers import Outcome, Query, Readers
 from quorate.sql.server.replica import CopyDiffers, Replica, copy_with_spool
@@ -60,6 +61,7 @@ REDIRECT_SECONDS: Final = 2.0
 STEP_ASIDE_SECONDS: Final = 0.5
 """How often a copy that differs tries to give up the lead."""
 DIFFERS: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy differs, and is being replaced")
+DAMAGED: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy of the database is damaged")
 NOT_UPGRADED: Final = (
     "the database has the format of earlier releases, until all its nodes are up with this one, "
     "and without keep_formats"
@@ -73,10 +75,10 @@ class DatabaseService:
 
     `on_broken` is called if the copy can't be used any more, and has to be made anew.
     `on_damage` is called if a check finds damage: the copy serves until another replaces it.
-    `on_difference` is called if it is not the leader's: it serves nobody then, but its node votes.
+    `on_difference` is called if it is unlike the others: it serves nobody, but its node votes.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  three of them are callbacks
         self,
         replica: Replica,
         log: Log,
@@ -85,6 +87,7 @@ class DatabaseService:
         on_broken: Callable[[BaseException], None],
         on_damage: Callable[[], None] = lambda: None,
         on_difference: Callable[[], None] = lambda: None,
+        voters: Voters | None = None,
     ) -> None:
         self._replica = replica
         self._log = log
@@ -94,7 +97,7 @@ class DatabaseService:
         self._on_damage = on_damage
         self._on_difference = on_difference
         self.difference = ""
-        """How this copy differs from the leader's, if it does."""
+        """How this copy differs from the others, if it does."""
         self._writer = Writer(replica)
         self._writes = WriteQueue(
             self._writer, log, ports.clock, thread, lambda: self._last, self._has_all_entries
@@ -110,7 +113,7 @@ class DatabaseService:
         """The damage that the last check has found."""
         self._redirects_until = 0.0
         self._has_bad_pages = False
-        """Whether the check for a new member has failed, which leaves out indexes."""
+        """Whether the damage is more than an index that differs from its table."""
         self._applies = self._is_gathering = self._examines = False
         self._is_full = False
         """Whether committed entries wait for space on the disk."""
@@ -120,12 +123,14 @@ class DatabaseService:
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         """Who waits until the file has reached an entry."""
         self._closed = False
-        self._comparison = Comparison(replica, log, ports, self)
+        self._comparison = Comparison(replica, log, voters or Alone(), ports, self)
 
     def serve(
         self, request: DatabaseRequest, tell: Tell, owner: object, *, may_write: bool = True
     ) -> None:
         """Carry out a request of a client (`owner`), and send the response to `tell`."""
+        if not isinstance(request, OpenStream) or request.statement is not None:
+            tell = partial(self._tell_unless_damaged, tell, owner)
         if self.difference:
             self._refuse_as_differing(request.id, tell)
         elif isinstance(request, RunStatements):
@@ -143,6 +148,30 @@ class DatabaseService:
             self._when_readable(request, tell, partial(self._feed.ask, request, tell))
         else:
             self._streams.read(request, tell, owner)
+
+    def _tell_unless_damaged(self, tell: Tell, owner: object, response: SqlResponse) -> None:
+        """Send a client to another copy, if a damaged page of this one has failed its request."""
+        if self._replica.damage and isinstance(response, Failed):
+            self.notice_damage()
+            code, detail = response.refusal.code, response.refusal.detail
+            is_corrupt = code is RefusalCode.STATEMENT_FAILED and detail == CORRUPT
+            if is_corrupt and not self._log.is_alone:
+                for private in self._privates.of(owner):
+                    private.close()
+                self._log.hand_over()
+                leader = "" if self._log.leads else self._log.leader_address
+                response = Failed(response.id, DAMAGED, leader)
+        tell(response)
+
+    def notice_damage(self) -> None:
+        """Ask for a replacement if any connection has met a damaged page."""
+        if self._replica.damage and not self._has_bad_pages:
+            self.found_damage(self._replica.damage)
+
+    def found_damage(self, finding: str) -> None:
+        """Note damage in what this copy has stored."""
+        self._has_bad_pages = True
+        self.checked(CopyDamaged(finding))
 
     def when_current(
         self, request: PinState, tell: Tell, run: Callable[[str, OnCheck], None]
@@ -186,9 +215,15 @@ class DatabaseService:
         return self._replica.disk_bytes
 
     @property
+    def has_bad_pages(self) -> bool:
+        """Whether what it has stored is damaged."""
+        return self._has_bad_pages
+
+    @property
     def is_idle(self) -> bool:
         """Whether closing it would end nothing, and forget nothing."""
-        is_sound = not (self.difference or self.is_damaged or self._applies or self._waiting)
+        is_faulty = self.difference or self.is_damaged or self._replica.damage
+        is_sound = not (is_faulty or self._comparison.dispute or self._applies or self._waiting)
         parts = (self._writes, self._readers, self._privates, self._streams, self._feed)
         return is_sound and self.applied >= self._last and all(each.is_idle for each in parts)
 
@@ -201,6 +236,11 @@ class DatabaseService:
     def awaits_digest(self) -> bool:
         """Whether a comparison waits for the leader."""
         return self._comparison.awaits_digest
+
+    @property
+    def dispute(self) -> str:
+        """Where the copies differ, if no majority of them is equal."""
+        return self._replica.state.dispute or self._comparison.dispute
 
     def empty_log(self, then: Callable[[], None]) -> None:
         """Do in the background what would make `close` slow."""
@@ -231,12 +271,12 @@ class DatabaseService:
             raise CopyDamaged(self.finding)
         await self._require_applied()
         # An index may differ from its table in all copies, if a function of it has changed.
-        write = partial(write_checked, partial(copy_with_spool, self._replica.path), indexes=False)
+        whole = partial(copy_with_spool, self._replica.path, index=self._replica.index)
+        write = partial(write_checked, whole, indexes=False)
         try:
             await thread.run(write, target)
         except CopyDamaged as error:
-            self._has_bad_pages = True
-            self.checked(error)
+            self.found_damage(error.finding)
             raise
 
     def close(self) -> None:
@@ -270,7 +310,8 @@ class DatabaseService:
             tell(CopyChecked(request.id, CheckState.DAMAGED, f"it is damaged: {self.finding}"))
         elif request.index:
             state = self._comparison.state_of(request.index, self.applied)
-            tell(CopyChecked(request.id, state, leads=self._log.leads))
+            finding = disputed(self.dispute) if state is CheckState.DIFFERS else ""
+            tell(CopyChecked(request.id, state, finding, self._log.leads))
         elif self.difference:
             self._refuse_as_differing(request.id, tell)
         elif not self._writer.is_upgraded and self._log.leads:
@@ -278,8 +319,15 @@ class DatabaseService:
             is_near = self._log.may_upgrade(SERVICE, CHECKS)
             code = RefusalCode.UNAVAILABLE if is_near else RefusalCode.INVALID_REQUEST
             tell(Failed(request.id, Refusal(code, NOT_UPGRADED)))
+        elif older := self._log.older_member(SERVICE, VOTES):
+            message = f"a check needs the new release on all nodes: upgrade {older} first"
+            tell(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
             self._log.read(lambda _: self._comparison.start(begun))  # the group may be resting
+
+    def count_vote(self, node: int, index: int, digests: Digests | None) -> None:
+        """Take what another copy had at the check in an entry."""
+        self._comparison.count(node, index, digests)
 
     @property
     def is_suspect(self) -> bool:
@@ -292,9 +340,10 @@ class DatabaseService:
 
         def done(finding: str | None, error: BaseException | None) -> None:
             self._examines = self._writes.met_damage = False
-            if error is None:
-                self._has_bad_pages = bool(finding)
-                self.checked(CopyDamaged(finding) if finding else None)
+            if finding:
+                self.found_damage(finding)
+            elif error is None:
+                self.checked(None)
 
         self._examines = True
         thread.start(done, partial(find_damage, indexes=False), self._replica.path)
@@ -351,13 +400,18 @@ class DatabaseService:
         tell(Failed(request.id, refusal, leader))
         return True
 
+    def found_intact(self) -> None:
+        """Note that the copy has no damage, or not any more."""
+        self.finding, self._redirects_until = "", 0.0
+        self.is_damaged = self._has_bad_pages = False
+
     def checked(self, error: BaseException | None) -> None:
         """Take the result of a check of the file's pages and indexes."""
         if self._closed:
             return
         if error is None:
-            self.finding, self._redirects_until = "", 0.0
-            self.is_damaged = self._has_bad_pages = False
+            if not self._has_bad_pages:  # only a scrub reads all of them
+                self.found_intact()
         elif isinstance(error, CopyDamaged | DiskFull | StorageFailed):
             self._redirects_until = asyncio.get_running_loop().time() + REDIRECT_SECONDS
             if isinstance(error, CopyDamaged):
@@ -608,14 +662,23 @@ class DatabaseService:
             self._log.hand_over()
             self._writes.go_on()
             asyncio.get_running_loop().call_later(FULL_RETRY_SECONDS, self._retry)
-        elif isinstance(error, CopyDiffers) and not self._log.is_alone:
-            self.set_aside(f"since {error}")
+        elif (isinstance(error, CopyDiffers) or self._replica.damage) and not self._log.is_alone:
+            self.notice_damage()
+            self.set_aside(f"from the leader's copy since {error}")
         else:
             self._on_broken(error)
 
     def _retry(self) -> None:
         self._applies = False
         self._apply()
+
+
+def disputed(where: str) -> str:
+    """Return what the health says about copies that differ without a majority."""
+    return (
+        f"the copies differ {where}, and no majority of them is equal, so none is replaced: "
+        "load the right content with --load FILE --replace, or restore a backup"
+    )
 
 
 def _are_queries(request: RunStatements) -> bool:

@@ -92,6 +92,7 @@ class Spool:
         unfinished.write_bytes(content)
         self._sync(str(unfinished))
         self._sync(f"{self._database}-wal")  # it may have the commit of the former chunks
+        self.count = 0
         unfinished.replace(self._path)
         self._sync(str(self._path.parent))
         self._reached, self.count, self.last_index, self._size = reached, 1, index, len(content)
@@ -111,6 +112,14 @@ class Spool:
         with self._path.open("rb") as file:
             for _, chunk in read_spool(file, self._reached):
                 yield chunk
+
+    def is_intact(self) -> bool:
+        """Return whether the file has all chunks. Any thread may ask."""
+        before = self._reached, self.count, self.last_index
+        found = 0
+        with suppress(OSError):
+            found = sum(1 for _ in self.chunks())
+        return found >= before[1] or before != (self._reached, self.count, self.last_index)
 
     def end(self, reached: int) -> None:
         """Delete the chunks if the database's file has committed a later entry."""

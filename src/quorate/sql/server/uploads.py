@@ -19,6 +19,7 @@ from quorate.runtime.ports import Ports
 from quorate.runtime.private_files import make_private_directory, private_file
 from quorate.sql.plain_file import check_file
 from quorate.sql.requests import FinishUpload, Uploaded, WriteUpload
+from quorate.sql.server.checksums import add_checksums
 from quorate.sql.server.connection import refusal_of_sql
 from quorate.sql.server.replica import Replica, explained, remove
 from quorate.sql.server.rules import STATE_TABLE
@@ -114,6 +115,7 @@ class Upload:
         self._check_size(not self._closed.is_set())
         self._sync(path)
         Path(path).replace(self._path)
+        add_checksums(self._path, self._sync)
         for directory in Path(self._path).parents[:2]:  # these may be new
             self._sync(str(directory))
 

@@ -496,7 +496,9 @@ class WriteQueue:
 
     def _refusal_of(self, error: BaseException) -> Refusal:
         """Return the refusal for an error. If the disk is full, another node may do the write."""
-        self.met_damage |= isinstance(error.__cause__ or error, apsw.CorruptError)
+        if isinstance(cause := error.__cause__ or error, apsw.CorruptError):
+            self.met_damage = True
+            return refusal_of_sql(cause)
         if not isinstance(error, DiskFull):
             return refusal_of_sql(error)
         self._log.hand_over()

@@ -42,6 +42,7 @@ from quorate.sql.requests import (
 )
 from quorate.sql.server import rowids
 from quorate.sql.server.capture import Capture, statistics
+from quorate.sql.server.checksums import PageDamaged
 from quorate.sql.server.connection import (
     NEVER,
     Stop,
@@ -208,8 +209,8 @@ class Writer:
         The first request begins the transaction on the entry `after`; the others have -1 there. As
         in SQLite, a statement that fails changes nothing, and the transaction stays open.
 
-        Raises LimitExceeded if the transaction changes too much, and DiskFull if the file has not
-        reached `after`. Then it has to be rolled back.
+        Raises LimitExceeded if the transaction changes too much, StorageFailed for a damaged page,
+        and DiskFull, also if the file has not reached `after`. Then it has to be rolled back.
         """
         if after >= 0:
             self._check_position(after)
@@ -223,6 +224,8 @@ class Writer:
             if request.end in (End.COMMIT, End.PREPARE):
                 self._check_foreign_keys()
         except (apsw.Error, QuorateError) as error:
+            if isinstance(error, apsw.FullError | PageDamaged):  # another node may do better
+                raise explained(error, self._replica.path) from error
             return refusal_of_sql(error)
         if request.end is End.ROLL_BACK:
             self.roll_back()
