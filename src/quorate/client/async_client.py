@@ -183,7 +183,7 @@ class AsyncClient:
 
     def counter(self, name: str) -> Counter:
         """Return a shared counter."""
-        return Counter(self._store, name)
+        return Counter(self._store, name, self._context.turns)
 
     def sequence(self, name: str, *, batch: int = BATCH) -> Sequence:
         """Return a generator of unique ids. Each client reserves `batch` ids at a time."""
@@ -191,7 +191,7 @@ class AsyncClient:
 
     def latch(self, name: str, count: int) -> Latch:
         """Return a latch. It opens after `count` calls of `count_down()`."""
-        return Latch(self._store, name, count)
+        return Latch(self._store, name, count, self._context.turns)
 
     def barrier(self, name: str) -> Barrier:
         """Return a barrier. While it is closed, everybody who calls `wait()` waits."""

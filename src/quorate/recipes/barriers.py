@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from quorate.errors import InvalidRequest, LockLost
+from collections.abc import Callable, Iterable
+
+from quorate.errors import Compacted, InvalidRequest, LockLost
 from quorate.recipes.changes import deadline, in_time, read_key, read_range, wait_for_change
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
-from quorate.store.types import Content, Delete, Put, Range, prefix_end
+from quorate.store.types import (
+    Content,
+    Delete,
+    Event,
+    EventKind,
+    Put,
+    Range,
+    WatchRequest,
+    prefix_end,
+)
 
 
 @checked
@@ -110,7 +121,32 @@ class DoubleBarrier:
                     when=[version(self._ready) > 0], then=[Delete(self._ready)]
                 )
                 return
-            await wait_for_change(self._store, self._prefix, prefix_end(self._prefix), revision)
+            await self._follow(present, revision, lambda count, _: not count)
+
+    async def _follow(
+        self, parties: Iterable[bytes], revision: int, is_over: Callable[[int, Event], bool]
+    ) -> None:
+        """Count the parties from `revision` on, until a change ends the wait, or is compacted."""
+        present = set(parties)
+        watch = self._store.watch(
+            WatchRequest(self._prefix, prefix_end(self._prefix), revision + 1)
+        )
+        try:
+            async for batch in watch:
+                for event in batch.events:
+                    if event.kind is EventKind.DELETE:
+                        present.discard(event.kv.key)
+                    elif is_member_key(self._prefix, event.kv):
+                        present.add(event.kv.key)
+                    if is_over(len(present), event):
+                        return
+        except Compacted:
+            return
+        finally:
+            await watch.close()
+
+    def _may_open(self, count: int, event: Event) -> bool:
+        return count >= self._parties or event.kind is EventKind.DELETE
 
     async def _gather(self) -> None:
         while True:
@@ -131,7 +167,7 @@ class DoubleBarrier:
                     then=[Delete(self._ready)],
                 )
                 continue
-            await wait_for_change(self._store, self._prefix, prefix_end(self._prefix), revision)
+            await self._follow(present, revision, self._may_open)
 
     async def _present(self) -> tuple[dict[bytes, int], int]:
         """Return the keys of the present parties with their create revisions, and the revision."""

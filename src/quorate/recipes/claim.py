@@ -12,12 +12,12 @@ import asyncio
 import itertools
 import logging
 import threading
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import ClassVar, Final, NamedTuple, TypeAlias, TypeVar
-from weakref import ref
+from weakref import WeakValueDictionary, ref
 
 import msgspec
 
@@ -61,6 +61,8 @@ HOLDER: Final = b"s-"
 """How the keys of read locks, write locks and semaphores begin."""
 ANSWER_SECONDS: Final = 2.0
 """How long a store may take to tell if a lock is free, also if the caller's timeout is shorter."""
+QUEUED_MAX: Final = 32
+"""So many tasks of one client wait for a shared lock in the store. Each follows all others."""
 
 Owner: TypeAlias = Callable[[], object]
 """A weak reference to a task or thread."""
@@ -135,6 +137,7 @@ class LocalTurns:
         self._waiting: dict[bytes, dict[asyncio.Future[None], None]] = {}
         """For each key that a task uses, the tasks that wait for it."""
         self._ending: set[bytes] = set()
+        self._gates: WeakValueDictionary[bytes, asyncio.Semaphore] = WeakValueDictionary()
         self._numbers = itertools.count(1)
         self.read_write: dict[bytes, tuple[bytes, object]] = {}
         """The key of each held read or write lock, with what it locks and its owner."""
@@ -164,7 +167,7 @@ class LocalTurns:
         except asyncio.CancelledError:
             if turn.cancelled():
                 self._waiting.get(key, {}).pop(turn, None)
-            else:
+            elif turn.exception() is None:
                 self.exit(key)
             raise
 
@@ -179,6 +182,44 @@ class LocalTurns:
                 turn.set_result(None)
                 return
         del self._waiting[key]
+
+    async def win(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
+        """Repeat a conditional change of a key until it returns something.
+
+        Tasks that have lost take turns: else each change would make all the others try again.
+        """
+        if key not in self._waiting and (result := await attempt()) is not None:
+            return result
+        await self.enter(key)
+        try:
+            while (result := await attempt()) is None:
+                pass
+        except (Unavailable, OutcomeUnknown) as error:
+            # Else each would wait for its own timeout, one after the other.
+            for turn in (each for each in self._waiting[key] if not each.done()):
+                turn.set_exception(Unavailable(f"nothing was changed: {error}"))
+            raise
+        finally:
+            self.exit(key)
+        return result
+
+    @asynccontextmanager
+    async def admitted(self, name: bytes, until: float | None) -> AsyncIterator[float | None]:
+        """Let `QUEUED_MAX` tasks into the body, and each other one at its deadline.
+
+        Gives the seconds that are left after a wait, or else None.
+        """
+        gate = self._gates.setdefault(name, asyncio.Semaphore(QUEUED_MAX))
+        has_waited, is_counted = gate.locked(), False
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(until if has_waited else None):
+                is_counted = await gate.acquire()
+        now = asyncio.get_running_loop().time()
+        try:
+            yield max(until - now, 0) if has_waited and until is not None else None
+        finally:
+            if is_counted:
+                gate.release()
 
     def end(self, key: bytes) -> None:
         """Note that the current task only removes its old key."""

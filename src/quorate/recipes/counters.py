@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.errors import InvalidRequest, LockTimeout, QuorateError
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
-from quorate.recipes.claim import BucketRead, ClaimContext
+from quorate.recipes.claim import BucketRead, ClaimContext, LocalTurns
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
@@ -30,8 +30,9 @@ CANCELLED_MAX: Final = 10_000
 class Counter:
     """A shared number. It starts at 0, and may be negative."""
 
-    def __init__(self, store: Store, name: str) -> None:
+    def __init__(self, store: Store, name: str, turns: LocalTurns | None = None) -> None:
         self._store = store
+        self._turns = turns or LocalTurns()
         self._key = _key("counter", name)
 
     async def get(self) -> int:
@@ -48,16 +49,13 @@ class Counter:
 
     async def add(self, amount: int = 1) -> int:
         """Add `amount`, and return the new number."""
-        found: KeyValue | None = await self._store.get(self._key)
-        while True:
-            number = (int(found.value) if found is not None else 0) + amount
-            seen = found.mod_revision if found is not None else 0
-            result = await self._store.commit(
-                when=[mod_revision(self._key) == seen], then=[Put(self._key, b"%d" % number)]
-            )
-            if result.succeeded:
-                return number
-            found = await self._store.get(self._key)
+
+        async def attempt() -> int | None:
+            unchanged, put = await self.change(amount)
+            result = await self._store.commit(when=[unchanged], then=[put])
+            return int(put.value) if result.succeeded else None
+
+        return await self._turns.win(self._key, attempt)
 
 
 @checked
@@ -94,25 +92,29 @@ class Latch:
     The first client sets the count.
     """
 
-    def __init__(self, store: Store, name: str, count: int) -> None:
+    def __init__(
+        self, store: Store, name: str, count: int, turns: LocalTurns | None = None
+    ) -> None:
         if count < 1:
             raise InvalidRequest(f"a latch counts down from at least 1, not {count}")
         self._store = store
+        self._turns = turns or LocalTurns()
         self._key = _key("latch", name)
         self._count = count
 
     async def count_down(self) -> int:
         """Count down once, and return how many calls are still needed."""
-        found = await self._found()
-        while True:
+
+        async def attempt() -> int | None:
+            found = await self._found()
             left = max(int(found.value) - 1, 0)
             result = await self._store.commit(
                 when=[mod_revision(self._key) == found.mod_revision],
                 then=[Put(self._key, b"%d" % left)],
             )
-            if result.succeeded:
-                return left
-            found = await self._found()
+            return left if result.succeeded else None
+
+        return await self._turns.win(self._key, attempt)
 
     async def wait(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until the latch is open.
@@ -187,6 +189,7 @@ class RateLimiter:
             )
         self._store = workshop.store
         self._clock = workshop.clock
+        self._turns = workshop.turns
         self._reads = workshop.turns.buckets
         self._key = f"{name}/rate".encode()
         self._interval = int(SECOND / rate)
@@ -241,7 +244,8 @@ class RateLimiter:
         Returns None if that changes nothing, or if the wait would exceed `patience`.
         """
         written = self._key + b"!"
-        while True:
+
+        async def attempt() -> tuple[_Reservation | None] | None:
             page = await self._store.range(Range(self._key, written + b"\x00"))
             values = {item.key: item for item in page.items}
             found = values.get(self._key)
@@ -254,13 +258,15 @@ class RateLimiter:
             full_at = now + max(filling, 0) + tokens * self._interval
             wait = max(full_at - self._burst * self._interval - now, 0)
             if not (tokens or returned) or (patience is not None and wait > patience):
-                return None
+                return (None,)
             result = await self._store.commit(
                 when=[mod_revision(self._key) == seen],
                 then=[Put(self._key, b"%d" % full_at), Put(written, b"%d" % now)],
             )
-            if result.succeeded:
-                return _Reservation(result.revision, follows, tokens, wait)
+            made = _Reservation(result.revision, follows, tokens, wait)
+            return (made,) if result.succeeded else None
+
+        return (await self._turns.win(self._key, attempt))[0]
 
     def _filling(self, found: KeyValue | None, written: KeyValue | None, now: int) -> int:
         """Return how many ns the bucket still needs to be full."""

@@ -22,7 +22,7 @@ from typing import ClassVar, Final
 import msgspec
 
 from quorate.errors import Compacted, InvalidRequest, LockError, LockLost, LockNotHeld
-from quorate.recipes.changes import read_pages
+from quorate.recipes.changes import deadline, read_pages
 from quorate.recipes.claim import (
     DEFAULT_TTL_SECONDS,
     HOLDER,
@@ -165,10 +165,12 @@ DECLARED: Final = re.compile(rb"-of-(\d+)$")
 """The end of a semaphore's key: the permits that its client named. Older releases write none."""
 
 
+@checked
 class SharedClaim(Claim):
     """The base class of locks whose waiters depend on all earlier keys, not only on the last one.
 
-    A waiter reads the queue once when it joins, and then follows its changes.
+    A waiter reads the queue once when it joins, and then follows its changes. So only some tasks of
+    a client join at a time, and the others wait for their turn within the client.
     """
 
     part: ClassVar[bytes] = b""
@@ -180,6 +182,17 @@ class SharedClaim(Claim):
 
     def _is_claim(self, item: KeyValue) -> bool:
         return _is_shared_key(self._prefix + self.part, item)
+
+    async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  as in Claim
+        """Wait for the lock and return it.
+
+        Raises LockTimeout if others have it for `timeout` seconds; with 0 it does not wait for
+        them. Raises Unavailable if the store does not answer. If the call fails or is cancelled,
+        its place in the queue is removed.
+        """
+        self._check_free()
+        async with self._turns.admitted(self._start, deadline(timeout)) as left:
+            return await super().acquire(timeout=timeout if left is None else left)
 
     async def _join(self, key: bytes, lease: SharedLease) -> Place:
         queued = await self._create(key, lease, self._everybody())
@@ -313,7 +326,8 @@ class _ReadWriteLock(SharedClaim):
     _excluded: ClassVar[tuple[bytes, ...]]
     """The sides that the caller must not hold itself, or it would wait for itself."""
 
-    async def _join(self, key: bytes, lease: SharedLease) -> Place:
+    def _check_free(self) -> None:
+        super()._check_free()
         owner = current_owner()
         for held, (prefix, holder) in self._turns.read_write.items():
             side = held.removeprefix(prefix)
@@ -323,7 +337,6 @@ class _ReadWriteLock(SharedClaim):
                     f"this task or thread holds the {what} lock {self._name!r}: release it before "
                     f"you acquire the {self.kind}, or it would wait for itself"
                 )
-        return await super()._join(key, lease)
 
     def _hold(self, key: bytes, token: int, lease: SharedLease) -> HeldLock:
         self._turns.read_write[key] = self._prefix, current_owner()

@@ -208,29 +208,42 @@ class Queue:
         return result.succeeded
 
     async def _take(self, timeout: float | None) -> _Taken:  # noqa: ASYNC109  as with a lock
-        until = deadline(timeout)
-        while True:
-            lease = await self._keeper.lease(self._ttl)
-            start, began, pause = self._elements, 0, math.inf
-            with lease:
-                while True:
-                    everything = Range(start, prefix_end(self._elements), limit=SCAN_ELEMENTS)
-                    page = await self._store.range(everything)
-                    began = began or page.revision
-                    end = page.items[-1].key + b"\x00" if page.more else None
-                    items = list(filter(self._is_element, page.items))
-                    claims = await self._read_claims(start, end)
-                    await self._sweep(claims, items, page.revision)
-                    free, wait = await self._free(items, claims)
-                    pause = min(pause, wait)
-                    if (taken := await self._take_first(free, lease, claims)) is not None:
+        until, has_turn = deadline(timeout), False
+        what = f"the queue {self._name!r} had no free element"
+        try:
+            while True:
+                lease = await self._keeper.lease(self._ttl)
+                with lease:
+                    taken, began, pause = await self._scan(lease)
+                    if taken is not None:
                         return taken
-                    if end is None:
-                        break
-                    start = end
-                if lease.proven:
-                    waiting = self._wait(began, pause)
-                    await in_time(waiting, until, f"the queue {self._name!r} had no free element")
+                    # One idle task of a client watches, so that an element wakes no others.
+                    if not has_turn and not self._turns.begin(self._claims):
+                        await in_time(self._turns.enter(self._claims), until, what)
+                        has_turn = True
+                        continue
+                    has_turn = True
+                    if lease.proven:
+                        await in_time(self._wait(began, pause), until, what)
+        finally:
+            if has_turn:
+                self._turns.exit(self._claims)
+
+    async def _scan(self, lease: SharedLease) -> tuple[_Taken | None, int, float]:
+        """Take the first free element. Also return the revision, and when a backoff ends."""
+        start: bytes | None = self._elements
+        taken, began, pause = None, 0, math.inf
+        while start is not None and taken is None:
+            everything = Range(start, prefix_end(self._elements), limit=SCAN_ELEMENTS)
+            page = await self._store.range(everything)
+            began = began or page.revision
+            end = page.items[-1].key + b"\x00" if page.more else None
+            items = list(filter(self._is_element, page.items))
+            claims = await self._read_claims(start, end)
+            await self._sweep(claims, items, page.revision)
+            free, wait = await self._free(items, claims)
+            taken, start, pause = await self._take_first(free, lease, claims), end, min(pause, wait)
+        return taken, began, pause
 
     async def _wait(self, revision: int, pause: float) -> None:
         """Wait for an element that is new or returned since `revision`, or for a backoff to end."""

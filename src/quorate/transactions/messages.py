@@ -10,6 +10,7 @@ from typing import Final
 
 from quorate.errors import InvalidRequest
 from quorate.protocol.commit import PartState
+from quorate.recipes.claim import LocalTurns
 from quorate.recipes.queues import Queue
 from quorate.runtime.tasks import TaskScope
 from quorate.store.compare import version
@@ -80,6 +81,7 @@ class Messages:
         self._store = store
         self._caller = caller
         self._lanes = Lanes(store, scope)
+        self._turns = LocalTurns()
 
     def permission_checks(self, parts: Collection[Part]) -> list[Operation]:
         """Return what makes the store refuse the decision unless the user may send them.
@@ -127,12 +129,18 @@ class Messages:
             await self._store.enqueue(place, text)
             return
         end, record = prefix_end(place), part_key(call.transaction, call.part)
-        while await self._store.get(record) is not None:
+
+        async def attempt() -> bool | None:
+            if await self._store.get(record) is None:
+                return True
             counted = await self._store.range(Range(place, end, 1, content=Content.COUNT))
             order = counted.revision + 1
             operator, target = CompareOperator.LESS, CompareTarget.CREATE_REVISION
             none_newer = Compare(place, target, operator, order, end=end)
-            await self._store.commit(
+            result = await self._store.commit(
                 when=[none_newer, version(record) > 0],
                 then=[Put(place + b"%016x" % order, text), Delete(record)],
             )
+            return result.succeeded or None
+
+        await self._turns.win(place, attempt)
