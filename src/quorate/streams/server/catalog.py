@@ -6,9 +6,11 @@ A shard exists while a topic has partitions in it. Each member that can hold dat
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -55,6 +57,8 @@ from quorate.streams.topics import (
 SHARDS_MAX: Final = 16
 """A topic uses no more, however large the cluster is: each costs heartbeats and requests."""
 OPERATIONS_MAX: Final = 100
+SLICE: Final = 1_000
+"""How many keys are read in one turn of the event loop."""
 CREATION_POLL_SECONDS: Final = 0.005
 CREATION_POLLS: Final = 400
 
@@ -67,6 +71,9 @@ class Catalog:
         self._shards = shards
         self._decoded: dict[str, tuple[int, TopicRecord | None]] = {}
         self._turn = asyncio.Lock()
+        self._load: Counter[int] = Counter()
+        self._load_of = (0, -1)
+        """The term and the number of topics for which `_load` holds."""
 
     async def is_current(self) -> bool:
         """Wait until this node has all that the store has committed. False: it has no leader."""
@@ -94,8 +101,22 @@ class Catalog:
 
     def topics(self) -> list[TopicRecord]:
         """Return all topics, by name."""
-        names = [name.decode(errors="replace") for name in self._names(TOPICS)]
-        return [topic for topic in map(self.topic, names) if topic is not None]
+        return list(self._topics())
+
+    def _topics(self) -> Iterator[TopicRecord]:
+        names = (name.decode(errors="replace") for name in self._names(TOPICS))
+        return filter(None, map(self.topic, names))
+
+    def _partitions(self) -> Counter[int]:
+        """Return how many partitions each shard has. A leader counts them only once."""
+        if self._load_of != self._load_key():
+            self._load = Counter(shard for each in self._topics() for shard in each.shards)
+            self._load_of = self._load_key()
+        return self._load
+
+    def _load_key(self) -> tuple[int, int]:
+        host = self._host
+        return host.store.raft.core.term, host.machine.history.count(TOPICS, prefix_end(TOPICS))
 
     def deleted(self, shard: int) -> list[int]:
         """Return the ids of the deleted topics that a shard may still have."""
@@ -151,8 +172,9 @@ class Catalog:
         self, old: TopicRecord | None, topic: TopicRecord, partitions: int, settings: Any
     ) -> TopicRecord:
         term = self._host.store.raft.core.term
-        taken = [shard for each in self.topics() for shard in each.shards]
-        check_partitions(partitions, len(topic.shards), len(taken))
+        taken = self._partitions()
+        self._load_of = (0, -1)  # until the outcome is known
+        check_partitions(partitions, len(topic.shards), taken.total())
         more = partitions - len(topic.shards)
         added = spread(more, await self._shards_for(more, taken), taken) if more else ()
         new = msgspec.structs.replace(topic, shards=topic.shards + added, settings=settings)
@@ -163,12 +185,14 @@ class Catalog:
             raise Unavailable("the change of the topic was not saved: try again")
         if self.topic(new.name) != new:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
+        taken.update(added)
+        self._load_of = term, self._load_key()[1]
         return new
 
-    async def _shards_for(self, partitions: int, taken: Sequence[int]) -> list[int]:
+    async def _shards_for(self, partitions: int, taken: Counter[int]) -> list[int]:
         """Return the shards that can take new partitions, after creating those that are missing."""
         holders = len(self._host.placement.voting_holders())
-        wanted = min(max(holders, 1), SHARDS_MAX, len(taken) + partitions)
+        wanted = min(max(holders, 1), SHARDS_MAX, taken.total() + partitions)
         usable = [int(name) for name, e in self._shards.places.items() if self._takes_partitions(e)]
         while len(usable) < wanted and len(set(usable) - set(taken)) < partitions:
             if self._host.journal.is_short:  # its copies could not be opened
@@ -205,8 +229,13 @@ class Catalog:
         if self.topic(topic.name) is not None:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
         # Offsets that stay after a crash have the old topic's id, so nobody uses them.
-        keys = (offsets.parse_key(offsets.GROUPS + each) for each in self._names(offsets.GROUPS))
-        groups = {key[0] for key in keys if key[0] and key[1:3] == ("offsets", topic.name)}
+        groups: set[str] = set()
+        start, end = offsets.GROUPS, prefix_end(offsets.GROUPS)
+        while some := list(islice(self._host.machine.history.live_ascending(start, end), SLICE)):
+            keys = (offsets.parse_key(each.key) for each in some)
+            groups.update(e[0] for e in keys if e[0] and e[1:3] == ("offsets", topic.name))
+            start = some[-1].key + b"\0"
+            await asyncio.sleep(0)
         await self._delete_prefixes([offsets.offsets_prefix(e, topic.name) for e in sorted(groups)])
         await self._delete_unused()
 
@@ -225,7 +254,11 @@ class Catalog:
     def _unused(self) -> list[int]:
         """Return the shards without topics that a deletion names. Others may have unknown data."""
         named = {int(e) for name in self._names(DELETED) if (e := name.split(b"/")[0]).isdigit()}
-        return sorted(named and named.difference(*(each.shards for each in self.topics())))
+        for topic in self._topics() if named else ():
+            named.difference_update(topic.shards)
+            if not named:
+                break
+        return sorted(named)
 
     async def _delete_unused(self) -> None:
         def edit(catalogue: Catalogue) -> Catalogue:
