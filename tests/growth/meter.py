@@ -70,6 +70,7 @@ def _real_costs() -> dict[str, int]:
 
 
 def _count_simulated_bytes(patch: pytest.MonkeyPatch, costs: Counter[str]) -> None:
+    """A log fills its segments with zeros and reads them whole. Both would hide the rest."""
     send, read, write, commit = (
         Stream.write,
         VirtualFile.read,
@@ -83,11 +84,12 @@ def _count_simulated_bytes(patch: pytest.MonkeyPatch, costs: Counter[str]) -> No
 
     def reading(file: VirtualFile, offset: int, size: int) -> bytes:
         data = read(file, offset, size)
-        costs["read"] += len(data)
+        costs["read"] += 0 if PREFIX in file._inode.path else len(data)
         return data
 
     def writing(file: VirtualFile, offset: int, data: bytes) -> None:
-        costs["written"] += len(data)
+        is_filling = PREFIX in file._inode.path and data == bytes(len(data))
+        costs["written"] += 0 if is_filling else len(data)
         write(file, offset, data)
 
     def committing(table: VirtualTable, changes: Sequence[tuple[bytes, bytes | None]]) -> None:

@@ -112,3 +112,8 @@ async def at_once(calls: Iterable[Awaitable[object]], count: int = 200) -> None:
     remaining = iter(calls)
     while some := list(islice(remaining, count)):
         await asyncio.gather(*some)
+
+
+def alone() -> Cluster:
+    """Return a cluster of one node, which costs less where copies don't matter."""
+    return Cluster(1)
