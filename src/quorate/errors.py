@@ -50,6 +50,7 @@
     ├── StorageError
     │   ├── DiskFull                no space: new writes are refused, none is lost
     │   ├── StorageFailed           a write or sync failed: the node stops
+    │   │   └── TableDamaged        an entry of a node's table does not match its checksum
     │   ├── LogDamaged              the log is damaged before its end: the node does not start
     │   ├── SnapshotDamaged         a snapshot does not match its checksum
     │   ├── FileDamaged             no node has a good copy of a part of a file
@@ -394,6 +395,10 @@ class LogDamaged(StorageError):
 
 class SnapshotDamaged(StorageError):
     """A snapshot does not match its checksum."""
+
+
+class TableDamaged(StorageFailed):
+    """An entry of a node's table, which holds maps or lists chunks, does not match its checksum."""
 
 
 class FileDamaged(StorageError):

@@ -12,7 +12,7 @@ from quorate.kv.commands import BATCH_FORMAT, Batch, Envelope, encode_batch, enc
 from quorate.kv.machine import KeyValueMachine
 from quorate.protocol.raft.membership import Member, bootstrap, encode_configuration
 from quorate.runtime.backup_file import BackupFile, verify_file
-from quorate.runtime.real_ports import RealFiles
+from quorate.runtime.real_files import RealFiles
 from quorate.runtime.snapshots import SnapshotMeta
 from quorate.store import Limits, Put
 

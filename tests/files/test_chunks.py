@@ -28,8 +28,9 @@ from quorate.files.server.chunk_store import ChunkStore, DiskChunks, MemoryChunk
 from quorate.files.server.service import FileService, Tell
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import Failed
+from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Space
-from quorate.runtime.real_ports import LmdbTable, RealFiles
+from quorate.runtime.real_files import RealFiles
 from quorate.runtime.tasks import result_of
 
 FILE = b"f" * 12

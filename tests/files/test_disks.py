@@ -15,7 +15,8 @@ from tests.node.procedures import until
 
 from quorate.files.server import disks
 from quorate.files.server.disks import Disk
-from quorate.runtime.real_ports import RealFiles, real_ports
+from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real_ports import real_ports
 from quorate.runtime.tasks import ended
 
 

@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from quorate.runtime.wal.segment import PREFIX
-from quorate.simulation.disk import VirtualFile, VirtualFiles, VirtualTable
+from quorate.simulation.disk import VirtualFile, VirtualFiles
 from quorate.simulation.network import Stream
+from quorate.simulation.table import VirtualTable
 
 NOISE = {
     "calls": 20_000,

@@ -31,7 +31,8 @@ from quorate.node import Node, NodeConfig
 from quorate.node.metrics import of_health
 from quorate.runtime.ports import File
 from quorate.runtime.prometheus import samples_of
-from quorate.runtime.real_ports import RealFiles, real_ports
+from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real_ports import real_ports
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth, DiskHealth, NodeHealth, ServiceHealth

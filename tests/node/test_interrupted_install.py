@@ -17,7 +17,7 @@ from quorate.node.identity import FORMAT, Identity, save_identity
 from quorate.node.recovery import read_stopped_node
 from quorate.protocol.raft import Entry, EntryKind, HardState, Member, bootstrap
 from quorate.protocol.raft.membership import encode_configuration
-from quorate.runtime.real_ports import RealFiles
+from quorate.runtime.real_files import RealFiles
 from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.store.port import Limits

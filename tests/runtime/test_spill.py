@@ -9,7 +9,7 @@ import pytest
 
 from quorate.errors import StorageFailed
 from quorate.runtime.ports import Files
-from quorate.runtime.real_ports import RealFiles
+from quorate.runtime.real_files import RealFiles
 from quorate.runtime.spill import WRITES_PER_FILE, Spill
 from quorate.simulation.disk import VirtualFiles
 

@@ -13,8 +13,9 @@ import lmdb
 import pytest
 
 from quorate.errors import DiskFull, StorageFailed
+from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Space
-from quorate.runtime.real_ports import LmdbTable, RealFiles
+from quorate.runtime.real_files import RealFiles
 
 KIBIBYTE = 1024
 SPACE_OF_A_RASPBERRY_PI = 1 << 38
@@ -27,7 +28,8 @@ def modes_in(directory: Path) -> dict[str, int]:
 
 def test_only_the_owner_can_enter_and_read_a_new_table(tmp_path: Path) -> None:
     LmdbTable(str(tmp_path / "table")).close()
-    assert modes_in(tmp_path / "table") == {"table": 0o700, "data.mdb": 0o600, "lock.mdb": 0o600}
+    files = dict.fromkeys(("data.mdb", "lock.mdb", "head"), 0o600)
+    assert modes_in(tmp_path / "table") == {"table": 0o700, **files}
 
 
 def test_a_directory_that_its_owner_cannot_enter_is_repaired(tmp_path: Path) -> None:

@@ -25,7 +25,8 @@ from quorate.node.config import NodeConfig
 from quorate.node.recovery import load_backup, restore
 from quorate.protocol.raft.membership import decode_configuration
 from quorate.runtime.backup_file import BackupFile
-from quorate.runtime.real_ports import RealFiles, RealRandomness
+from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real_ports import RealRandomness
 from quorate.runtime.snapshots import SnapshotMeta
 
 LEFT_OUT = (

@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from quorate.hosting.damage import DamageLog
-from quorate.hosting.peers import Peers
+from quorate.hosting.peers import HEALING_VERSION, HOSTING, Peers
 from quorate.hosting.placement import PlacementDriver
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
 from quorate.kv.commands import internal_envelope
 from quorate.kv.machine import KeyValueMachine
 from quorate.runtime.host import Journal, ProposalFailed, RaftGroup
-from quorate.runtime.ports import Background, Ports
+from quorate.runtime.ports import Background, Ports, Table
 from quorate.runtime.tasks import TaskScope, result_of
 from quorate.runtime.wal import RecoveredGroup
 from quorate.store.types import Commit, Compare, Operation
@@ -75,6 +75,17 @@ class Host:
         """Return a member's address, or "" if it is no member."""
         member = self.store.raft.configuration.member(node)
         return member.address if member else ""
+
+    def open_table(self, path: str) -> Table:
+        """Open a table, which changes its format once the cluster can't go back. It blocks."""
+        table = self.ports.tables(path)
+        table.may_upgrade = self._may_upgrade_tables
+        return table
+
+    def _may_upgrade_tables(self) -> bool:
+        members = self.store.raft.configuration.identifiers
+        versions = [self.peers.version(node, HOSTING) or 0 for node in members]
+        return not self.settings.keep_formats and min(versions, default=0) >= HEALING_VERSION
 
     def propose(self, operations: Sequence[Operation], compares: Sequence[Compare] = ()) -> None:
         """Change the store if this node leads it, without waiting for the outcome."""

@@ -7,8 +7,11 @@ from typing import Final
 
 HOSTING: Final = "hosting"
 """Stands beside the names of the services, for what all of them share."""
-HOSTING_VERSION: Final = 1
-"""1: reports of health, the setting of copies, the deletion of groups, and scoped rights."""
+MANAGED_VERSION: Final = 1
+"""Reports of health, the setting of copies, the deletion of groups, and scoped rights."""
+HEALING_VERSION: Final = 2
+"""Tables whose checksums cover the keys, and surveys of the links between nodes."""
+HOSTING_VERSION: Final = HEALING_VERSION
 
 
 class Peers:

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest
-from quorate.hosting.peers import HOSTING, HOSTING_VERSION, Peers
+from quorate.hosting.peers import HOSTING, MANAGED_VERSION, Peers
 from quorate.hosting.replay import Replay
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem, internal_envelope
 from quorate.protocol.raft import EntryKind, Role
@@ -74,7 +74,7 @@ class Replication:
                 self._propose(Setting(self._initial or by_size, not self._initial))
         elif self._setting.is_automatic and self._setting.copies < by_size:  # noqa: SIM102  the rare case is the expensive one
             if self._store.is_current_leader and not self._peers.older(
-                voters, HOSTING, HOSTING_VERSION
+                voters, HOSTING, MANAGED_VERSION
             ):
                 self._propose(Setting(by_size, is_automatic=True))
 
@@ -96,7 +96,7 @@ class Replication:
     def require_upgraded(self, what: str) -> None:
         """Raise InvalidRequest if a member is known to run a release that would undo `what`."""
         configuration = self._store.raft.configuration
-        older = self._peers.older(configuration.identifiers, HOSTING, HOSTING_VERSION)
+        older = self._peers.older(configuration.identifiers, HOSTING, MANAGED_VERSION)
         if names := [each.name for each in configuration.members if each.id in older]:
             raise InvalidRequest(
                 f"{what} needs the new release on all nodes: upgrade {', '.join(names)} first"

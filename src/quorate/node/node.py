@@ -21,7 +21,7 @@ from quorate.hosting.damage import DamageLog
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.messages import MESSAGES as GROUP_MESSAGES
 from quorate.hosting.host import STORE_GROUP, Host
-from quorate.hosting.peers import HOSTING, HOSTING_VERSION, Peers
+from quorate.hosting.peers import HOSTING, MANAGED_VERSION, Peers
 from quorate.hosting.placement import Begin, PlacementDriver, Prepared
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
@@ -714,7 +714,7 @@ class Node:
 
     def _all_know_scopes(self) -> bool:
         members = self._group.raft.configuration.identifiers
-        return not self._host.peers.older(members, HOSTING, HOSTING_VERSION)
+        return not self._host.peers.older(members, HOSTING, MANAGED_VERSION)
 
     def _lost_peer(self, node: int) -> None:
         self._group.disconnected(node)

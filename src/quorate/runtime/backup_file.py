@@ -22,7 +22,7 @@ from quorate.errors import ConfigurationError
 from quorate.runtime import snapshots
 from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import Files
-from quorate.runtime.real_ports import RealFile
+from quorate.runtime.real_files import RealFile
 from quorate.runtime.snapshots import (
     END_MAGIC,
     FOOTER_BYTES,

@@ -1,7 +1,7 @@
 """The interfaces ("ports") to files, network, clocks, random numbers and threads.
 
 All code above this module uses the operating system only through these protocols, so that the
-simulation can replace it. `real_ports.py` and `network.py` have the real implementations.
+simulation can replace it. `real_ports.py` puts the real implementations together.
 """
 
 from __future__ import annotations
@@ -96,11 +96,23 @@ class Files(Protocol):
         """
 
 
+Gap: TypeAlias = tuple[bytes, bytes]
+"""The keys between two keys."""
+EVERYTHING: Final[Gap] = (b"", b"\xff" * 511)
+
+
 class Table(Protocol):
-    """An ordered key-value table on disk. Keys have 1 to 511 bytes."""
+    """An ordered key-value table on disk. Keys have 1 to 511 bytes.
+
+    A damaged table opens all the same. Each call that meets the damage raises TableDamaged. Its
+    owner then calls `salvage`, fetches what lay in the `gaps` from other nodes, and closes them.
+    """
+
+    may_upgrade: Callable[[], bool] = bool
+    """Returns whether the table may change to a format that earlier releases can't read."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return a value, or None. Raises StorageFailed if it is damaged."""
+        """Return a value, or None."""
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the value of each key, as `get` does."""
@@ -115,6 +127,29 @@ class Table(Protocol):
         All changes are durable when it returns, or none is made. Raises DiskFull if there was no
         space, otherwise StorageFailed. Other threads may read at the same time.
         """
+
+    def check(self, start: bytes) -> bytes | None:  # noqa: ARG002  a table in memory has no damage
+        """Verify a piece of the table. Return the next `start` after b"", or None at the end.
+
+        Only the thread that writes may call it.
+        """
+        return None
+
+    def salvage(self) -> None:
+        """Keep only the intact entries, and note the `gaps` durably. Nobody may read meanwhile.
+
+        It makes a copy. Raises DiskFull and StorageFailed.
+        """
+        return
+
+    @property
+    def gaps(self) -> Sequence[Gap]:
+        """The ranges of keys in which a salvage has lost entries."""
+        return ()
+
+    def close_gaps(self) -> None:
+        """Note that the lost entries were written again. Raises as `write`."""
+        return
 
     @property
     def size_bytes(self) -> int:

@@ -19,16 +19,10 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from itertools import islice
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import msgspec
-from sortedcontainers import SortedDict
-
-from quorate.runtime.disk_errors import disk_errors
-from quorate.runtime.ports import File, Files, Space, Table
+from quorate.runtime.ports import File, Space
 from quorate.simulation.local_disk import LocalDisk
 
 DISK_BYTES: Final = 1 << 40
@@ -492,63 +486,3 @@ def _rename(names: dict[str, _Inode], change: dict[str, _Inode | None]) -> None:
             names.pop(name, None)
         else:
             names[name] = inode
-
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
-
-
-class VirtualTable(Table):
-    """A sorted table on a simulated disk; the `Table` port.
-
-    Each write replaces the table's one file, so it is as atomic as a commit of LMDB.
-    """
-
-    def __init__(self, files: Files, directory: str) -> None:
-        self._files = files
-        self._directory = directory
-        self._path = f"{directory}/data"
-        self._rows: Any = SortedDict()
-        self._size = 0
-        files.make_directory(directory)
-        if files.exists(self._path):
-            file = files.open(self._path)
-            self._size = file.size()
-            self._rows.update(_decode(file.read(0, self._size)))
-            file.close()
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return a value."""
-        found: bytes | None = self._rows.get(key)
-        return found
-
-    def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first `limit` pairs with start <= key < end, in order."""
-        keys = islice(self._rows.irange(start, end, inclusive=(True, False)), limit)
-        return [(key, self._rows[key]) for key in keys]
-
-    def write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Write pairs durably; the value None deletes a key."""
-        after = dict(self._rows)
-        for key, value in changes:
-            if value is None:
-                after.pop(key, None)
-            else:
-                after[key] = value
-        encoded = _encode(after)
-        with disk_errors(self._path):
-            with closing(self._files.create(f"{self._path}.new")) as file:
-                file.write(0, encoded)
-                file.sync()
-            self._files.rename(f"{self._path}.new", self._path)
-            self._files.sync_directory(self._directory)
-        self._rows = SortedDict(after)
-        self._size = len(encoded)
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of the file in bytes."""
-        return self._size
-
-    def close(self) -> None:
-        """Do nothing: no file stays open."""

@@ -13,10 +13,11 @@ from random import Random
 from typing import Any, TypeVar
 
 from quorate.runtime.ports import Background, Done, Ports
-from quorate.simulation.disk import PowerLost, VirtualFiles, VirtualTable
+from quorate.simulation.disk import PowerLost, VirtualFiles
 from quorate.simulation.loop import ProcessLoop
 from quorate.simulation.network import Host, VirtualDatagrams, VirtualNetwork
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
+from quorate.simulation.table import VirtualTable
 
 Result = TypeVar("Result")
 WALL_EPOCH_NS = 1_800_000_000 * SECOND

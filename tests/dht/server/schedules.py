@@ -61,11 +61,12 @@ from quorate.runtime.named_functions import load_function
 from quorate.runtime.storage import LoggedStorage
 from quorate.runtime.wal import Wal
 from quorate.simulation.checkers.linearizability import check_linearizability
-from quorate.simulation.disk import VirtualFiles, VirtualTable
+from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.history import Operation, OperationKind, Outcome
 from quorate.simulation.network import VirtualNetwork
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler
+from quorate.simulation.table import VirtualTable
 
 NODES: Final = (1, 2, 3, 4)
 PARTITIONS: Final = 2

@@ -268,7 +268,7 @@ class Maps(Service):
             GROUP,
             self._recovered,
             host.journal,
-            partial(ports.tables, f"{host.directory}/{DIRECTORY}"),
+            partial(host.open_table, f"{host.directory}/{DIRECTORY}"),
             ports.background("quorate-maps"),
             on_fatal=host.fail,
             recent_bytes=tuning.recent_bytes,

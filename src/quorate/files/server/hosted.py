@@ -400,7 +400,7 @@ class Files(Service):
 
         def open_store() -> DiskChunks:
             files.make_directory(directory)
-            table = self._ports.tables(f"{directory}/{TABLE}")
+            table = self.host.open_table(f"{directory}/{TABLE}")
             directories = (*(disk.directory for disk in self._disks), f"{directory}/{CHUNKS}")
             try:
                 return DiskChunks(files, table, directories, len(self._disks) or 1, failed)
