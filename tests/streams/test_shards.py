@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from tests.conformance.cluster import Cluster, until, within
 from tests.seeds import rest_in_soak
+from tests.streams.test_machine import batch
 
 from quorate import AsyncClient
 from quorate.codecs.kafka import batches
@@ -19,11 +20,12 @@ from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.disk import VirtualFiles
 from quorate.streams.client.outcomes import inspect_all
 from quorate.streams.client.saved_batches import PartitionReader
+from quorate.streams.commands import Append
 from quorate.streams.server import backfill, segments
 from quorate.streams.server.hosted import Streams
 from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.state_file import ShardState, encode_state, read_state, write_state
-from quorate.streams.topics import TopicSettings
+from quorate.streams.topics import TopicRecord, TopicSettings
 
 VALUE = b"." * 2_000
 
@@ -555,3 +557,26 @@ def test_messages_have_a_log_of_their_own_so_that_a_lock_waits_for_none() -> Non
             assert [each.node.last_batch for each in cluster.nodes] == batches_before
 
     small().run(test)
+
+
+def test_a_write_that_takes_long_to_check_delays_only_its_own_topic(monkeypatch) -> None:
+    monkeypatch.setattr("quorate.streams.server.leader.SLICE_NS", 0)
+    order: list[str] = []
+
+    async def write(client: AsyncClient, topic: TopicRecord, count: int) -> list[int]:
+        commands = [Append(topic.partition(0), batch())] * count
+        outcomes = await client.streams.broker.write(topic.shards[0], commands)
+        order.append(topic.name)
+        return [each.offset for each in outcomes]
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for name in ("heavy", "light"):
+                await client.topic(name, compact=True).send(b"first", key="k")
+            heavy, light = [await client.topic(e).destination.find() for e in ("heavy", "light")]
+            cluster.nodes[0].process.loop.preempt(5)
+            writes = write(client, heavy, 500), write(client, heavy, 1), write(client, light, 1)
+            assert await asyncio.gather(*writes) == [list(range(1, 501)), [501], [1]]
+            assert order == ["light", "heavy", "heavy"]
+
+    Cluster(1).run(test)

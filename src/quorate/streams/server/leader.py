@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -35,10 +36,13 @@ from quorate.streams.server.validation import UNKNOWN, checked
 from quorate.streams.topics import PARTITIONS_MAX, Partition, TopicRecord
 
 QUEUED_BYTES_MAX: Final = 32 * 1024 * 1024
+SLICE_NS: Final = 10_000_000
+"""So long batches are checked in one turn. Those of compacted topics have to be unpacked."""
 BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "the shard has too many messages to write")
 DAMAGED: Final = Refusal(
     RefusalCode.UNAVAILABLE, "messages are damaged here, and no other member has sent them yet"
 )
+NO_TOPIC: Final = Written(Code.UNKNOWN_PARTITION, message=UNKNOWN)
 BEHIND: Final = Refusal(RefusalCode.OUTCOME_UNKNOWN, "this node's store is behind")
 
 Result = TypeVar("Result")
@@ -81,6 +85,9 @@ class ShardLeader:
         self._space = space
         self._replica = replica
         self._shard = replica.storage.shard
+        self._checking = asyncio.Lock()
+        self._unchecked: Counter[int] = Counter()
+        """By topic, the bytes of the writes that wait for `_checking`."""
 
     def serve(self, request: ShardRequest, reply: Callable[[Any], None]) -> None:
         """Carry out a request, or say where the leader is."""
@@ -108,10 +115,58 @@ class ShardLeader:
         return Failed(request.id, refusal, self._replica.log.leader_address)
 
     def _write(self, request: Write, reply: Callable[[Any], None]) -> None:
-        if (refusal := self._admit(sum(map(size_of, request.commands)))) is not None:
+        size = sum(map(size_of, request.commands))
+        topics = Counter({each.partition.topic_id: size + 1 for each in request.commands})
+        waiting = max((self._unchecked[topic] for topic in topics), default=0)
+        if (refusal := BUSY if waiting > QUEUED_BYTES_MAX else self._admit(size)) is not None:
             reply(Failed(request.id, refusal))
             return
-        judged = [self._judge(request.shard, command) for command in request.commands]
+        found: list[ClientCommand | Written] = []
+        if not waiting and self._check_some(request, found):
+            self._submit(request, found, reply)
+        else:
+            self._unchecked += topics
+            task = self._replica.scope.spawn(self._check_rest(request, found), "shard-check")
+            task.add_done_callback(partial(self._checked, request, found, reply, topics))
+
+    def _check_some(self, request: Write, found: list[ClientCommand | Written]) -> bool:
+        """Check the next commands for a slice of time. Return whether they were the last."""
+        now = self._host.ports.clock.monotonic
+        until = now() + SLICE_NS
+        for command in request.commands[len(found) :]:
+            topic = topic_in(self._catalog, request.shard, command.partition)
+            found.append(NO_TOPIC if topic is None else checked(command, topic.settings))
+            if now() >= until:
+                break
+        return len(found) == len(request.commands)
+
+    async def _check_rest(self, request: Write, found: list[ClientCommand | Written]) -> None:
+        """Go on in slices. Later writes to its topics wait behind it, and others don't."""
+        now = asyncio.get_running_loop().time
+        async with self._checking:
+            while len(found) < len(request.commands):
+                begun = now()
+                self._check_some(request, found)
+                await asyncio.sleep(now() - begun)
+
+    def _checked(
+        self,
+        request: Write,
+        found: list[ClientCommand | Written],
+        reply: Callable[[Any], None],
+        topics: Counter[int],
+        task: asyncio.Task[None],
+    ) -> None:
+        self._unchecked -= topics
+        if task.cancelled() or task.exception():
+            reply(self._redirect(request))
+        else:
+            self._submit(request, found, reply)
+
+    def _submit(
+        self, request: Write, found: list[ClientCommand | Written], reply: Callable[[Any], None]
+    ) -> None:
+        judged = [each if isinstance(each, Written) else self._judge(each) for each in found]
         commands = [each for each in judged if not isinstance(each, Written)]
         answer = partial(self._written, request, judged, reply)
         if commands:
@@ -134,15 +189,13 @@ class ShardLeader:
         self.appended_bytes += 0 if refusal else size
         return refusal
 
-    def _judge(self, shard: int, command: ClientCommand) -> ClientCommand | Written:
-        topic, store = topic_in(self._catalog, shard, command.partition), self._host.machine
-        if topic is None:
-            return Written(Code.UNKNOWN_PARTITION, message=UNKNOWN)
+    def _judge(self, command: ClientCommand) -> ClientCommand | Written:
+        store = self._host.machine
         if isinstance(command, Append) and command.once and command.once not in store.history.live:
             return Written()
         if isinstance(command, Load) or (isinstance(command, Append) and command.once):
             command = msgspec.structs.replace(command, revision=store.revision)
-        return checked(command, topic.settings)
+        return command
 
     def _written(
         self,
