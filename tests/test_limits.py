@@ -8,14 +8,16 @@ from typing import Final
 
 import pytest
 
+from quorate.backup import repository, save
 from quorate.codecs.kafka import batches, wire
 from quorate.dht import change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
-from quorate.files.client import locks, writers
+from quorate.files.client import files, links, locks, tree, writers
 from quorate.files.server import garbage_collector
+from quorate.gateways import s3
 from quorate.gateways.etcd import long_ranges, services, translation, watch
 from quorate.gateways.kafka import config_admin
 from quorate.gateways.kafka import connection as kafka
@@ -25,6 +27,7 @@ from quorate.gateways.kafka import server as kafka_server
 from quorate.gateways.kafka import transactions as kafka_transactions
 from quorate.gateways.libsql import application, callers, over_http, requests, results, statements
 from quorate.gateways.libsql.stream import STATEMENT_SECONDS
+from quorate.gateways.s3 import server as s3_server
 from quorate.gateways.zookeeper import connection as zookeeper
 from quorate.gateways.zookeeper.reads import MULTI_READ_BYTES_MAX
 from quorate.hosting.groups import staging
@@ -32,7 +35,9 @@ from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
+from quorate.recipes import claim, queues
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
+from quorate.sorting import header
 from quorate.sql import entry
 from quorate.sql import names as database_names
 from quorate.sql.requests import ROW_BYTES_MAX
@@ -112,6 +117,34 @@ WRITTEN: Final = {
     "a compressed batch, unpacked": [batches.UNPACKED_BYTES_MAX, topics.BATCH_BYTES_MAX],
     "partitions": [topics.TOPIC_PARTITIONS_MAX, topics.PARTITIONS_MAX],
     "the name of a consumer group": [offsets.NAME_BYTES_MAX],
+    "directories that move to another top directory, if one has a quota": [tree.DIRECTORIES_MAX],
+    "symbolic links on the way to a file": [links.LINKS_MAX],
+    "copies of a top directory": [files.COPIES_MAX],
+    "the key of an object": [s3.names.KEY_BYTES_MAX],
+    "the metadata of an object": [
+        s3.object_metadata.META_BYTES_MAX,
+        s3.object_metadata.HEADERS_MAX,
+        s3.object_metadata.HEADERS_BYTES_MAX,
+    ],
+    "tags": [s3.object_metadata.TAGS_MAX, s3.buckets.TAGS_MAX],
+    "parts of an upload": [s3.uploads.PARTS_MAX, s3.uploads.PART_BYTES_MIN],
+    "objects of one deletion": [s3.deleting.OBJECTS_MAX],
+    "a page of a listing": [s3.listing.KEYS_MAX],
+    "a body that is no object": [s3.body.DOCUMENT_BYTES_MAX],
+    "the fields of a form, before its file": [s3.form_data.FIELDS_BYTES_MAX],
+    "a header, or an address": [s3_server.FIELD_BYTES_MAX],
+    "the life of a signed URL": [s3.signatures.EXPIRES_MAX],
+    "the policy of a bucket": [s3.policies.BYTES_MAX],
+    "lifecycle rules of a bucket": [
+        s3.lifecycle.RULES_MAX,
+        s3.lifecycle.BYTES_MAX,
+        s3.lifecycle.NEWER_MAX,
+    ],
+    "CORS rules of a bucket": [s3.cors.RULES_MAX, s3.cors.BYTES_MAX],
+    "tasks of one client in the line of a semaphore or read-write lock": [claim.QUEUED_MAX],
+    "failed tries of an element of a queue": [queues.TRIES],
+    "silence of a running backup": [save.TTL_SECONDS, repository.SILENT_MS / 60_000],
+    "the heading of a table that is sorted": [header.HEADING_BYTES_MAX],
     "the name of a topic": [topics.NAME_CHARACTERS_MAX],
     "other settings of a topic, from Kafka's clients": [topics.LABELS_BYTES_MAX],
     "pairs of a producer and a partition, of one topic in one shard": [

@@ -18,7 +18,7 @@ async def follow_links(tree: Tree, path: Path) -> tuple[Path, Found | None]:
 
     Raises PathMissing for a link that leaves the cluster or leads to itself, and PathNotDirectory.
     """
-    for _ in range(LINKS_MAX):
+    for _ in range(LINKS_MAX + 1):
         length, found = await _first_end(tree, path)
         if found is None or found.entry.kind is not Kind.LINK:
             if length < len(path) and found is not None:
