@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from quorate.errors import DiskFull
+from quorate.errors import DiskFull, TableDamaged
 from quorate.files.checksums import are_right, sums_of
 from quorate.files.memory import InlineBackground, MemoryTable
 from quorate.files.requests import PIECE_BYTES as PIECE
@@ -24,8 +24,9 @@ from quorate.files.requests import (
     ReadChunk,
     WriteChunk,
 )
-from quorate.files.server.chunk_store import ChunkStore, DiskChunks, MemoryChunks
+from quorate.files.server.chunk_store import ChunkStore, Claim, DiskChunks, MemoryChunks, Row
 from quorate.files.server.service import FileService, Tell
+from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.lmdb_table import LmdbTable
@@ -313,3 +314,27 @@ def test_a_late_chunk_does_not_put_the_other_chunks_of_its_file_at_risk(store: C
         assert not service.unpublished
 
     asyncio.run(body())
+
+
+@pytest.mark.parametrize("part", [b"d", b"r"], ids=["bytes", "row"])
+def test_a_salvage_drops_only_the_small_chunk_whose_entry_is_damaged(tmp_path: Path, part) -> None:
+    path, ids = tmp_path / "table/data.mdb", [bytes([65 + each]) * 12 for each in range(3)]
+
+    def opened() -> tuple[DiskChunks, WatchedTable]:
+        table = WatchedTable(LmdbTable(str(path.parent)))
+        return DiskChunks(RealFiles(), table, [f"{tmp_path}/chunks"]), table
+
+    store, table = opened()
+    store.add([(file, 0, Row(5, Claim(1, 1), b"sums", b"small")) for file in ids])
+    content = path.read_bytes()
+    with path.open("r+b") as file:
+        file.seek(content.index(part + ids[1]) + len(part + ids[1]) + 6)
+        file.write(b"??")
+    with pytest.raises(TableDamaged):
+        store.read(ids[1], 0, 0, 5)
+    assert table.damage
+    table.salvage()
+    store.rescan()
+    assert [store.has(file, 0) for file in ids] == [True, False, True]
+    assert (store.totals(), len(table.scan(b"d", b"e", 9)), table.gaps) == ((10, 2), 2, ())
+    store.close()

@@ -96,6 +96,30 @@ def test_a_damaged_chunk_that_nobody_reads_is_reported_and_healed(how: str) -> N
     Cluster().run(test)
 
 
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "stopped"])
+def test_a_damaged_table_is_reported_and_filled_again(restarts) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.files.write("docs/large", CONTENT)
+            await client.files.write("docs/small", b"small")
+            machine = cluster.nodes[0]
+            machine.files.flip("/data/files/table/data", 100)
+            if restarts:
+                machine.kill()
+                machine.start()
+            else:
+                await asyncio.sleep(START_SECONDS)  # a write would replace a simulated table
+            for number in range(12):
+                await client.files.write(f"new/{number}", b"meanwhile")
+                await asyncio.sleep(1)
+            damage = machine.node.damage
+            assert damage.found_total == damage.healed_total == {"files": 1}
+            assert (await counts(client))[1:] == (0, 0)
+            assert not (await client.files.check(read=True)).problems
+
+    Cluster().run(test)
+
+
 def test_a_scrub_goes_on_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     verify, read = Copies.verify, []
 

@@ -33,6 +33,7 @@ ID_BYTES: Final = 12
 FOLDERS: Final = 256
 """How many directories share the chunks: some file systems are slow with very many in one."""
 PAGE: Final = 1_000
+DATA_PAGE: Final = 100
 PART: Final = "ff-"
 """A temporary name has this in the place of the dash. Earlier releases can parse such a name."""
 _NAME: Final = re.compile(r"([0-9a-f]{24})(ff)?-([0-9]{1,9})")
@@ -118,6 +119,26 @@ class ChunkStore(abc.ABC):
 
     def shrink(self) -> None:  # noqa: B027  only disks need it
         """Give the space of deleted small chunks back, if the disk needs it."""
+
+    def close_gaps(self) -> None:
+        """After a salvage, delete the small chunks that have lost their row or their bytes.
+
+        The store says which chunks this node should have, so the repair fetches what is gone.
+        """
+        table, start = self._table, DATA
+        if not table.gaps:
+            return
+        small = (key for key, row in self._rows() if row.data is not None)
+        halves = [key for key in small if table.get(_data_key(key)) is None]
+        while found := table.scan(start, prefix_end(DATA), DATA_PAGE):
+            halves += [key for key, _ in found if table.get(ROWS + key[len(DATA) :]) is None]
+            start = found[-1][0] + b"\0"
+        table.write([(key, None) for key in halves])
+        table.close_gaps()
+
+    def check(self, start: bytes) -> bytes | None:
+        """Verify a piece of the table. Return the next `start` after b"", or None at the end."""
+        return self._table.check(start)
 
     def note(self, name: bytes) -> bytes | None:
         """Return a note of this node, or None."""
@@ -297,6 +318,7 @@ class DiskChunks(ChunkStore):
         self._absent: set[bytes] = set()
         """The chunks of a disk that is not there. Others give them to this node, but it forgets
         none: if the disk only was not mounted, all is there again when it is back."""
+        self.close_gaps()
         self._take_stock(self._scan)
 
     @property
@@ -314,6 +336,7 @@ class DiskChunks(ChunkStore):
 
     def rescan(self) -> None:
         """Find out which chunks the working disks have."""
+        self.close_gaps()
         self._take_stock(self._names)
 
     def _take_stock(self, names_in: Callable[[str], set[str]]) -> None:

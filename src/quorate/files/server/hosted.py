@@ -10,10 +10,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import ClassVar, Final
 
-from quorate.errors import QuorateError, StorageError
+from quorate.errors import QuorateError, StorageError, TableDamaged
 from quorate.files.entries import ENTRIES, WRITERS, Entry, left_key
 from quorate.files.messages import FILE_MESSAGES, FileMessage, Piece, ReplaceEntry
 from quorate.files.requests import (
@@ -42,6 +43,7 @@ from quorate.files.server.repair import Cluster, Repair
 from quorate.files.server.rights import check_file
 from quorate.files.server.scrubber import Scrubber
 from quorate.files.server.service import FileService, Place, Tell
+from quorate.files.server.watched_table import WatchedTable
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.host import Host
 from quorate.hosting.recovery import ServiceRecovery, Survivors
@@ -61,6 +63,7 @@ MILLISECOND: Final = 1_000_000
 REPLAY_POLL_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 5.0
 """How often a node without open storage checks whether the cluster has files."""
+TABLE_POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 5.0
 """The pause of background work after an error of the disk."""
 LOST_MAX: Final = 1_000
@@ -332,9 +335,11 @@ class Files(Service):
 
     def _damaged(self, place: Place) -> None:
         assert self._store is not None
-        with suppress(StorageError):
+        try:
             if not self._store.has(*place):
                 return
+        except TableDamaged:
+            return  # its salvage finds out what is lost
         logger.error("the chunk %s-%d is damaged, or can't be read", place[0].hex(), place[1])
         self._store.mark_damaged(*place)
         if self._repair is not None:
@@ -398,12 +403,19 @@ class Files(Service):
     async def _begin(self) -> None:
         files, directory = self._ports.files, self._directory
 
-        def open_store() -> DiskChunks:
+        damage: list[str] = []
+
+        def open_store() -> tuple[DiskChunks, WatchedTable]:
             files.make_directory(directory)
-            table = self.host.open_table(f"{directory}/{TABLE}")
+            table = WatchedTable(self.host.open_table(f"{directory}/{TABLE}"))
             directories = (*(disk.directory for disk in self._disks), f"{directory}/{CHUNKS}")
+            opened = partial(DiskChunks, files, table, directories, len(self._disks) or 1, failed)
             try:
-                return DiskChunks(files, table, directories, len(self._disks) or 1, failed)
+                with suppress(TableDamaged):
+                    return opened(), table
+                damage.append(table.damage)
+                table.salvage()
+                return opened(), table
             except BaseException:
                 table.close()
                 raise
@@ -415,34 +427,53 @@ class Files(Service):
         thread = self._ports.background("quorate-files-open")
         refusal = Refusal(RefusalCode.UNAVAILABLE, "the node's files can't be opened")
         try:
-            store = await thread.run(open_store)
+            store, table = await thread.run(open_store)
         except (QuorateError, OSError) as error:
             logger.error("the files in %s can't be opened: %s", directory, error)  # noqa: TRY400  a traceback would not help
             refusal = Refusal(refusal.code, f"{refusal.message}: {error}")
             self._opening, self._trouble = None, refusal.message
             self._early.clear()  # their senders ask again
         else:
-            for path, count in store.unknown.items():
-                logger.warning(
-                    "%s has %d chunks that %s does not list, and they are left alone: to use them "
-                    "after a restore, stop the node and move the old %s directory here",
-                    *(path, count, directory, FILES),
-                )
-            self._store, self._service = store, FileService(store, self._ports.background)
-            self._service.on_damage = self._damaged
-            self._service.copies = lambda: self.host.replication.copies
-            self._service.shrink()
-            self._begin_copies(self._service)
-            self._supervise(self._follow_disks, "files-disks")
-            self._supervise(self._begin_work, "files-start")
+            self._begin_service(store, table, is_salvaged=bool(damage))
         finally:
             thread.close()
+        for text in damage:
+            self.host.damage.found(SERVICE, ALL, TABLE, text)
         waiting, self._waiting = self._waiting, []
         for request, tell in waiting:
             if self._service is not None:
                 self._service.serve(request, tell)
             else:
                 tell(Failed(request.id, refusal))
+
+    def _begin_service(self, store: DiskChunks, table: WatchedTable, *, is_salvaged: bool) -> None:
+        for path, count in () if is_salvaged else store.unknown.items():
+            logger.warning(
+                "%s has %d chunks that %s does not list, and they are left alone: to use them "
+                "after a restore, stop the node and move the old %s directory here",
+                *(path, count, self._directory, FILES),
+            )
+        self._store, self._service = store, FileService(store, self._ports.background)
+        self._service.on_damage = self._damaged
+        self._service.copies = lambda: self.host.replication.copies
+        self._service.shrink()
+        self._begin_copies(self._service)
+        self._supervise(self._follow_disks, "files-disks")
+        self._supervise(partial(self._watch_table, self._service, table), "files-table")
+        self._supervise(self._begin_work, "files-start")
+
+    async def _watch_table(self, service: FileService, table: WatchedTable) -> None:
+        """Salvage the table when it is damaged. That is healed once the lost chunks are known."""
+        while True:
+            if table.damage:
+                self.host.damage.found(SERVICE, ALL, TABLE, table.damage)
+                await service.salvage(table)
+            if table.gaps:
+                await service.rescan()
+                self._recheck()
+            elif self._repair is not None and self._repair.is_scanned:
+                self.host.damage.healed(SERVICE, ALL, TABLE)
+            await asyncio.sleep(TABLE_POLL_SECONDS)
 
     def _begin_copies(self, service: FileService) -> None:
         self._copies = Copies(service, self.host.post, self._scope)

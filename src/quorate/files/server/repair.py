@@ -75,8 +75,8 @@ class Repair:
         """The chunks that this node should have and does not, by the key of their file."""
         self.lost_in: dict[bytes, str] = {}
         """The top directory of each of these files."""
-        self.scans = 0
-        """How often all files were compared with this node's chunks."""
+        self.is_scanned = False
+        """Whether `lost` has all that was lost before the last `rescan`."""
         self._damage = damage
         self._cluster = cluster
         self._machine = machine
@@ -87,7 +87,7 @@ class Repair:
 
     def rescan(self) -> None:
         """Compare all files with this node's chunks soon: some were lost, or are back."""
-        self._needs_scan = True
+        self._needs_scan, self.is_scanned = True, False
 
     async def scan(self) -> None:
         """Keep `lost` up to date, also while repairs take long."""
@@ -101,7 +101,7 @@ class Repair:
                     for version in found:
                         if self._inventory.group_of(version.key) is not None:
                             self._note(version.key, entry_in(version))
-                self.scans += 1
+                self.is_scanned = not self._needs_scan
             await asyncio.sleep(POLL_SECONDS)
 
     async def run(self) -> None:

@@ -15,6 +15,7 @@ import msgspec
 from quorate.errors import StorageError
 from quorate.files.server.copies import Copies
 from quorate.files.server.service import FileService, Place
+from quorate.hosting.scrub import paced
 
 SAVE_SECONDS: Final = 10.0
 """How often the progress and the damage are saved."""
@@ -59,7 +60,10 @@ class Scrubber:
             await asyncio.sleep(SAVE_SECONDS)
 
     async def scrub(self) -> None:
-        """Read all chunks, or those that an interrupted scrub has left. Raises StorageError."""
+        """Read the table, and the chunks that are left of this round. Raises StorageError."""
+        start: bytes | None = b""
+        while start is not None:
+            start = await paced(self._service.check(start))
         for stored in self._service.store.stored(self._after):
             await self._copies.verify((stored.file, stored.chunk), slowly=True)
             self._after = stored.file, stored.chunk

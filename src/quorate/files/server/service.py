@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.errors import QuorateError, StorageFailed
+from quorate.errors import QuorateError, StorageFailed, TableDamaged
 from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import (
@@ -26,6 +26,7 @@ from quorate.files.requests import (
     WriteChunk,
 )
 from quorate.files.server.chunk_store import ChunkStore, Claim, Row
+from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
@@ -135,6 +136,16 @@ class FileService:
         """Wait until the table has all changes that were begun, also those of `drop`."""
         await self._table.run(bool)
 
+    async def check(self, start: bytes) -> bytes | None:
+        """Verify a piece of the table, as `ChunkStore.check`. Raises StorageError."""
+        return await self._table.run(self.store.check, start)
+
+    async def salvage(self, table: WatchedTable) -> None:
+        """Replace the store's damaged table by its intact entries. Raises StorageError."""
+        table.is_barred = True
+        await self._reads.run(bool)
+        await self._table.run(table.salvage)
+
     async def rescan(self) -> None:
         """Find out which chunks the working disks have. No chunk is added or dropped meanwhile."""
         await self._table.run(self.store.rescan)
@@ -161,10 +172,16 @@ class FileService:
 
         For the last piece that means that the whole chunk is on disk.
         """
+        try:
+            is_unpublished = place[0] in self.unpublished or not self.store.has_any(place[0])
+            is_here = place not in self._unfinished and self.store.has(*place)
+        except TableDamaged as error:
+            done(error)
+            return
         # A piece that comes late must neither put a published file at risk nor damage a chunk.
-        if place[0] in self.unpublished or not self.store.has_any(place[0]):
+        if is_unpublished:
             self.unpublished[place[0]] = claim
-        if place not in self._unfinished and self.store.has(*place):
+        if is_here:
             done(None)
             return
         if ends and not offset and len(data) <= BLOCK_BYTES:
@@ -281,6 +298,8 @@ class FileService:
 def _answer(request: int, tell: Tell, error: BaseException | None, copies: int = 0) -> None:
     if error is None:
         tell(ChunkWritten(request, copies))
+    elif isinstance(error, TableDamaged):  # it passes, so writers try again
+        tell(Failed(request, Refusal(RefusalCode.UNAVAILABLE, str(error))))
     elif isinstance(error, QuorateError):
         tell(Failed(request, refusal_of(error)))
     else:
