@@ -227,3 +227,34 @@ def test_a_plain_file_is_read_without_the_libraries_of_sorting(tmp_path: Path) -
         "assert CsvFile('in.csv').columns('abc', has_header=True)[1] == 1"
     )
     subprocess.run([sys.executable, "-c", code], cwd=tmp_path, check=True)
+
+
+@pytest.mark.parametrize("table", ["", "CREATE TABLE t(price REAL, number INTEGER)"])
+@pytest.mark.parametrize(
+    ("content", "numbers", "note"),
+    [
+        ("1.234,50;1.200\n19,99;7", [1200, 7], "'1.200' is read as 1200, like"),
+        ('"19,99",1.200\n5,7', [1200, 7], "'1.200' is read as 1200, like"),
+        ("19.99;1,200\n5;7", [1200, 7], ""),
+        ("19.99\t1,200\n5\t7", [1200, 7], ""),
+        ("19.99;1.200\n5;7", [1.2, 7], ""),
+        ("19,1.200\n5,7", [1.2, 7], ""),
+        ("19;1.200\n5;7", [1.2, 7], "'1.200' is read as 1.2, which is a guess"),
+    ],
+)
+def test_the_other_columns_show_whether_a_separator_is_that_of_thousands(
+    tmp_path: Path, table: str, content: str, numbers: list[float], note: str
+) -> None:
+    separator = next(each for each in ";\t," if each in content)
+    (tmp_path / "t.csv").write_text(f"price{separator}number\n{content}\n")
+    rows, noted = imported(tmp_path / "t.csv", table)
+    assert [number for _, number in rows] == numbers
+    assert note in noted
+    assert bool(note) == bool(noted)
+
+
+def test_amounts_with_a_currency_stay_text_and_the_note_says_so(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text("item,price\nbolts,$12.50\nnuts,$3\n")
+    rows, note = imported(tmp_path / "t.csv")
+    assert rows == [("bolts", "$12.50"), ("nuts", "$3")]
+    assert "price is TEXT because of '$12.50'" in note

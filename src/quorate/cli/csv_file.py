@@ -54,6 +54,8 @@ ANY_NUMBER: Final = re.compile(
 """What people take for a number, also if it has to stay a text."""
 SEPARATORS: Final = {Kind.NUMBER: (r"[^0-9.-]", "."), Kind.DECIMAL_COMMA: (r"[^0-9,-]", ",")}
 """By spelling: what can be left out, and what stands before the decimals."""
+UNITS: Final = "$€£¥% "
+"""What may stand around such a number."""
 WINDOWS: Final = "quorate-cp1252"
 EMPTY_FIELDS: Final = '""'
 
@@ -75,6 +77,8 @@ class Column(NamedTuple):
     """Whether it has numbers of which a column may not keep all digits."""
     affinity: Affinity = Affinity.TEXT
     """That of the table's column."""
+    doubt: str = ""
+    """How its numbers were read, if they could mean others."""
 
     def value_of(self, field: str | None) -> str | int | float | None:
         """Return a value for the database."""
@@ -148,10 +152,26 @@ class CsvFile:
             for kind, field in zip(kinds, fields, strict=True):
                 if field:
                     kind.see(field, line)
-        found = [
-            Column(name, *kind.found(self.delimiter), kind.odd, kind.notable_numbers, kind.has_long)
-            for name, kind in zip(names, kinds, strict=True)
-        ]
+        proofs = {kind.proven for kind in kinds} - {None}
+        shown = proofs.pop() if len(proofs) == 1 else None
+        found = []
+        for name, kind in zip(names, kinds, strict=True):
+            column = Column(
+                name,
+                *kind.found(self.delimiter, shown),
+                kind.odd,
+                kind.notable_numbers,
+                kind.has_long,
+            )
+            # Only a file with commas between its fields and no decimal comma leaves no doubt.
+            is_plain = self.delimiter == "," and Kind.DECIMAL_COMMA not in {*proofs, shown}
+            if kind.unclear and column.type != "TEXT" and not is_plain and shown is not Kind.NUMBER:
+                why = "like the file's other numbers" if shown else "which is a guess: check it"
+                read = (
+                    f"{kind.unclear!r} is read as {float(column.text_of(kind.unclear) or 0):.15g}"
+                )
+                column = column._replace(doubt=f"{read}, {why}")
+            found.append(column)
         return found, rows
 
     def losses(self, columns: Sequence[Column], *, has_header: bool) -> dict[tuple[str, Loss], str]:
@@ -255,6 +275,8 @@ class _Kinds:
         self._left: dict[str, re.Pattern[str]] = {"INTEGER": INTEGER, "REAL": DECIMAL}
         self._left.update(SPELLED)
         self._values = self._numbers = 0
+        self._separated = ""
+        """The first value with a point or a comma."""
         self.has_long = False
         self.odd = ""
         """The value after which nothing but text was left."""
@@ -267,33 +289,55 @@ class _Kinds:
         self._values += 1
         self.has_long = self.has_long or may_be_rounded(text)
         if self.odd:
-            self._numbers += ANY_NUMBER.fullmatch(text) is not None
+            self._numbers += ANY_NUMBER.fullmatch(text.strip(UNITS)) is not None
             return
+        if not self._separated and ("." in text or "," in text):
+            self._separated = text
         for kind in [kind for kind, like in self._left.items() if not like.fullmatch(text)]:
             del self._left[kind]
         if not self._left:
             self.odd = f"{text!r:.40} in line {line}"
-        self._numbers += not self.odd or ANY_NUMBER.fullmatch(text) is not None
+        self._numbers += not self.odd or ANY_NUMBER.fullmatch(text.strip(UNITS)) is not None
 
     @property
     def notable_numbers(self) -> int:
         """How many values are numbers; 0 if they are so few that this is a column of texts."""
         return self._numbers if self._numbers * 10 >= self._values else 0
 
-    def found(self, delimiter: str) -> tuple[str, Kind | None]:
-        """Return the type of the column, and how its numbers are written."""
+    @property
+    def _spellings(self) -> list[Kind]:
+        """The ways to read the separators that fit all values."""
+        kinds = {Kind.NUMBER if each == "REAL" else each for each in self._left}
+        return [each for each in (Kind.NUMBER, Kind.DECIMAL_COMMA) if each in kinds]
+
+    @property
+    def unclear(self) -> str:
+        """A value such as 1.200, if no other one shows whether that is more than a thousand."""
+        return self._separated if len(self._spellings) > 1 else ""
+
+    @property
+    def proven(self) -> Kind | None:
+        """How the numbers are written, if their separators leave no doubt."""
+        return self._spellings[0] if self._separated and len(self._spellings) == 1 else None
+
+    def found(self, delimiter: str, shown: Kind | None) -> tuple[str, Kind | None]:
+        """Return the type of the column, and how its numbers are written.
+
+        `shown` is how the other columns write theirs, if they agree.
+        """
         if not self._values or not self._left:
             return "TEXT", None
+        if self.unclear and shown is not None:
+            return "REAL", shown
         for plain in ("INTEGER", "REAL"):
             if plain in self._left:
                 return plain, None
-        if len(self._left) == 2:  # such as 1,234
+        if self.unclear:  # such as 1,234
             if delimiter not in ",;":
                 return "TEXT", None
             # Spreadsheets separate fields by semicolons where the comma is the decimal separator.
             return "REAL", Kind.DECIMAL_COMMA if delimiter == ";" else Kind.NUMBER
-        (kind,) = self._left
-        return "REAL", Kind(kind)
+        return "REAL", self._spellings[0]
 
 
 def _from_windows(error: UnicodeError) -> tuple[str, int]:

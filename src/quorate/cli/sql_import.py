@@ -78,7 +78,12 @@ def import_file(
             _insert(whole, file, table, plan, on_progress)
     else:
         _insert_in_parts(database, file, table, plan, on_progress)
-    return Imported(plan.rows, plan.note)
+    doubts = [
+        f"in {each.name}, {each.doubt}"
+        for each in plan.columns
+        if each.doubt and each.type != "TEXT"
+    ]
+    return Imported(plan.rows, "; ".join(filter(None, [plan.note, *doubts])))
 
 
 def _design(file: CsvFile) -> _Plan:
