@@ -7,9 +7,10 @@ import json
 import math
 import os
 import signal
+import socket
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from tests.gateways.libsql.hrana import (
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
+from quorate.gateways.libsql.application import BODIES_BYTES_MAX, SMALL_BODY_BYTES
 from quorate.gateways.libsql.callers import STREAMS_MAX
 from quorate.gateways.libsql.requests import REQUEST_BYTES_MAX
 
@@ -448,3 +450,29 @@ def test_pages_of_others_are_refused(cluster: LocalCluster, headers: dict[str, s
     node, body = cluster.nodes[0], {"requests": []}
     assert send(node, "/db/shop/v2/pipeline", body, **headers)[0] == 403
     assert send(node, "/db/shop/", Upgrade="websocket", Connection="Upgrade", **headers)[0] == 403
+
+
+@pytest.mark.slow
+def test_requests_that_froze_in_their_bodies_leave_room_for_ordinary_ones(
+    cluster: LocalCluster,
+) -> None:
+    node, path = cluster.nodes[0], f"/db/{NAME}/v3/pipeline"
+    host, _, port = node.http.rpartition(":")
+    count = 2 * BODIES_BYTES_MAX // REQUEST_BYTES_MAX
+    head = (
+        f"POST {path} HTTP/1.1\r\nHost: {node.http}\r\nContent-Length: {REQUEST_BYTES_MAX}\r\n\r\n"
+    )
+    large = execute("SELECT length(?)", {"type": "text", "value": "x" * 100_000})
+    with ExitStack() as stack:
+
+        def freeze(size: int) -> None:
+            frozen = stack.enter_context(socket.create_connection((host, int(port))))
+            frozen.sendall(head.encode() + bytes(size))
+
+        for _ in range(count):
+            freeze(BODIES_BYTES_MAX // count - SMALL_BODY_BYTES)
+        for _ in range(4 * count):
+            freeze(SMALL_BODY_BYTES)
+        # The node may still be reading them.
+        assert any(HttpStream(node, NAME).ask(large) == (429, "OVERLOADED") for _ in range(1000))
+        assert HttpStream(node, NAME).run("SELECT 1") == [(1,)]

@@ -15,7 +15,13 @@ from aiohttp import WSCloseCode, web
 from quorate.errors import LimitExceeded, PermissionDenied, QuorateError
 from quorate.gateways.libsql import requests
 from quorate.gateways.libsql.callers import Callers
-from quorate.gateways.libsql.errors import HranaError, encode_error, overloaded, translate
+from quorate.gateways.libsql.errors import (
+    HranaError,
+    ProtocolError,
+    encode_error,
+    overloaded,
+    translate,
+)
 from quorate.gateways.libsql.over_http import Caller, HttpStreams
 from quorate.gateways.libsql.over_websocket import PROTOCOLS, Socket
 from quorate.gateways.libsql.results import encode
@@ -40,6 +46,9 @@ ROUTES: Final = {
 SOCKETS_MAX: Final = 1_024
 BODIES_BYTES_MAX: Final = 256 * 1024 * 1024
 """How many bytes the bodies of all running requests may have."""
+SMALL_BODY_BYTES: Final = 64 * 1024
+"""Such a body is always taken, so that large or frozen requests don't keep all others out."""
+BODY_SILENCE_SECONDS: Final = 60.0
 WRITE_BYTES: Final = 256 * 1024
 JSON: Final = "application/json"
 
@@ -109,10 +118,11 @@ class LibsqlGateway:
         )
         if (request.content_length or 0) > requests.REQUEST_BYTES_MAX:
             raise too_large
-        async for part in request.content.iter_any():
+        while part := await _next_part(request):
             if len(body) + len(part) > requests.REQUEST_BYTES_MAX:
                 raise too_large
-            if self._bodies_bytes + len(part) > BODIES_BYTES_MAX:
+            is_small = len(body) + len(part) <= SMALL_BODY_BYTES
+            if self._bodies_bytes + len(part) > BODIES_BYTES_MAX and not is_small:
                 raise overloaded(f"the running requests have {BODIES_BYTES_MAX} bytes")
             self._bodies_bytes += len(part)
             body.extend(part)
@@ -156,6 +166,17 @@ class LibsqlGateway:
                 return None
             url = f"{'http' if is_plain else 'https'}://{address}"
         return f"{url}/db/{quote(database, safe='')}/"
+
+
+async def _next_part(request: web.Request) -> bytes:
+    """Return more of a request's body, or nothing at its end. Raises ProtocolError."""
+    try:
+        async with asyncio.timeout(BODY_SILENCE_SECONDS):
+            return await request.content.readany()
+    except TimeoutError:
+        raise ProtocolError(f"the body was silent for {BODY_SILENCE_SECONDS:g} s") from None
+    except ConnectionError as error:
+        raise ProtocolError("the client has left") from error
 
 
 async def _send_lines(request: web.Request, lines: Iterator[Any]) -> web.StreamResponse:
