@@ -57,6 +57,7 @@ def test_sorting_lines_loads_no_pandas(tmp_path: Path) -> None:
         ("quorate.discovery.httpx", "httpx"),
         ("quorate.fencing.sqlalchemy", "sqlalchemy"),
         ("quorate.sql.sqlalchemy", "sqlalchemy"),
+        ("quorate.sql.peewee", "peewee"),
         ("quorate.sql.django.base", "django"),
     ],
 )

@@ -17,6 +17,7 @@ from typing import Final
 ALIASES: Final = {
     "quorate.sql.dbapi": "quorate.drivers.dbapi",
     "quorate.sql.django": "quorate.drivers.django",
+    "quorate.sql.peewee": "quorate.drivers.peewee",
     "quorate.sql.sqlalchemy": "quorate.drivers.sqlalchemy",
     "quorate.files.fsspec_files": "quorate.drivers.fsspec_files",
     "quorate.files.fsspec_filesystem": "quorate.drivers.fsspec_filesystem",
