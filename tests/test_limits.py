@@ -25,7 +25,15 @@ from quorate.gateways.kafka import groups as kafka_groups
 from quorate.gateways.kafka import offsets as kafka_offsets
 from quorate.gateways.kafka import server as kafka_server
 from quorate.gateways.kafka import transactions as kafka_transactions
-from quorate.gateways.libsql import application, callers, over_http, requests, results, statements
+from quorate.gateways.libsql import (
+    application,
+    callers,
+    over_http,
+    over_websocket,
+    requests,
+    results,
+    statements,
+)
 from quorate.gateways.libsql.stream import STATEMENT_SECONDS
 from quorate.gateways.s3 import server as s3_server
 from quorate.gateways.zookeeper import connection as zookeeper
@@ -38,10 +46,21 @@ from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
 from quorate.sorting import header
-from quorate.sql import entry
+from quorate.sql import entry, local
 from quorate.sql import names as database_names
 from quorate.sql.requests import ROW_BYTES_MAX
-from quorate.sql.server import connection, private, streams, write_queue
+from quorate.sql.server import (
+    change_feed,
+    connection,
+    patterns,
+    private,
+    readers,
+    replica,
+    streams,
+    tables,
+    write_queue,
+    writer,
+)
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
 from quorate.streams.server import machine as shard
@@ -70,7 +89,18 @@ WRITTEN: Final = {
     "changed keys that wait for a watcher": [change_buffer.KEYS_MAX, change_buffer.BYTES_MAX],
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "maps inside maps": [DEPTH_MAX],
-    "a value of a database, or a row": [ROW_BYTES_MAX],
+    "a value of a database, or a row of a result": [ROW_BYTES_MAX],
+    "columns of a table or a result": [tables.COLUMNS_MAX],
+    "parameters of a statement": [statements.PARAMETERS_MAX],
+    "a pattern of `REGEXP`": [patterns.PATTERN_MAX],
+    "queries of a database that run for more than some tenths of a second, on one node": [
+        readers.SLOW_MAX,
+        readers.CLIENT_SLOW_MAX,
+    ],
+    "prepared transactions whose commit can be repeated": [replica.COMMITTED_KEPT],
+    "writes that `changes` can go back over, with `memory:`": [local.RECENT_MAX],
+    "the result of a write that is kept for a retry": [writer.OUTCOME_BYTES_KEPT],
+    "the changed rows of one transaction, for `changes`": [change_feed.PART_BYTES_MAX],
     "the result of one call": [connection.RESULT_BYTES_MAX],
     "the changes of a transaction over several databases": [entry.ENTRY_BYTES_MAX],
     "streams of a database, on one node": [streams.STREAMS_MAX],
@@ -88,6 +118,12 @@ WRITTEN: Final = {
     "the time of a statement of libSQL": [STATEMENT_SECONDS],
     "the rows of a response": [results.RESPONSE_BYTES_MAX],
     "streams on one node": [callers.STREAMS_MAX, callers.USER_STREAMS_MAX],
+    "streams of one WebSocket": [over_websocket.STREAMS_MAX],
+    "bodies of the requests that run on one node": [
+        application.BODIES_BYTES_MAX,
+        application.SMALL_BODY_BYTES,
+    ],
+    "silence within the body of a request": [application.BODY_SILENCE_SECONDS],
     "WebSockets of one node": [application.SOCKETS_MAX],
     "silence of a stream that its node holds": [over_http.IDLE_SECONDS],
     "the name of a file or directory": [entries.NAME_BYTES_MAX],

@@ -678,8 +678,8 @@ MUTANTS = (
     Mutant(
         "a query of a database asks no quorum",
         SQL + "service.py",
-        "        if follows or getattr(",
-        "        if not follows or getattr(",
+        "        elif follows:\n",
+        "        elif not follows:\n",
     ),
     Mutant(
         "a database's file is not synced before the log lets entries go",

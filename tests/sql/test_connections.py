@@ -8,6 +8,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import date
@@ -19,7 +20,8 @@ import pytest
 
 import quorate.sql
 from quorate.drivers.dbapi import links
-from quorate.sql.server import write_queue
+from quorate.sql.client import spooled_rows
+from quorate.sql.server import table_diff, write_queue
 
 Connect = Callable[..., Any]
 
@@ -487,3 +489,49 @@ def test_clients_of_a_cluster_need_no_sqlite_of_their_own() -> None:
         "quorate.sql.connect; assert 'apsw' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize("way", ["one answer", "stream", "transaction"])
+def test_a_cursor_keeps_a_large_result_out_of_memory(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    monkeypatch.setattr(spooled_rows, "MEMORY_BYTES", 100_000)
+    if way != "one answer":
+        monkeypatch.setattr("quorate.sql.server.connection.RESULT_BYTES_MAX", 200_000)
+        monkeypatch.setattr("quorate.sql.server.connection.PART_BYTES", 200_000)
+    connection, count = connect(isolation_level=None), 20_000
+    connection.execute(
+        f"CREATE TABLE t AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n "
+        f"WHERE i < {count}) SELECT i, printf('%050d', i) FROM n"
+    )
+    connection.executescript("BEGIN" if way == "transaction" else "")
+    tracemalloc.start()
+    try:
+        cursor = connection.execute("SELECT * FROM t")
+        connection.execute("DELETE FROM t WHERE i = 1")
+        gc.collect()
+        held = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert held < count * 40
+    assert cursor.fetchall() == [(each, f"{each:050}") for each in range(1, count + 1)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO t VALUES (zeroblob(1001))",
+        "UPDATE t SET x = hex(x)",
+        "CREATE TABLE u AS SELECT zeroblob(1001)",
+    ],
+)
+def test_a_statement_cannot_store_a_value_above_the_limit(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch, statement: str
+) -> None:
+    connection = connect(isolation_level=None)
+    connection.execute("CREATE TABLE t AS SELECT zeroblob(2000) AS x")
+    monkeypatch.setattr(table_diff, "ROW_BYTES_MAX", 1000)
+    with pytest.raises(sqlite3.Error, match="the limit is 1000"):
+        connection.execute(statement)
+    connection.execute("UPDATE t SET x = substr(x, 2)")  # it was too large before
+    assert connection.execute("SELECT length(x) FROM t").fetchall() == [(1999,)]

@@ -31,6 +31,12 @@ SHAPES = (
     "(a COLLATE NOCASE PRIMARY KEY, b UNIQUE, c) WITHOUT ROWID",
     "(g AS (a || b), a PRIMARY KEY, b UNIQUE, c) WITHOUT ROWID",
 )
+COMPUTED = (
+    "(g AS (b + 1), a PRIMARY KEY, b) WITHOUT ROWID",
+    "(a COLLATE NOCASE, g AS (b + 1), b, PRIMARY KEY(a, b DESC)) WITHOUT ROWID",
+    "(a PRIMARY KEY ON CONFLICT REPLACE, b UNIQUE, g AS (b + 1)) WITHOUT ROWID",
+    "(a PRIMARY KEY REFERENCES parent ON DELETE CASCADE, b, g AS (b)) WITHOUT ROWID",
+)
 
 
 def shrink_limits(patch: pytest.MonkeyPatch) -> None:
@@ -313,3 +319,45 @@ def test_a_large_transaction_goes_on_after_restarts_and_on_a_new_copy(
     with closing(Replica(path, sync)) as replica:
         assert digests_of(replica.sqlite) == digests_of(copies.leader.sqlite)
     assert not list(tmp_path.glob("[lon]*-spool"))
+
+
+@pytest.mark.parametrize("shape", COMPUTED)
+def test_no_change_of_a_table_with_virtual_columns_is_missed(tmp_path: Path, shape: str) -> None:
+    rng, copies = Random(1), Copies(tmp_path)
+    values = ("1", "1.0", "2", "0.0", "-0.0", "'a'", "'A'", "x'61'", "CAST(x'ff' AS TEXT)")
+    forms = (
+        "INSERT OR {0} INTO t(a, b) VALUES ({1}, {2})",
+        "INSERT OR {0} INTO t(a, b) VALUES ({1}, {2}), ({2}, {1}) RETURNING 1",
+        "UPDATE OR {0} t SET a = {1} WHERE b = {2}",
+        "UPDATE OR {0} t SET b = {1} WHERE a = {2}",
+        "DELETE FROM t WHERE a = {1}",
+        "INSERT OR {0} INTO parent VALUES ({1})",
+        "DELETE FROM parent WHERE a = {1}",
+        "SAVEPOINT step",
+        "ROLLBACK TO step",
+    )
+    copies.run("CREATE TABLE parent(a PRIMARY KEY)", f"CREATE TABLE t{shape}")
+    for _ in range(60):
+        drawn = [
+            form.format(rng.choice(("REPLACE", "FAIL", "IGNORE")), *rng.choices(values, k=2))
+            for form in rng.choices(forms, k=rng.choice((1, 6)))
+        ]
+        run_transaction(copies, list(map(Drawn, drawn)), {"foreign_keys": rng.randrange(2)})
+        assert digests_of(copies.leader.sqlite) == digests_of(copies.follower.sqlite), drawn
+    assert copies.run("SELECT name FROM temp.sqlite_schema")[0].rows == []
+
+
+@pytest.mark.parametrize(
+    "undone", ["DROP TABLE t", "ALTER TABLE t DROP COLUMN c", "ALTER TABLE t RENAME TO u"]
+)
+def test_a_change_of_the_schema_that_was_rolled_back_is_in_no_entry(
+    tmp_path: Path, undone: str
+) -> None:
+    copies = Copies(tmp_path)
+    copies.run("CREATE TABLE t(a, b, c)", "INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)")
+    update = "UPDATE t SET b = 7 WHERE a = 1"
+    statements = (update, "SAVEPOINT step", undone, "CREATE TABLE v(a)", "ROLLBACK TO step")
+    run_transaction(copies, list(map(Drawn, statements)), {})
+    (part,) = decode_entry(copies.log[-1][1]).parts
+    assert (part.clears, len(part.updated)) == (False, 1)
+    assert_equal(copies)

@@ -20,8 +20,11 @@ from sqlalchemy.engine import make_url
 from sqlalchemy.exc import IntegrityError, NoSuchTableError, OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.util import greenlet_spawn
 
-from quorate.sql.sqlalchemy import database_url
+from quorate.drivers.dbapi.urls import parse_url
+from quorate.errors import StatementFailed
+from quorate.sql.sqlalchemy import AwaitingLink, database_url
 
 
 class Base(DeclarativeBase):
@@ -195,3 +198,46 @@ def test_a_forgotten_session_is_rolled_back_by_a_collection_in_the_client_s_thre
     with engine.begin() as connection:
         assert connection.scalar(text("SELECT count(*) FROM fruit")) == 0
     assert not caplog.records
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_for_update_keeps_other_writers_out_until_the_commit(
+    engine: Engine, *, is_nested: bool
+) -> None:
+    locking = select(Fruit).with_for_update()
+    at_once = select(Fruit).with_for_update(nowait=True)
+    with Session(engine) as first, Session(engine) as second:
+        for _ in range(2):  # the second time, the statements are compiled already
+            first.execute(select(locking.subquery()) if is_nested else locking)
+            assert second.execute(select(Fruit)).all() == []
+            with pytest.raises(OperationalError, match="database is locked"):
+                second.execute(at_once)
+            first.commit()
+            second.execute(at_once)
+            second.commit()
+
+
+def test_an_error_after_its_caller_was_cancelled_is_not_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    has_begun, has_failed = threading.Event(), threading.Event()
+
+    async def fail_when_cancelled() -> None:
+        has_begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            has_failed.set()
+            raise StatementFailed("interrupted")
+
+    async def main() -> None:
+        link = AwaitingLink(parse_url("memory:"))
+        call = asyncio.create_task(greenlet_spawn(link.call, fail_when_cancelled))
+        await asyncio.to_thread(has_begun.wait)
+        call.cancel()
+        await asyncio.to_thread(has_failed.wait)
+        await greenlet_spawn(link.close)
+
+    asyncio.run(main())
+    gc.collect()
+    assert "never retrieved" not in caplog.text

@@ -15,6 +15,7 @@ import pytest
 import quorate
 from quorate.cli.local_cluster import LocalCluster
 from quorate.sql.client.router import ClusterRouter
+from quorate.sql.server.checksums import connect
 
 pytestmark = pytest.mark.system
 ACCOUNTS = 10
@@ -112,9 +113,11 @@ def test_the_command_finds_a_copy_that_differs_and_the_status_names_its_file(
         (about,) = client.databases()
     follower = next(node for node in cluster.nodes if node.address != about.leader)
     (path,) = follower.directory.glob("databases/*/*.db")
-    with closing(apsw.Connection(str(path))) as file:
-        file.set_busy_timeout(10_000)
+    follower.stop()
+    with closing(connect(str(path))) as file:  # the checksums fit afterwards
         file.execute("UPDATE t SET x = 2")
+    follower.start()
+    asyncio.run(cluster.ready())
     checked = command("sql", "shop", "--check")
     assert checked.returncode == 1
     (finding,) = (line for line in checked.stdout.splitlines() if "differs" in line)

@@ -62,7 +62,19 @@ FORKED: Final = "before this process was forked"
 
 
 class Compiler(SQLiteCompiler):
-    """Lets `floor` give integers, as the function does that SQLAlchemy adds to a file."""
+    """Lets `floor` give integers, as the function does that SQLAlchemy adds to a file.
+
+    It also notes FOR UPDATE, which SQLite lacks.
+    """
+
+    lock: Any = None
+    """The FOR UPDATE of the statement, or of one of its parts."""
+
+    def for_update_clause(self, select: Any, **named: Any) -> str:
+        """Return no SQL: the dialect takes the right to write before it runs the statement."""
+        del named
+        self.lock = select._for_update_arg  # noqa: SLF001  as the compilers of SQLAlchemy do
+        return ""
 
     def visit_floor_func(self, function: Any, **named: Any) -> str:
         """Return the SQL for `func.floor`."""
@@ -145,6 +157,16 @@ class QuorateDialect(SQLiteDialect_pysqlite):
         if level != "AUTOCOMMIT" and not dbapi_connection.in_transaction:
             dbapi_connection.begin(level)
 
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        """Run a statement."""
+        _lock_for(context, cursor)
+        cursor.execute(statement, parameters)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        """Run a statement without parameters."""
+        _lock_for(context, cursor)
+        cursor.execute(statement)
+
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         """Return whether an error means that the pool needs a new connection."""
         is_broken = FORKED in str(e) or TEMPORARY_LOST in str(e)
@@ -172,8 +194,15 @@ class QuorateDialect(SQLiteDialect_pysqlite):
         return level if level in LEVELS else "READ COMMITTED"
 
 
+def _lock_for(context: Any, cursor: Any) -> None:
+    """Make other writers wait from now on, if a statement has FOR UPDATE."""
+    lock = getattr(getattr(context, "compiled", None), "lock", None)
+    if lock is not None:
+        cursor.connection.lock(waits=not lock.nowait)
+
+
 class StreamingContext(SQLiteExecutionContext):
-    """Lets `AsyncConnection.stream` use an ordinary cursor, which has all its rows."""
+    """Lets `AsyncConnection.stream` use an ordinary cursor, which keeps many rows in a file."""
 
     def create_server_side_cursor(self) -> Any:
         """Return a cursor."""
@@ -220,6 +249,10 @@ class AwaitingLink(ThreadLink):
             return super().call(function)  # which says why
 
         async def there() -> Result:
+            task = asyncio.current_task()
+            assert task is not None
+            # If the caller was cancelled meanwhile, asyncio would log the error as a lost one.
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
             return await function()
 
         async def here() -> Result:

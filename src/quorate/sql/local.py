@@ -62,7 +62,7 @@ from quorate.sql.server.pins import Pins
 from quorate.sql.server.replica import Replica, remove
 from quorate.sql.server.service import DatabaseService
 from quorate.sql.server.uploads import Upload
-from quorate.sql.server.write_queue import Tell
+from quorate.sql.server.write_queue import STILL_THERE, Tell
 
 logger = logging.getLogger("quorate.client")
 RECENT_MAX: Final = 1_000
@@ -397,6 +397,8 @@ class LocalRouter(SqlRouter):
         try:
             async with asyncio.timeout(None if patient else self.timeout):
                 answer: SqlResponse = await result_of(serve)
+                while isinstance(answer, Failed) and answer.refusal is STILL_THERE:
+                    answer = await result_of(serve)
         except TimeoutError:
             raise OutcomeUnknown(f"no answer within {self.timeout:g} s") from None
         if isinstance(answer, Failed):

@@ -15,6 +15,9 @@ from quorate.store.types import ReadConsistency
 ROW_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most that the texts and blobs of a row may have: it has to fit into one message."""
 
+SESSION_WINDOW: Final = 4_096
+"""Nodes take no write whose number is so far above that of an unanswered call of its session."""
+
 LOADS: Final = 2
 """The version of the service that loads files, pins states, and recovers databases."""
 

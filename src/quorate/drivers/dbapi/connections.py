@@ -129,6 +129,7 @@ class Connection:
                 parse_url(database), credentials=credentials, tls=tls, timeout=timeout
             )
         self._functions = DefinedFunctions(is_here=database.startswith("memory:"))
+        self._link.connection.spool_results()
         self._is_ready = True
         if self._autocommit is False:
             self._begin("BEGIN")
@@ -182,6 +183,15 @@ class Connection:
         """Begin a transaction with this isolation level, or the connection's if it has one."""
         if (level := _checked_level(level) or self._isolation_level) is not None:
             self._begin(f"BEGIN {level}")
+
+    def lock(self, *, waits: bool = True) -> None:
+        """Let other writers wait for the open transaction, if there is one, as a write would.
+
+        Raises OperationalError if another one writes for too long, or now unless it `waits`.
+        """
+        link = self._flushed()
+        with translated():
+            link.call(lambda: link.connection.lock(waits=waits))
 
     def two_phase(self) -> TwoPhase:
         """Return what `tx.enlist` commits this connection's transaction with."""

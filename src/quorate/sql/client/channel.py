@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import OutcomeUnknown, QuorateError, StatementFailed, Unavailable
 from quorate.sql.client.database import Database, Session, results_of
+from quorate.sql.client.spooled_rows import LARGE_BYTES, spooled_results
 from quorate.sql.client.streams import read_parts
 from quorate.sql.requests import (
     BUSY,
@@ -44,6 +45,8 @@ class Channel:
 
     def __init__(self, database: Database, wait: float) -> None:
         self.wait = wait
+        self.spools = False
+        """Whether large results have `SpooledRows`."""
         self.has_temporary = False
         """Whether all statements need the private connection."""
         self.is_copy_old = False
@@ -251,6 +254,8 @@ class Channel:
         self._committing = None if is_query else stop
         try:
             answer = await self._router.ask(request.database, make, retry=retry, patient=True)
+            if self.spools and len(answer.results) > LARGE_BYTES:
+                return self._noted(spooled_results(answer.results))
             return self._noted([result.content for result in results_of(answer)])
         except (asyncio.CancelledError, OutcomeUnknown) as error:
             if isinstance(error, asyncio.CancelledError):

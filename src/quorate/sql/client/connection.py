@@ -27,6 +27,7 @@ from quorate.kv.refusals import error_of
 from quorate.sql.client import pragmas
 from quorate.sql.client.channel import ABORT, COPY, Channel, is_gone
 from quorate.sql.client.database import ROLLED_BACK, Database
+from quorate.sql.client.spooled_rows import SpooledRows
 from quorate.sql.client.syntax import (
     CHANGES,
     CONTROLS,
@@ -159,6 +160,10 @@ class DatabaseConnection:
         self._is_read_only = True
         self.settings = {**self.settings, "query_only": 1}
 
+    def spool_results(self) -> None:
+        """Keep the rows of large results in a temporary file. They can only be iterated then."""
+        self._channel.spools = True
+
     async def shield(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Await a call of this connection. In a transaction, it goes on if this is cancelled.
 
@@ -257,6 +262,21 @@ class DatabaseConnection:
             with self._interruptible():
                 self._check_lost()
                 await self._begin(isolation)
+
+    async def lock(self, *, waits: bool = True) -> None:
+        """Give the open transaction the writer, if there is one. Raises as a write does."""
+        async with self._turn:
+            transaction, wait = self._open, self._channel.wait
+            if transaction is None or transaction.number:
+                return
+            if self.settings.get("query_only"):
+                raise StatementFailed("attempt to write a readonly database", READONLY)
+            self._channel.wait = wait if waits else 0.0
+            try:
+                with self._interruptible():
+                    self._checked((), await self._write(transaction, ()))
+            finally:
+                self._channel.wait = wait
 
     async def commit(self) -> None:
         """Commit the transaction, if there is one. As in SQLite, it may stay open if that fails."""
@@ -536,9 +556,15 @@ class DatabaseConnection:
             more = [self._statement(NEXT_PART)]
             run = self._write if transaction.number else self._read
             (part,) = self._checked(more, await run(transaction, more))
-            rows.rows.extend(part.rows)
-            rows = replace(rows, aftermath=part.aftermath)
+            rows = replace(self._joined(rows, part), aftermath=part.aftermath)
         return rows
+
+    def _joined(self, whole: Rows, part: Rows) -> Rows:
+        """Return a large result with the rows of its next part."""
+        if self._channel.spools and isinstance(whole.rows, list):
+            whole = replace(whole, rows=SpooledRows(whole.rows))
+        whole.rows.extend(part.rows)
+        return whole
 
     def _checked(self, statements: Sequence[Statement], results: list[Rows]) -> list[Rows]:
         """Take over the counters of results, and raise the error of the last one."""
@@ -582,8 +608,7 @@ class DatabaseConnection:
         whole = self._nothing()
         async with aclosing(self._channel.stream(query, None)) as parts:
             async for part in parts:
-                whole.rows.extend(part.rows)
-                whole = replace(whole, columns=part.columns)
+                whole = replace(self._joined(whole, part), columns=part.columns)
         return whole
 
     async def _read_in_own_transaction(self, query: Statement) -> Rows:

@@ -41,6 +41,7 @@ from quorate.sql.names import check_name
 from quorate.sql.requests import (
     ANY_GROUP,
     ROW_BYTES_MAX,
+    SESSION_WINDOW,
     AskChangedRows,
     ChangedRow,
     DeleteDatabase,
@@ -79,7 +80,8 @@ ROLLBACK_SECONDS: Final = 0.1
 A node rolls back by itself when the connection ends, or its client is silent."""
 LOAD_SECONDS: Final = 900.0
 """How long one step of a load may take. An index of a large table needs some minutes."""
-VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
+ANSWER_SECONDS: Final = 0.5
+"""How much of a call's time is left for the way to the node and back."""
 STORABLE: Final = (int, float, str, bytes, type(None))
 
 
@@ -96,6 +98,11 @@ class Session:
         """The client needs no outcomes up to this number."""
         self._last = 0
         self._acknowledged: set[int] = set()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so many calls have followed an unanswered one that nodes would take no more."""
+        return self._last - self.acked_upto >= SESSION_WINDOW
 
     def take(self) -> int:
         """Return the number of the next write."""
@@ -450,7 +457,7 @@ class Database:
                 self.name,
                 statements,
                 consistency,
-                self.timeout,
+                self._statement_seconds,
                 session.id,
                 session.start_index,
                 sequence,
@@ -462,6 +469,11 @@ class Database:
         finally:
             session.acknowledge(sequence)
         return results_of(answer)
+
+    @property
+    def _statement_seconds(self) -> float:
+        """How long a statement may run, so that the node can say in time that it has stopped it."""
+        return self.timeout - min(self.timeout / 5, ANSWER_SECONDS)
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + self._router.timeout
@@ -475,6 +487,8 @@ class Database:
                 if self._session is None or now - self._begun_at > SESSION_SECONDS:
                     self._session = await self._begin(until, patient=patient)
                     self._begun_at = now
+        if self._session.is_full:
+            self._session = Session(self._randomness.bits(62) + 1, self._session.start_index - 1)
         return self._session
 
     async def _begin(self, until: float, *, patient: bool) -> Session:
@@ -513,7 +527,7 @@ class Database:
                 begins,
                 statements,
                 end,
-                self.timeout,
+                self._statement_seconds,
                 session.id,
                 session.start_index,
                 sequence,
@@ -660,11 +674,6 @@ def plain(value: Any) -> Any:
 
 def _checked_value(value: Any) -> Any:
     value = plain(value)
-    if isinstance(value, str | bytes) and len(value) > VALUE_BYTES_MAX:
-        raise LimitExceeded(
-            f"a value has {len(value)} bytes, the limit is {VALUE_BYTES_MAX}: cut it into several "
-            "rows, or keep it in a file and its name in the database"
-        )
     if type(value) in STORABLE:
         if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
             raise InvalidRequest(f"the number {value} has more than 64 bits")

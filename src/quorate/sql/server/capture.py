@@ -9,7 +9,7 @@ What can't be compared row by row is sent whole: a new or rewritten table, or th
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -18,6 +18,7 @@ import apsw
 
 from quorate.sql.entry import Effect, SchemaChange
 from quorate.sql.server.effects import read_sequences, sequence_changes
+from quorate.sql.server.key_triggers import KeyTriggers
 from quorate.sql.server.rules import STATE_TABLE, Kind, Verdict
 from quorate.sql.server.schema_diff import PERMANENT, SchemaHistory, schema_version, tables_of
 from quorate.sql.server.table_diff import changed_rows, new_rows, whole_table
@@ -60,7 +61,10 @@ class Capture(Protocol):
 class StateCapture:
     """A `Capture` on `connection`. `current` has its layouts, `committed` another connection's."""
 
-    def __init__(self, current: Layouts, committed: Layouts) -> None:
+    def __init__(
+        self, current: Layouts, committed: Layouts, triggers: KeyTriggers | None = None
+    ) -> None:
+        self._triggers = triggers
         self._connection = connection = current.connection
         self._current = current
         self._committed = committed
@@ -72,6 +76,8 @@ class StateCapture:
         self._history: SchemaHistory | None = None
         self._tables: dict[str, int] = {}
         """The current tables of the history."""
+        self._earlier: dict[int, tuple[Callable[[], None], dict[str, TouchedTable]]] = {}
+        """What was known at each earlier version of the schema, in case of a ROLLBACK TO."""
         self._looks = self._has_looked = self._frees_pages = False
         self.schema_changes = 0
         self._touched = TouchedRows(connection, self._committed_layout)
@@ -80,6 +86,11 @@ class StateCapture:
         """Note that a statement begins. Only one that changes rows is ever prepared earlier."""
         del text
         self._looks = is_new or verdict.kind not in (Kind.QUERY, Kind.CHANGE)
+        if self._triggers is not None and verdict.kind is Kind.CHANGE:
+            for name in sorted({*verdict.tables_written, *self._touched.known_deletions}):
+                self._triggers.watch(self._current, name, self._touched)
+        elif self._triggers is not None:
+            self._triggers.remove()
 
     def after(self, *, failed: bool) -> None:
         """Read the schema if the last statement has changed it."""
@@ -96,6 +107,8 @@ class StateCapture:
     def finish(self) -> Generator[Effect, None, None]:
         """Return the effects. The commit fails if anything else changes after them."""
         connection = self._connection
+        if self._triggers is not None:
+            self._triggers.remove()
         # This lets full-text indexes write what they hold in memory.
         ask(connection, "SAVEPOINT flush; RELEASE flush")
         self._observe()
@@ -103,11 +116,7 @@ class StateCapture:
             self._history = self._history or SchemaHistory(connection, self._committed)
             self._history.keep_nothing()
         if self._history is None:
-            for name, table in list(self._touched.tables.items()):
-                if not name.startswith(STATISTICS):
-                    yield from self._rows_of(name, table)
-            if any(name.startswith(STATISTICS) for name in self._touched.tables):
-                yield from statistics(self._current)
+            yield from self._without_schema()
         else:
             yield from self._with_schema(self._history)
         if sequences := sequence_changes(self._sequences, read_sequences(connection)):
@@ -124,6 +133,8 @@ class StateCapture:
     def close(self) -> None:
         """Stop recording."""
         self._touched.close()
+        if self._triggers is not None:
+            self._triggers.forget()
         self._connection.set_commit_hook(None)
 
     def _has_late_changes(self) -> bool:
@@ -152,11 +163,25 @@ class StateCapture:
         if version == self._version:
             return
         history = self._history or SchemaHistory(self._connection, self._committed)
-        last = tables_of(history.now)
-        history.observe()
+        last, touched = tables_of(history.now), self._touched.tables
+        # Within a transaction, only a rollback lowers the version.
+        earlier = self._earlier.get(version) if version < self._version else None
+        if earlier is None:
+            existing = {name: table for name, table in touched.items() if name in last}
+            self._earlier[self._version] = history.mark(), existing
+            history.observe()
+        else:
+            earlier[0]()
         self._history, self._version, self._tables = history, version, tables_of(history.now)
         self._current.expect(-1)
         self.schema_changes += 1
+        if earlier is not None:
+            self._touched.tables = {
+                name: table
+                for name, table in earlier[1].items()
+                if self._tables.get(name) in history.kept
+            }
+            return
         renamed: dict[str, TouchedTable] = {}
         for name, table in self._touched.tables.items():
             number = last.get(name) or self._tables.get(name, 0)
@@ -166,16 +191,25 @@ class StateCapture:
                 renamed[new_name] = table
         self._touched.tables = renamed
 
+    def _without_schema(self) -> Iterator[Effect]:
+        for name, table in list(self._touched.tables.items()):
+            if not name.startswith(STATISTICS):
+                yield from self._rows_of(name, table)
+        if any(name.startswith(STATISTICS) for name in self._touched.tables):
+            yield from statistics(self._current)
+
     def _with_schema(self, history: SchemaHistory) -> Iterator[Effect]:
         before, after = history.difference(self._version)
         is_changed = bool(before.removed or before.changed or after.created)
         if is_changed:
             yield before
+        former = tables_of(history.before)
         for name, number in tables_of(history.now).items():
             if name.startswith(STATISTICS):
                 continue
             if number not in history.kept:
-                yield from whole_table(self._current.get(name))
+                # A rebuilt table may keep the large values that it was loaded with.
+                yield from whole_table(self._current.get(name), is_new=name not in former)
             elif name in self._touched.tables:
                 yield from self._rows_of(name, self._touched.tables[name])
         if before.removed or any(each.startswith(STATISTICS) for each in self._new_or_touched()):
@@ -195,7 +229,7 @@ class StateCapture:
         if before is None or not before.key or not after.key:
             yield from whole_table(after)
             return
-        keys = partial(self._touched.keys_of, table) if table.knows_keys else None
+        keys = partial(self._touched.keys_of, table) if table.has_all_keys else None
         if keys and not any(table.keys.values()) and not self._touched.has_spilled:
             yield from new_rows(before, after, keys)
             return

@@ -32,7 +32,8 @@ from quorate.sql.server.capture import Capture, StateCapture
 from quorate.sql.server.changeset_capture import ChangesetCapture
 from quorate.sql.server.checksums import connect
 from quorate.sql.server.functions import add_functions
-from quorate.sql.server.rules import OUTDATED, STATE_TABLE, Kind, Rules
+from quorate.sql.server.key_triggers import KeyTriggers
+from quorate.sql.server.rules import KEY_TRIGGER, OUTDATED, STATE_TABLE, Kind, Rules
 from quorate.sql.server.tables import OWN, RELOAD_SCHEMA, Layouts
 from quorate.sql.server.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
@@ -65,8 +66,8 @@ NUMBERED: Final = "numbered_for_a_moment"
 """A name that no table of a loaded file has."""
 POSITION: Final = f"SELECT value FROM main.{STATE_TABLE} WHERE key = 0"  # noqa: S608  a constant
 TEMPORARY: Final = (
-    "SELECT type, name FROM temp.sqlite_schema WHERE type IN ('table', 'view', 'trigger') "
-    "AND name NOT LIKE 'sqlite!_%' ESCAPE '!'"
+    "SELECT type, name FROM temp.sqlite_schema WHERE type IN ('table', 'view', 'trigger') "  # noqa: S608  a constant
+    f"AND name NOT LIKE 'sqlite!_%' ESCAPE '!' AND name NOT GLOB '{KEY_TRIGGER}*'"
 )
 
 END_STEPS: Final = 100_000
@@ -155,8 +156,11 @@ class UserConnection:
         self._follows_ends = self._is_readonly = False
         self._is_slow = False
         self._is_ended = False
+        self.steps = 0
+        """About how many steps of SQLite's machine its statements without a `limit` have taken."""
         self.limit(0)
         self._layouts = Layouts(self.sqlite)
+        self._key_triggers: KeyTriggers | None = None
         self._has_equal_rowids = False
 
     def run_all(self, statements: Sequence[Statement], stop: Stop = NEVER) -> bytes:
@@ -170,7 +174,7 @@ class UserConnection:
         try:
             for statement in statements:
                 if stop.is_set:
-                    raise _stopped()
+                    raise stopped()
                 rows, size = self.run(statement, room, follows=bool(results))
                 room -= size
                 results.append(rows)
@@ -420,7 +424,11 @@ class UserConnection:
             if committed is None:
                 self.capture = ChangesetCapture(self.sqlite, lambda: self._settings)
             else:
-                self.capture = StateCapture(self._layouts, committed)
+                # A private connection's client would get the triggers with its temporary objects.
+                if self._key_triggers is None and not self.private:
+                    self._key_triggers = KeyTriggers(self.sqlite)
+                triggers = None if self.private else self._key_triggers
+                self.capture = StateCapture(self._layouts, committed, triggers)
         return self.capture
 
     def suits(self, statements: Sequence[Statement]) -> bool:
@@ -477,7 +485,7 @@ class UserConnection:
         if steps:
             self.sqlite.set_progress_handler(self._give_up, steps)
         else:
-            self.sqlite.set_progress_handler(lambda: self._is_ended or self._stop.is_set, END_STEPS)
+            self.sqlite.set_progress_handler(self._is_unwanted, END_STEPS)
 
     def interrupt(self) -> None:
         """Make the statement that runs now fail. Any thread may call this."""
@@ -505,7 +513,7 @@ class UserConnection:
         if isinstance(error, apsw.InterruptError):
             if self._is_slow:
                 return TooSlowError()
-            return _stopped()
+            return stopped()
         if isinstance(error, UnicodeError):
             return StatementFailed(f"a text is not UTF-8: {error}")
         if isinstance(error, apsw.Error) and not isinstance(error, apsw.BindingsError):
@@ -563,6 +571,10 @@ class UserConnection:
             if index:
                 return state
         return 0
+
+    def _is_unwanted(self) -> bool:
+        self.steps += END_STEPS
+        return self._is_ended or self._stop.is_set
 
     def _give_up(self) -> bool:
         self._is_slow = True
@@ -682,9 +694,11 @@ def _is_usual(text: str) -> bool:
     return not is_vacuum(text) and UNUSUAL.search(text) is None
 
 
-def _stopped() -> StatementFailed:
+def stopped() -> StatementFailed:
+    """Return the error of a statement that nobody waits for any more."""
     return StatementFailed(
-        "interrupted: the statement was stopped, because it took longer than its client waits",
+        "interrupted: the statement was stopped, because it took longer than its client waits: "
+        "make it faster, or raise the timeout",
         apsw.SQLITE_INTERRUPT,
     )
 

@@ -2,13 +2,17 @@
 
 Queries that arrive together run one after the other in one thread, with a limit for each. Those
 that take longer run again, each in a thread of its own, so that a slow query delays only itself.
+If too many of these run already, a query gets a second limit, and waits only if it exceeds that.
+Clients take turns in both places.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import partial
+from itertools import chain
 from typing import Final, TypeAlias
 
 import apsw
@@ -25,12 +29,23 @@ from quorate.sql.server.connection import (
     TooSlowError,
     UserConnection,
     refusal_of_sql,
+    stopped,
 )
 
-READERS_MAX: Final = 4
-"""How many threads read one database at a time."""
+QUICK_READERS: Final = 4
+"""How many threads run the queries that have just arrived. Those that are stuck don't count."""
 QUICK_STEPS: Final = 100_000
 """How many steps of SQLite's machine a query may take among others: some milliseconds."""
+STUCK_SECONDS: Final = 0.1
+"""One step may take long: it may count a table, or call a function."""
+SLOW_MAX: Final = 32
+CLIENT_SLOW_MAX: Final = 16
+"""How many queries of a database run without a limit at a time, and how many of one client."""
+MEDIUM_READERS: Final = 2
+MEDIUM_STEPS: Final = 20_000_000
+"""The second limit: some tenths of a second."""
+READERS_MAX: Final = 64
+"""How many threads read one database at a time."""
 
 Outcome: TypeAlias = bytes | Refusal | None
 """Encoded results, or a refusal, or None if the statements write."""
@@ -46,6 +61,41 @@ class Query(msgspec.Struct, frozen=True, eq=False):
     stop: Stop = msgspec.field(default_factory=Stop)
 
 
+class _Line:
+    """Queries that wait for a reader. Their clients take turns."""
+
+    def __init__(self) -> None:
+        self._by_owner: dict[object, dict[Query, None]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._by_owner)
+
+    def __iter__(self) -> Iterator[Query]:
+        return chain.from_iterable(self._by_owner.values())
+
+    def add(self, query: Query) -> None:
+        self._by_owner.setdefault(query.owner, {})[query] = None
+
+    def remove(self, query: Query) -> bool:
+        """Return whether the query was there."""
+        queries = self._by_owner.get(query.owner, {})
+        if query not in queries:
+            return False
+        del queries[query]
+        if not queries:
+            del self._by_owner[query.owner]
+        return True
+
+    def take(self, barred: Container[object] = ()) -> Query | None:
+        """Return the first query of the client whose turn it is."""
+        for owner, queries in self._by_owner.items():
+            if owner not in barred:
+                self._by_owner[owner] = self._by_owner.pop(owner)
+                self.remove(query := next(iter(queries)))
+                return query
+        return None
+
+
 class Reader:
     """One connection that reads, with its thread. `run` blocks."""
 
@@ -54,7 +104,9 @@ class Reader:
         self.thread = thread
         self.queries: Sequence[Query] = ()
         """What it runs now."""
-        self.is_slow = False
+        self.steps = 0
+        self.since = 0.0
+        """Their limit, and when they began, by the loop's clock."""
         self._is_ended = False
         self._connection: UserConnection | None = None
 
@@ -119,14 +171,18 @@ class Readers:
         self._new_thread = new_thread
         self._readers: list[Reader] = []
         self._quick: list[Query] = []
-        self._slow: deque[Query] = deque()
+        self._medium, self._slow = _Line(), _Line()
+        """The queries that have exceeded the first limit, and also the second."""
+        self._deadlines: dict[Query, asyncio.TimerHandle] = {}
+        self._timer: asyncio.TimerHandle | None = None
         self._scheduled = False
         self._closed = False
 
     @property
     def is_idle(self) -> bool:
         """Whether no query runs or waits."""
-        return not (self._quick or self._slow or any(each.queries for each in self._readers))
+        waits = self._quick or self._medium or self._slow
+        return not (waits or any(each.queries for each in self._readers))
 
     def submit(self, query: Query) -> None:
         """Run a query as soon as a reader is free."""
@@ -142,69 +198,115 @@ class Readers:
     def stop(self, owner: object, notice: RunStatements | None = None) -> None:
         """Stop the query of a client that a notice names, or all its queries."""
         running = (query for reader in self._readers for query in reader.queries)
-        for query in (*self._quick, *self._slow, *running):
+        for query in (*self._quick, *self._medium, *self._slow, *running):
             if query.owner is owner and (notice is None or is_named(query.request, notice)):
-                query.stop.is_set = True
+                self._stop(query)
 
     def close(self) -> None:
         """Stop all readers."""
         self._closed = True
-        for query in (*self._quick, *self._slow):
-            query.tell(CLOSED)
+        for query in (*self._quick, *self._medium, *self._slow):
+            self._tell(query, CLOSED)
+        self._quick, self._medium, self._slow = [], _Line(), _Line()
         for reader in self._readers:
             reader.end()
             reader.thread.start(_ignore, reader.close)
             reader.thread.close()
 
+    def _stop(self, query: Query) -> None:
+        query.stop.is_set = True
+        if self._medium.remove(query) or self._slow.remove(query):
+            self._tell(query, refusal_of_sql(stopped()))
+
+    def _expire(self, query: Query) -> None:
+        self._stop(query)
+        for reader in self._readers:
+            if reader.queries == [query]:
+                reader.interrupt()
+
+    def _tell(self, query: Query, outcome: Outcome) -> None:
+        if self._deadlines and (timer := self._deadlines.pop(query, None)):
+            timer.cancel()
+        query.tell(outcome)
+
     def _next(self) -> None:
         self._scheduled = False
-        while not self._closed:
-            # One reader stays free for quick queries.
-            takes_slow = self._slow and sum(r.is_slow for r in self._readers) < READERS_MAX - 1
-            reader = self._free_reader() if takes_slow or self._quick else None
-            if reader is None:
-                return
-            if takes_slow:
-                self._start(reader, [self._slow.popleft()], 0)
-            else:
-                queries, self._quick = self._quick, []
-                self._start(reader, queries, QUICK_STEPS)
+        if self._quick and not self._closed:
+            self._start_quick()
+        while (self._medium or self._slow) and not self._closed and self._start_slow():
+            pass
 
-    def _free_reader(self) -> Reader | None:
-        for reader in self._readers:
-            if not reader.queries:
-                return reader
-        if len(self._readers) == READERS_MAX:
-            return None
-        self._readers.append(Reader(self._path, self._new_thread()))
-        return self._readers[-1]
+    def _start_quick(self) -> None:
+        loop = asyncio.get_running_loop()
+        recently = loop.time() - STUCK_SECONDS
+        busy = [each for each in self._readers if each.queries]
+        quick = sum(each.steps == QUICK_STEPS and each.since > recently for each in busy)
+        if quick < QUICK_READERS and len(busy) < READERS_MAX:
+            queries, self._quick = self._quick, []
+            self._start(queries, QUICK_STEPS)
+        elif self._timer is None:
+            self._timer = loop.call_later(STUCK_SECONDS, self._look_again)
 
-    def _start(self, reader: Reader, queries: Sequence[Query], steps: int) -> None:
-        reader.queries, reader.is_slow = queries, not steps
+    def _look_again(self) -> None:
+        self._timer = None
+        self._next()
+
+    def _start_slow(self) -> bool:
+        """Start a query that has exceeded a limit, and return whether there was room for one."""
+        busy = [each for each in self._readers if each.queries]
+        if len(busy) >= READERS_MAX:
+            return False
+        slow = Counter(each.queries[0].owner for each in busy if not each.steps)
+        barred = {owner for owner, count in slow.items() if count >= CLIENT_SLOW_MAX}
+        query, steps = None, 0
+        if slow.total() < SLOW_MAX:
+            query = self._slow.take(barred) or self._medium.take(barred)
+        if query is None and sum(each.steps == MEDIUM_STEPS for each in busy) < MEDIUM_READERS:
+            query, steps = self._medium.take(), MEDIUM_STEPS
+        if query is not None:
+            self._start([query], steps)
+        return query is not None
+
+    def _start(self, queries: list[Query], steps: int) -> None:
+        loop = asyncio.get_running_loop()
+        reader = next((each for each in self._readers if not each.queries), None)
+        if reader is None:
+            self._readers.append(reader := Reader(self._path, self._new_thread()))
+        reader.queries, reader.steps, reader.since = queries, steps, loop.time()
         timer = None
-        if all(query.request.wait is None for query in queries):
+        if steps == QUICK_STEPS and all(query.request.wait is None for query in queries):
             seconds = max(query.request.seconds for query in queries)
-            timer = asyncio.get_running_loop().call_later(seconds, reader.interrupt)
+            timer = loop.call_later(seconds, reader.interrupt)
+        reader.thread.start(partial(self._ran, reader, timer), reader.run, queries, steps)
 
-        def done(
-            outcomes: list[Outcome | TooSlowError] | None, error: BaseException | None
-        ) -> None:
-            reader.queries, reader.is_slow = (), False
-            if timer is not None:
-                timer.cancel()
-            if outcomes is None:
-                assert error is not None
-                outcomes = [refusal_of_sql(error)] * len(queries)
-            for query, outcome in zip(queries, outcomes, strict=True):
-                if self._closed:
-                    query.tell(CLOSED)
-                elif isinstance(outcome, TooSlowError):
-                    self._slow.append(query)
-                else:
-                    query.tell(outcome)
-            self._next()
-
-        reader.thread.start(done, reader.run, queries, steps)
+    def _ran(
+        self,
+        reader: Reader,
+        timer: asyncio.TimerHandle | None,
+        outcomes: list[Outcome | TooSlowError] | None,
+        error: BaseException | None,
+    ) -> None:
+        queries, reader.queries = reader.queries, ()
+        if timer is not None:
+            timer.cancel()
+        if outcomes is None:
+            assert error is not None
+            outcomes = [refusal_of_sql(error)] * len(queries)
+        for query, outcome in zip(queries, outcomes, strict=True):
+            if self._closed:
+                self._tell(query, CLOSED)
+            elif not isinstance(outcome, TooSlowError):
+                self._tell(query, outcome)
+            elif query.stop.is_set:
+                self._tell(query, refusal_of_sql(stopped()))
+            elif reader.steps == MEDIUM_STEPS:
+                self._slow.add(query)
+            else:
+                self._medium.add(query)
+                if query.request.wait is None:
+                    end, loop = reader.since + query.request.seconds, asyncio.get_running_loop()
+                    self._deadlines[query] = loop.call_at(end, self._expire, query)
+        self._next()
 
 
 def is_named(request: RunStatements, notice: RunStatements) -> bool:

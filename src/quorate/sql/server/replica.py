@@ -39,6 +39,7 @@ from quorate.sql.entry import (
     decode_effect,
     decode_entry,
 )
+from quorate.sql.requests import SESSION_WINDOW
 from quorate.sql.server.checksums import SEAL, SUMS, CheckedFile, connect, open_file
 from quorate.sql.server.connection import LOG_BYTES_KEPT, create_own_tables
 from quorate.sql.server.effects import apply_effects
@@ -67,7 +68,6 @@ CHUNK_KEY: Final = -1_000
 COMMITTED_KEPT: Final = 1_000
 BASE: Final = "-base"
 """The end of the name of the file with the `Base`."""
-SESSION_WINDOW: Final = 4_096
 SESSION_SECONDS: Final = 3_600
 """A client that has written nothing for so long is forgotten."""
 TIMES_APART_MS: Final = 600_000

@@ -46,8 +46,8 @@ Told: TypeAlias = tuple[str, dict[str, Value] | None, dict[str, Value] | None]
 
 def changed_rows(
     connection: UserConnection, entries: Sequence[tuple[int, bytes]], table: str
-) -> list[ChangedRow]:
-    """Return the changes that these entries made to a table ("": to all), in order.
+) -> Iterator[list[ChangedRow]]:
+    """Give the changes that each entry made to a table ("": to all), the last entry first.
 
     The last entry must be the last one of the state that the connection's open transaction sees.
     Raises Compacted if its columns have changed since the first one, and for changes that the
@@ -55,14 +55,12 @@ def changed_rows(
     """
     if connection.own(_VIRTUAL, table):
         raise InvalidRequest(f"{table} is a view or a virtual table: follow an ordinary table")
-    changes: list[ChangedRow] = []
     past = _EarlierRows(connection, table, entries[-1][0] if entries else 0)
     for index, data in reversed(entries):
         with connection.trusted():
             found = past.by_primary_key(past.take_back_entry(index, decode_entry(data).parts))
-        changes += (ChangedRow(index, place, *told) for place, told in enumerate(reversed(found)))
-    changes.sort(key=lambda change: (change.index, change.place))
-    return changes
+        if found:
+            yield [ChangedRow(index, place, *told) for place, told in enumerate(reversed(found))]
 
 
 def _by_column(layout: Layout, row: Row) -> dict[str, Value]:

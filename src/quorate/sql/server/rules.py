@@ -21,6 +21,9 @@ REMEMBERED_MAX: Final = 4_096
 OUTDATED: Final = "the schema has changed since the statement was judged"
 STATE_TABLE: Final = "sqlite_quorate"
 """The table with the state of the replica. Tools skip it, because of SQLite's prefix."""
+KEY_FUNCTION: Final = "quorate_touched"
+KEY_TRIGGER: Final = "quorate keys "
+"""The function of the triggers in `key_triggers`, and how their names begin."""
 
 
 class Kind(enum.Enum):
@@ -57,6 +60,8 @@ class Verdict(msgspec.Struct, frozen=True):
     """The tables whose rowids it reads. Whether it may do so changes with the schema."""
     drops_table: bool = False
     """Whether it drops an ordinary table. Foreign keys may then change the rows of others."""
+    tables_written: tuple[str, ...] = ()
+    """The tables whose rows it may change, also by triggers."""
 
 
 _SCHEMA: Final = frozenset(
@@ -132,6 +137,7 @@ class Rules:
         self.saw_statement = False
         """Whether a user's statement was prepared since `forget`, and not kept from before."""
         self._rowids_read: set[str] = set()
+        self._written: set[str] = set()
         self.saw_deferral = False
         """Whether `PRAGMA defer_foreign_keys` was set."""
         self.guards_schema = False
@@ -160,7 +166,7 @@ class Rules:
     def _conclude(self, *, is_readonly: bool) -> Verdict:
         kind, name, selects, changes = self._kind, self._name, self._selects, self._changes
         created, rowids = self._table_created, tuple(sorted(self._rowids_read))
-        drops_table = self._drops_table
+        drops_table, written = self._drops_table, tuple(sorted(self._written))
         self.forget()
         if kind is Kind.SCHEMA:
             return Verdict(
@@ -173,7 +179,7 @@ class Rules:
                 drops_table=drops_table,
             )
         if kind is Kind.QUERY and changes and not is_readonly:  # R-trees prepare writes early
-            return Verdict(Kind.CHANGE, writes=True, rowids_read=rowids)
+            return Verdict(Kind.CHANGE, writes=True, rowids_read=rowids, tables_written=written)
         writes = kind is Kind.BEGIN and not is_readonly
         return Verdict(kind, name, writes=writes, rowids_read=rowids)
 
@@ -183,7 +189,7 @@ class Rules:
         self._name = self._table_created = ""
         self._selects = self._changes = self._temporary = self.saw_statement = False
         self._drops_table = self.guards_schema = False
-        self._rowids_read = set()
+        self._rowids_read, self._written = set(), set()
 
     def _authorize(  # noqa: C901, PLR0911, PLR0912  one line for each rule
         self,
@@ -191,7 +197,7 @@ class Rules:
         first: str | None,
         second: str | None,
         database: str | None,
-        _trigger: str | None,
+        trigger: str | None,
     ) -> int:
         if self.trusts:
             return apsw.SQLITE_OK
@@ -206,6 +212,8 @@ class Rules:
         elif operation in _CHANGES:
             # For a temporary trigger, SQLite names the schema of its table.
             self._changes = self._changes or (database != _TEMPORARY and not self._temporary)
+            if database == "main" and first is not None:
+                self._written.add(first)
         elif operation in _CREATE_TEMPORARY:
             self._temporary = True
         elif operation in _SCHEMA:
@@ -218,6 +226,9 @@ class Rules:
             return self._check_pragma((first or "").lower(), second, database)
         elif operation in (apsw.SQLITE_ATTACH, apsw.SQLITE_DETACH):
             return self._refuse("a database can't attach others, or files of a node")
+        elif operation == apsw.SQLITE_FUNCTION and second == KEY_FUNCTION:
+            if not (trigger or "").startswith(KEY_TRIGGER):
+                return self._refuse(f"{KEY_FUNCTION} belongs to the replica")
         elif operation == apsw.SQLITE_FUNCTION and second == "load_extension":
             return self._refuse("SQL can't load extensions")
         return apsw.SQLITE_OK

@@ -7,7 +7,7 @@ statement. All others are dropped, or created with their content.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, TypeAlias
 
@@ -72,25 +72,35 @@ class SchemaHistory:
         self._connection = connection
         self._committed = committed
         self.before = self.now = read_schema(committed.connection)
-        self.kept = set(self.before)
+        self.kept = frozenset(self.before)
         self._columns: dict[int, list[str]] = {}
         """The columns of the tables whose definitions have changed."""
 
     def observe(self) -> None:
         """Read the schema after a statement that has changed it."""
         last, self.now = self.now, read_schema(self._connection)
-        self.kept &= self.now.keys()
-        for number in list(self.kept):
+        if gone := self.kept - self.now.keys():
+            self.kept -= gone
+        for number in self.kept:
             row = self.now[number]
             if row.kind == "table" and row.has_pages and row != last[number]:
                 known = self._columns.get(number) or self._first_columns(number)
                 self._columns[number] = Layout(self._connection, row.name).all_names
                 if len(self._columns[number]) < len(known):  # SQLite has rewritten every row
-                    self.kept.remove(number)
+                    self.kept -= {number}
 
     def keep_nothing(self) -> None:
         """Let everything be dropped and created, so that the other copies get all of it."""
-        self.kept = {number for number in self.kept if self.now[number].name in PERMANENT}
+        self.kept = frozenset(each for each in self.kept if self.now[each].name in PERMANENT)
+
+    def mark(self) -> Callable[[], None]:
+        """Return what to call in the place of `observe` after a rollback to the present schema."""
+        kept, columns = self.kept, dict(self._columns)
+
+        def go_back() -> None:
+            self.kept, self._columns, self.now = kept, columns, read_schema(self._connection)
+
+        return go_back
 
     def difference(self, version: int) -> tuple[SchemaBefore, SchemaAfter]:
         """Return what goes before the rows of the transaction, and what follows them."""

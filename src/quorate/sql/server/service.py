@@ -62,6 +62,7 @@ STEP_ASIDE_SECONDS: Final = 0.5
 """How often a copy that differs tries to give up the lead."""
 DIFFERS: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy differs, and is being replaced")
 DAMAGED: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy of the database is damaged")
+NO_SPACE: Final = Refusal(RefusalCode.NOT_LEADER, "this node's disk is full")
 NOT_UPGRADED: Final = (
     "the database has the format of earlier releases, until all its nodes are up with this one, "
     "and without keep_formats"
@@ -560,12 +561,17 @@ class DatabaseService:
             elif self._log.leads:
                 refusal = FULL
             else:
-                refusal = Refusal(RefusalCode.NOT_LEADER, "this node's disk is full")
+                refusal = NO_SPACE
             tell(Failed(request.id, refusal, self._log.leader_address))
 
         # Who follows changes wants those that come, on any node.
         follows = isinstance(request, AskChangedRows) and request.after >= 0
-        if follows or getattr(request, "consistency", None) is ReadConsistency.STALE:
+        is_stuck = (self._is_full or self._log.is_full) and not self._log.leads
+        if getattr(request, "consistency", None) is ReadConsistency.STALE:
+            run()
+        elif is_stuck and self._log.leader_address:  # it would wait for entries in vain
+            tell(Failed(request.id, NO_SPACE, self._log.leader_address))
+        elif follows:
             run()
         else:
             self._log.read(ready)

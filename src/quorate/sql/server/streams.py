@@ -46,7 +46,7 @@ from quorate.sql.server.write_queue import Tell
 
 SILENCE_SECONDS: Final = 300.0
 """How long a client may keep a part before it asks for the next one."""
-STREAMS_MAX: Final = 16
+STREAMS_MAX: Final = 256
 """How many streams of one database a node serves at a time."""
 PART_ROWS: Final = 2_000
 PART_BYTES: Final = 256 * 1024

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import repeat
+from itertools import repeat, zip_longest
 from typing import Final, TypeAlias
 from zlib import crc32
 
 import msgspec
 
+from quorate.errors import LimitExceeded
 from quorate.sql.entry import ENTRY_BYTES_MAX, Row, TableRows, Updated, Value
+from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.tables import Layout, encode_row
 
 PART_BYTES: Final = 256 * 1024
@@ -24,18 +26,21 @@ Keys: TypeAlias = Callable[[], Iterable[tuple[Row, bool]]]
 _decode_row: Final = msgspec.msgpack.Decoder(Row).decode
 
 
-def whole_table(layout: Layout) -> Iterator[TableRows]:
-    """Return the parts that replace all rows of a table. They may follow any others of it."""
+def whole_table(layout: Layout, *, is_new: bool = False) -> Iterator[TableRows]:
+    """Return the parts that replace all rows of a table. They may follow any others of it.
+
+    Raises LimitExceeded if the table `is_new`, and has too large a value.
+    """
     try:
-        yield from _all_rows(layout)
+        yield from _all_rows(layout, is_new=is_new)
     except UnicodeDecodeError:
-        yield from _all_rows(layout.escape())
+        yield from _all_rows(layout.escape(), is_new=is_new)
 
 
 def changed_rows(before: Layout, after: Layout, keys: Keys | None) -> Iterator[TableRows]:
     """Return the parts that change a table from one state to the other.
 
-    Without `keys`, all rows are compared.
+    Without `keys`, all rows are compared. Raises LimitExceeded if a value has become too large.
     """
     has_begun = False
     try:
@@ -87,12 +92,14 @@ def _encoded_rows(layout: Layout) -> set[bytes]:
     return rows
 
 
-def _all_rows(layout: Layout) -> Iterator[TableRows]:
+def _all_rows(layout: Layout, *, is_new: bool = False) -> Iterator[TableRows]:
     rows: list[Row] = []
     size = checksum = 0
     clears = True
     for row in layout.scan():
         encoded = encode_row(row)
+        if is_new and len(encoded) > ROW_BYTES_MAX:
+            _check_values(layout, row, ())
         rows.append(row)
         size += len(encoded)
         checksum += crc32(encoded)
@@ -115,6 +122,8 @@ def _parts(layout: Layout, pairs: Iterable[Pair]) -> Iterator[TableRows]:
             after = b"" if new is None else encode_row(new)
             if before == after:
                 continue
+            if new is not None and len(after) > ROW_BYTES_MAX:
+                _check_values(layout, new, old or ())
             checksum += crc32(after)
             size += len(before) + len(after)
             if old is None:
@@ -140,6 +149,22 @@ def _parts(layout: Layout, pairs: Iterable[Pair]) -> Iterator[TableRows]:
             old_checksum=old_checksum,
             old_width=old_width,
         )
+
+
+def _check_values(layout: Layout, new: Row, old: Row) -> None:
+    """Refuse a value that no client could read. One that was as large before may stay."""
+
+    def size(value: Value) -> int:
+        if isinstance(value, str):
+            return len(value) // 2 if layout.escaped else len(value)
+        return len(value) if isinstance(value, bytes) else 0
+
+    for value, before in zip_longest(new, old):
+        if size(value) > max(ROW_BYTES_MAX, size(before)):
+            raise LimitExceeded(
+                f"a value for {layout.table} has {size(value)} bytes, the limit is "
+                f"{ROW_BYTES_MAX}: store it in parts, or in a file"
+            )
 
 
 def _update(key: Row, old: Row, new: Row) -> Updated:

@@ -27,7 +27,7 @@ COLUMNS_MAX: Final = 2_000
 _VIRTUAL: Final = 2
 """What `table_xinfo` says about a generated column that is not in the file."""
 _ROWID_COLUMN: Final = -1
-_READ: Final = (
+READ_ESCAPED: Final = (
     "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) WHEN 'blob' THEN hex({0}) ELSE {0} END"
 )
 _WRITE: Final = (
@@ -180,7 +180,7 @@ class Layout:
         return [0]
 
     def _read(self, columns: Iterable[str]) -> str:
-        return ", ".join(map(_READ.format, columns) if self.escaped else columns)
+        return ", ".join(map(READ_ESCAPED.format, columns) if self.escaped else columns)
 
     def _parameter(self, number: int) -> str:
         return _WRITE.format(f"?{number + 1}") if self.escaped else f"?{number + 1}"

@@ -6,7 +6,7 @@ difference between two states is sent. Keys beyond a limit move to a temporary f
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
 from typing import Final
 
@@ -36,6 +36,13 @@ class TouchedTable:
         """If not, any row may have changed."""
         self.keys: dict[int | bytes, bool] = {}
         """Rowids or encoded keys, and whether the row may have been there before."""
+        self.unexplained = 0
+        """How many changes have no key from SQLite, and none from a trigger either."""
+
+    @property
+    def has_all_keys(self) -> bool:
+        """Whether no other row can have changed."""
+        return self.knows_keys and not self.unexplained
 
 
 class TouchedRows:
@@ -49,6 +56,8 @@ class TouchedRows:
         self.tables: dict[str, TouchedTable] = {}
         self.count = 0
         """How many changes SQLite has reported, also of temporary tables."""
+        self.known_deletions: set[str] = set()
+        """The tables whose triggers report all deleted keys, so that these need not be counted."""
         self._numbers = count()
         self._room = KEY_BYTES_IN_MEMORY
         self._key_bytes = KEY_BYTES_IN_MEMORY // KEYS_IN_MEMORY
@@ -72,6 +81,14 @@ class TouchedRows:
         for key, existed in found:
             yield (key,) if isinstance(key, int) else _decode_key(key), existed
 
+    def explain(self, name: str, keys: Sequence[Row] | None, changes: int) -> None:
+        """Take keys from a trigger, for so many changes. None: they can't be read."""
+        table = self.tables.get(name) or self._add_table(name)
+        table.knows_keys &= keys is not None
+        table.unexplained -= changes
+        for key in keys if keys and table.knows_keys else ():
+            self._add_key(table, key)
+
     def close(self) -> None:
         """Stop to listen."""
         self._connection.preupdate_hook(None)
@@ -83,11 +100,7 @@ class TouchedRows:
         if change.database_name != "main":
             return
         name = change.table_name
-        table = self.tables.get(name)
-        if table is None:
-            table = self.tables[name] = TouchedTable(next(self._numbers), None)
-            # If this fails, the table is known as one in which anything may have changed.
-            table = self.tables[name] = TouchedTable(table.number, self._layout_of(name))
+        table = self.tables.get(name) or self._add_table(name)
         if not table.knows_keys:
             return
         assert table.layout is not None
@@ -102,17 +115,29 @@ class TouchedRows:
         if self._room < 0:
             self._spill()
 
+    def _add_table(self, name: str) -> TouchedTable:
+        table = self.tables[name] = TouchedTable(next(self._numbers), None)
+        # If this fails, the table is known as one in which anything may have changed.
+        table = self.tables[name] = TouchedTable(table.number, self._layout_of(name))
+        return table
+
     def _note_key(self, table: TouchedTable, columns: list[int], change: apsw.PreUpdate) -> None:
         try:
             rows = [row for row in (change.old, change.new) if row is not None]
-        except (apsw.RangeError, UnicodeError):
-            # SQLite gives no values of a table with virtual columns.
+        except apsw.RangeError:  # it has virtual columns: see `key_triggers`
+            is_deletion = change.opcode == apsw.SQLITE_DELETE
+            table.unexplained += not (is_deletion and change.table_name in self.known_deletions)
+            return
+        except UnicodeError:
             table.knows_keys = False
             return
         for row in rows:
-            key = encode_row([_normal(row[place]) for place in columns])
-            table.keys[key] = True
-            self._room -= len(key)
+            self._add_key(table, [row[place] for place in columns])
+
+    def _add_key(self, table: TouchedTable, values: Iterable[object]) -> None:
+        key = encode_row(list(map(_normal, values)))
+        table.keys[key] = True
+        self._room -= len(key)
 
     def _spill(self) -> None:
         if self._spilled is None:

@@ -1,8 +1,9 @@
-"""The writes that wait for a database's leader: one after the other, in the order of their arrival.
+"""The writes that wait for a database's leader: one after the other.
 
 Writes that arrive while others are on their way share the next entry. A transaction over several
 requests has the file for itself until it ends. If its client is silent for too long, or gone, it is
-taken back, so that it holds nobody up.
+taken back, so that it holds nobody up. Clients take turns: one that has had the file for a while
+goes to the end with all its writes, which keep their order.
 """
 
 from __future__ import annotations
@@ -47,6 +48,10 @@ ABANDONED_SECONDS: Final = 60.0
 BRIEF_SECONDS: Final = 1.0
 """A shorter write makes nobody give up waiting: it would have been quick on a file."""
 POLL_SECONDS: Final = 0.02
+SHARE_SECONDS: Final = 0.05
+"""How often the client that has had the file lets the others go first."""
+STILL_THERE: Final = Refusal(RefusalCode.UNAVAILABLE, "another transaction has held the database")
+"""Makes a client send the beginning of its transaction again, which a frozen one does not."""
 LOCKED: Final = Refusal(
     RefusalCode.STATEMENT_FAILED, "database is locked: another transaction is writing", BUSY
 )
@@ -114,7 +119,7 @@ class _Waiting:
 
     timer: asyncio.TimerHandle | None = None
     since = 0.0
-    """When it had to begin waiting, by the loop's clock. It is set only with a `wait`."""
+    """When it had to begin waiting, by the loop's clock."""
 
     def __init__(
         self, owner: object, wait: float | None, private: PrivateConnection | None
@@ -211,6 +216,11 @@ class WriteQueue:
         """Whether writes wait for the end of a prepared transaction."""
         self._turns: dict[tuple[object, int], _InteractiveTransaction] = {}
         """All transactions that wait or have the file, by owner and number."""
+        self._asked_again: dict[tuple[object, int], float] = {}
+        """The transactions that were last sent `STILL_THERE`, and since when each had waited."""
+        self._user: object = None
+        """The client that has the file, or had it last."""
+        self._shared_at = 0.0
         self.met_damage = False
         """Whether a write has failed because of the file's pages."""
         self._led = False
@@ -256,6 +266,7 @@ class WriteQueue:
                 owner, request, private
             )
             turn.requests.append((request, tell))
+            turn.since = self._asked_again.pop((owner, turn.number), 0.0)
             self._enqueue(turn)
         elif turn is self._turn:
             turn.requests.append((request, tell))
@@ -342,7 +353,7 @@ class WriteQueue:
             return
         if self._run_own() or not self._queue or self._waits:
             return
-        first = self._queue.popleft()
+        first = self._next()
         first.cancel_timer()
         self._runs = True
         if not self._borrow(first.private):
@@ -353,6 +364,16 @@ class WriteQueue:
             self._serve(first)
         else:
             self._run_group(first)
+
+    def _next(self) -> _QueuedWrite | _InteractiveTransaction:
+        """Take the next one out of the queue."""
+        now = self._loop.time()
+        if now - self._shared_at >= SHARE_SECONDS and not self._alone:
+            self._shared_at = now
+            self._queue = deque(sorted(self._queue, key=lambda each: each.owner is self._user))
+        first = self._queue.popleft()
+        self._user = first.owner
+        return first
 
     def _run_group(self, first: _QueuedWrite) -> None:
         group = [first]
@@ -409,6 +430,10 @@ class WriteQueue:
             self._put_back(asked)
             self._wait_for_decision()
         elif group is not None:
+            asked, left = asked[: len(group.outcomes)], asked[len(group.outcomes) :]
+            if left:  # the group was cut short, because its writes are slow
+                self._group, self._user, self._shared_at = asked, asked[-1].owner, 0.0
+                self._put_back(left)
             self._propose(asked, group)
         elif len(asked) <= 1:
             assert error is not None
@@ -665,9 +690,9 @@ class WriteQueue:
 
     def _limit_wait(self, waiting: _QueuedWrite | _InteractiveTransaction) -> None:
         waiting.cancel_timer()
+        now = self._loop.time()
+        waiting.since = waiting.since or now
         if waiting.wait is not None:
-            now = self._loop.time()
-            waiting.since = waiting.since or now
             left = max(waiting.since + waiting.wait - now, 0.0)
             waiting.timer = self._loop.call_later(left, self._time_out, waiting)
 
@@ -711,9 +736,24 @@ class WriteQueue:
         ends = (_end_of_silence(turn, each) for each in self._queue)
         if self._loop.time() >= min(ends, default=math.inf):
             reason = f"it was silent for {IDLE_SECONDS:g} s while others waited"
+            self._ask_again(turn)
             self._end(turn, rolled_back(reason))
         else:
             self._hurry()
+
+    def _ask_again(self, silent: _InteractiveTransaction) -> None:
+        """Keep the transactions of frozen clients from being silent one after the other.
+
+        Any client may be frozen that has not been heard of since this silence began.
+        """
+        queue, self._queue, self._asked_again = self._queue, deque(), {}
+        for each in queue:
+            is_doubtful = each.owner is silent.owner or each.since <= silent.silent_since
+            if is_doubtful and isinstance(each, _InteractiveTransaction):
+                self._asked_again[each.owner, each.number] = each.since
+                self._refuse_waiting(each, STILL_THERE)
+            else:
+                self._queue.append(each)
 
     def _end(self, turn: _InteractiveTransaction, refusal: Refusal) -> None:
         """Take back the transaction that has the file, and refuse its requests."""

@@ -65,6 +65,8 @@ LOCK: Final = f"DELETE FROM main.{STATE_TABLE} WHERE false"  # noqa: S608  a con
 CAREFUL_GROUPS: Final = 100
 """After a write has failed, each write of so many groups gets a savepoint. Else none does, which is
 faster, and the group of one that fails runs again without it."""
+GROUP_STEPS: Final = 2_000_000
+"""After so many steps of SQLite's machine a group ends early, so that other clients get a turn."""
 LOST: Final = b"lost"
 """The outcome of a transaction that was not committed and never will be."""
 
@@ -85,6 +87,7 @@ class Write(msgspec.Struct, frozen=True):
 class Group(msgspec.Struct, frozen=True):
     """What a group of writes led to: each one's results or refusal, in order.
 
+    The last writes have none if they have not run, because those before them were slow.
     `entry` is encoded, and empty if nothing was changed.
     """
 
@@ -385,7 +388,10 @@ class Writer:
         capture = self._begin(None if refused else writes[0].private)
         outcomes: list[bytes | Refusal] = []
         receipts: dict[tuple[int, int], Receipt] = {}
+        last_step = self._connection.steps + GROUP_STEPS
         for place, write in enumerate(writes):
+            if self._connection.steps > last_step:
+                break
             number = (write.number.session, write.number.sequence)
             if place in refused:
                 outcomes.append(refused[place])

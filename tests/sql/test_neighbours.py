@@ -1,0 +1,169 @@
+"""A slow, frozen or greedy client of a database leaves the others served."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+from tests.conformance.cluster import Cluster, within
+from tests.sql.test_differences import NUMBERS
+from tests.sql.test_replacing import holders
+from tests.sql.test_service import Client
+
+import quorate
+from quorate.errors import QuorateError, StatementFailed
+from quorate.runtime.real_ports import real_ports
+from quorate.simulation.disk import VirtualFiles
+from quorate.simulation.process import Process
+from quorate.simulation.scheduler import SECOND
+from quorate.sql.client.database import Transaction
+from quorate.sql.local import open_local
+from quorate.sql.server import readers, write_queue, writer
+from quorate.sql.server.service import DatabaseService
+
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+
+
+@pytest.mark.parametrize(("programs", "requests"), [(1, 20), (10, 2)])
+def test_frozen_programs_hold_the_writer_once_however_many_transactions_they_began(
+    programs: int, requests: int
+) -> None:
+    async def sell(transaction: Transaction) -> None:
+        await transaction.execute("UPDATE stock SET number = number - 1")
+        await asyncio.sleep(2)
+
+    async def serve(url: str, process: Process) -> None:
+        async with quorate.AsyncClient(url, timeout=600, ports=process.ports) as client:
+            await asyncio.gather(*(client.database("shop").run(sell) for _ in range(requests)))
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=600) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE stock AS SELECT 100 AS number")
+            network, url = cluster.world.network, f"quorate://{cluster.nodes[0].address}"
+            frozen = [Process(network, f"app-{n}", 1, VirtualFiles()) for n in range(programs)]
+            tasks = [process.start(serve(url, process)) for process in frozen]
+            await asyncio.sleep(1)
+            for process in frozen:
+                process.loop.pause(30 * SECOND)
+            with within(write_queue.IDLE_SECONDS * 2 + 1):
+                await shop.run(lambda each: each.execute("UPDATE stock SET number = number + 1"))
+            while not all(task.done() for task in tasks):  # noqa: ASYNC110  other processes
+                await asyncio.sleep(1)
+            assert [task.result() for task in tasks] == [None] * programs
+            assert (await shop.execute("SELECT number FROM stock")).scalar() == 81
+
+    Cluster().run(test)
+
+
+@asynccontextmanager
+async def service_in(directory: Path) -> AsyncIterator[DatabaseService]:
+    service = open_local(str(directory / "shop.db"), real_ports(), print)
+    try:
+        await Client(service, 99).run("CREATE TABLE t(x)")
+        yield service
+    finally:
+        service.close()
+
+
+async def quietly(call: Awaitable[object]) -> None:
+    with suppress(QuorateError):
+        await call
+
+
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_endless_queries_in_all_threads_leave_an_ordinary_one_served(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_same_client: bool
+) -> None:
+    monkeypatch.setattr(readers, "SLOW_MAX", 3)
+    monkeypatch.setattr(readers, "CLIENT_SLOW_MAX", 2)
+    monkeypatch.setattr(readers, "MEDIUM_STEPS", 1_000_000)
+
+    async def test() -> None:
+        async with service_in(tmp_path) as service:
+            greedy = Client(service)
+            reports = [asyncio.create_task(quietly(greedy.run(ENDLESS))) for _ in range(8)]
+            await asyncio.sleep(0)
+            # Another client gets a thread without a limit, the same one only the second limit.
+            client, count = (greedy, 20_000) if is_same_client else (Client(service, 2), 200_000)
+            (found,) = await client.run(f"{NUMBERS.format(count)} SELECT count(*) FROM n")
+            assert found.rows == [(count,)]
+            assert not any(each.done() for each in reports)
+            service.left(greedy)
+            await asyncio.gather(*reports)
+
+    asyncio.run(test())
+
+
+def test_a_client_with_many_slow_writes_takes_turns_with_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writer, "GROUP_STEPS", 100_000)
+    slow = f"{NUMBERS.format(20_000)} INSERT INTO t SELECT count(*) FROM n"
+
+    async def test() -> None:
+        async with service_in(tmp_path) as service:
+            greedy = Client(service)
+            await asyncio.gather(
+                *(greedy.run(slow) for _ in range(20)),
+                Client(service, 2).run("INSERT INTO t VALUES ('other')"),
+            )
+            (found,) = await greedy.run("SELECT x FROM t")
+            assert len(found.rows) == 21
+            assert found.rows.index(("other",)) < 5
+
+    asyncio.run(test())
+
+
+def test_any_number_of_writes_may_pass_a_slow_query_of_their_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for module in ("client.database", "server.replica"):
+        monkeypatch.setattr(f"quorate.sql.{module}.SESSION_WINDOW", 8)
+
+    async def test() -> None:
+        async with quorate.AsyncClient("memory:", timeout=60) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(x)")
+            report = asyncio.create_task(quietly(shop.execute(ENDLESS)))
+            await asyncio.gather(*(shop.execute("INSERT INTO t VALUES (1)") for _ in range(30)))
+            assert (await shop.execute("SELECT count(*) FROM t")).scalar() == 30
+        await report
+
+    asyncio.run(test())
+
+
+@pytest.mark.parametrize("statement", [ENDLESS, f"INSERT INTO t {ENDLESS}"])
+def test_a_statement_that_takes_too_long_is_reported_as_stopped(
+    tmp_path: Path, statement: str
+) -> None:
+    async def test() -> None:
+        async with quorate.AsyncClient(f"memory:{tmp_path.name}", timeout=60) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(x)")
+            assert shop._statement_seconds < 60, "the node answers before its client gives up"
+        async with service_in(tmp_path) as service:
+            with pytest.raises(StatementFailed, match=r"was stopped.*raise the timeout"):
+                await Client(service).run(statement, seconds=0.1)
+
+    asyncio.run(test())
+
+
+def test_a_follower_with_a_full_disk_sends_those_on_who_wait_for_changes() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(x)")
+            position, follower = await shop.position(), (await holders(cluster, shop))[1]
+            await cluster.fill(client, follower)
+            await shop.execute("INSERT INTO t VALUES (1)")
+            url = f"quorate://{follower.address}"
+            async with quorate.AsyncClient(url, ports=cluster.process.ports) as other:
+                with within(2):
+                    changes, _ = await other.database("shop").poll_changes("t", position)
+                assert [each.after for each in changes] == [{"x": 1}]
+
+    Cluster().run(test)
