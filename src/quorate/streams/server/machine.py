@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -103,7 +103,7 @@ class PartitionState(msgspec.Struct, array_like=True):
         return min(offset, self.stable)
 
 
-class Producer(msgspec.Struct, array_like=True):
+class Producer(msgspec.Struct, array_like=True, gc=False):
     """What a partition knows of one producer."""
 
     epoch: int
@@ -154,10 +154,10 @@ class ShardMachine:
         self.dropped = state.dropped
         """The ids of the topics that were deleted last."""
         self.is_upgraded = state.is_upgraded
-        self._producers: _Producers = OrderedDict()
-        self._by_topic: dict[int, _Producers] = {}
-        for where, number, each in state.producers:
-            self._remember((where, number), each)
+        self._producers: _Producers = OrderedDict(((p, n), e) for p, n, e in state.producers)
+        self._by_topic: defaultdict[int, _Producers] = defaultdict(OrderedDict)
+        for key, each in self._producers.items():
+            self._by_topic[key[0].topic_id][key] = each
         for partition in self.partitions.values():
             if partition.longest < 0:
                 partition.longest = max((e[0] - e[1] for e in partition.aborted), default=0)
@@ -276,9 +276,7 @@ class ShardMachine:
         return producer
 
     def _remember(self, key: tuple[Partition, int], producer: Producer) -> None:
-        if (topic := key[0].topic_id) not in self._by_topic:
-            self._by_topic[topic] = OrderedDict()
-        for producers in (self._producers, self._by_topic[topic]):
+        for producers in (self._producers, self._by_topic[key[0].topic_id]):
             producers[key] = producer
             producers.move_to_end(key)
 

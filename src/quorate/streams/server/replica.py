@@ -158,7 +158,7 @@ class ShardReplica:
     async def install(self, base: Base, parts: Iterable[bytes]) -> None:
         """Fetch all batches of a state, and only then take it: until then the copy has no say."""
         image, shard = await self._host.bulk.run(b"".join, parts), self.storage.shard
-        machine = ShardMachine(image, lambda *_: None)
+        machine = await self._host.bulk.run(ShardMachine, image, lambda *_: None)
         self._is_installing = True
         self.report_damage()
         await self.backfill.catch_up(machine)
