@@ -8,7 +8,17 @@ from pathlib import Path
 import pytest
 from tests.conformance.cluster import Cluster
 from tests.growth.row import FACTOR, Row, Run, grows, stays
-from tests.growth.rows import ROWS
+from tests.growth.rows import PARTS, ROWS
+
+import quorate
+
+WITHOUT_DATA = {
+    *("cli", "codecs", "discovery", "doctor", "drivers", "fencing", "monitoring", "testing"),
+    *("gateways/console", "gateways/etcd", "gateways/grpc", "gateways/libsql"),
+    "gateways/zookeeper",
+    *("hosting", "protocol", "runtime", "simulation"),
+}
+"""Packages that keep no data of their own. They pass calls on to a part, or work below all."""
 
 EVERY_ROW = [
     pytest.param(row, id=name, marks=() if row.quick else pytest.mark.slow)
@@ -29,6 +39,15 @@ def excess_of(row: Row, directory: Path) -> dict[str, tuple[int, int]]:
 @pytest.mark.parametrize("row", EVERY_ROW)
 def test_cost_follows_the_work(row: Row, tmp_path: Path) -> None:
     assert not excess_of(row, tmp_path)
+
+
+def test_every_part_has_rows_and_a_quick_one() -> None:
+    root = Path(quorate.__file__).parent
+    found = (*root.glob("*/__init__.py"), *root.glob("gateways/*/__init__.py"))
+    packages = {each.parent.relative_to(root).as_posix() for each in found} - {"gateways"}
+    covered = {package for part in PARTS.values() for package in part.PACKAGES}
+    assert packages - WITHOUT_DATA == covered - WITHOUT_DATA
+    assert {name.partition("-")[0] for name, row in ROWS.items() if row.quick} == set(PARTS)
 
 
 def test_work_that_grows_with_the_square_is_found(tmp_path: Path) -> None:

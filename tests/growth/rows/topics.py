@@ -101,7 +101,7 @@ async def compacting_many_partitions(run: Run) -> None:
     assert await read(run) == run.size
 
 
-@grows(1_000, cluster=alone, flat=("left",))
+@grows(4_000, cluster=alone, flat=("left",))
 async def compacting_a_long_partition(run: Run) -> None:
     with run.measured():
         await fill(run, run.size, compact=True)
