@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -14,15 +15,20 @@ from tests.conformance.cluster import Cluster, until
 from tests.seeds import rest_in_soak
 from tests.sql.test_drawn_files import content, copies_of
 from tests.sql.test_replacing import holders
+from tests.sql.test_replicas import sync
 
 from quorate import AsyncClient
 from quorate.errors import StatementFailed, Unavailable
 from quorate.simulation.cluster import SimulatedNode
 from quorate.sql.client.database import Database
+from quorate.sql.entry import ENTRY_FORMAT, Chunk, Entry, encode_entry
 from quorate.sql.plain_file import find_damage
+from quorate.sql.server.checked_copy import CopyDamaged, write_checked
 from quorate.sql.server.checksums import SEAL, SUMS
 from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
+from quorate.sql.server.replica import Replica, copy_with_spool
+from quorate.sql.server.spool import SPOOL
 
 
 @pytest.fixture
@@ -259,3 +265,39 @@ def test_a_file_that_an_earlier_release_has_written_gains_checksums() -> None:
             await assert_healed(cluster, client, leader)
 
     Cluster().run(test)
+
+
+@pytest.mark.parametrize("seed", rest_in_soak(range(12), 1))
+def test_a_bit_that_flips_in_the_log_of_sqlite_after_a_crash_loses_no_write(seed: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            for _ in range(seed + 8):
+                await database.execute("UPDATE account SET balance = balance WHERE id = 1")
+                await database.execute("REPLACE INTO account VALUES (100, random())")
+            await database.execute("DELETE FROM account WHERE id = 100")
+            leader = (await holders(cluster, database))[0]
+            path = Path(copy_on(leader).path)
+            leader.kill()
+            (path,) = Path(leader.files.local.directory("")).rglob(path.name)
+            flip_in("-wal")(path, Random(seed))
+            leader.start()
+            await asyncio.sleep(10)
+            assert not (await cluster.replicated(client)).notes
+            assert [each.is_equal for each in await database.check()] == [True] * 3
+            assert await rows_in(database) == ROWS
+
+    Cluster(snapshot_entries=5).run(test)
+
+
+def test_a_damaged_spool_is_not_copied_to_another_node(tmp_path: Path) -> None:
+    path = str(tmp_path / "copy.db")
+    with closing(Replica(path, sync)) as replica:
+        replica.apply([(1, encode_entry(Entry(ENTRY_FORMAT, 0, 0, (), ())))])
+        replica.spool(2, Chunk(0, b"first"))
+        replica.spool(3, Chunk(1, b"second"))
+        assert not replica.verify_rest()
+        flip(Path(path + SPOOL), Path(path + SPOOL).stat().st_size - 1)
+        assert SPOOL in replica.verify_rest()
+        with pytest.raises(CopyDamaged):
+            write_checked(partial(copy_with_spool, path, index=3), path + "2", indexes=False)

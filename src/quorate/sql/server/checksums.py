@@ -223,6 +223,8 @@ class _CheckedLog(_Checked):
         self._page_bytes = file.page_bytes
         self._frame_bytes = _FRAME_HEADER_BYTES + file.page_bytes
         self._is_listed = False
+        self._header = -1, b""
+        """A new frame and its header, which is written with the page that follows it."""
 
     def read(self, amount: int, offset: int) -> bytes:
         number, start = divmod(offset - _LOG_HEADER_BYTES, self._frame_bytes)
@@ -235,13 +237,18 @@ class _CheckedLog(_Checked):
 
     def write(self, content: bytes, offset: int) -> None:
         number, start = divmod(offset - _LOG_HEADER_BYTES, self._frame_bytes)
+        if not start and number == len(self.sums) and len(content) == _FRAME_HEADER_BYTES:
+            self._header = number, content
+            return
+        (waiting, header), self._header = self._header, (-1, b"")
+        is_page = number >= 0 and start + len(content) > _FRAME_HEADER_BYTES
         with self.lock:
             if number < 0:
                 del self.sums[:]  # the log begins anew
-            is_page = number >= 0 and start + len(content) > _FRAME_HEADER_BYTES
-            if is_page and number < len(self.sums):
+            elif is_page and number < len(self.sums):
                 self.sums[number] = 0  # if the write fails, nobody knows what the frame has
-            _write_all(self.descriptor, content, offset)
+            header = header if waiting == number and start == _FRAME_HEADER_BYTES else b""
+            _write_all(self.descriptor, header + content, offset - len(header))
             if is_page and len(content) == self._page_bytes:
                 self.note(number, extend(number, content))
 
