@@ -279,7 +279,7 @@ def test_a_bit_that_flips_in_the_log_of_sqlite_after_a_crash_loses_no_write(seed
             leader = (await holders(cluster, database))[0]
             path = Path(copy_on(leader).path)
             leader.kill()
-            (path,) = Path(leader.files.local.directory("")).rglob(path.name)
+            (path,) = Path(leader.files.local.directory("")).rglob(path.name)  # noqa: ASYNC240  in virtual time
             flip_in("-wal")(path, Random(seed))
             leader.start()
             await asyncio.sleep(10)
