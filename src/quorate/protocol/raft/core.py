@@ -168,6 +168,9 @@ class Core:
         self.term = hard_state.term
         self.vote = hard_state.vote
         self.log = log
+        self.floor = hard_state.floor
+        """Set while the log lacks entries that this node may have acknowledged (see `healing`)."""
+        self._lift_floor()
         self.commit = max(log.base_index, min(hard_state.commit, log.last_index))
         # The state machine starts from the snapshot, which may be newer than the log's base.
         self.delivered = log.base_index if snapshot is None else snapshot.index
@@ -348,7 +351,12 @@ class Core:
         self.output = Output()
         return output
 
+    def _lift_floor(self) -> None:
+        if self.floor is not None and (self.log.last_term, self.log.last_index) >= self.floor:
+            self.floor = None
+
     def _collect_persist(self, output: Output) -> None:
+        self._lift_floor()
         written = self._written_state
         changed = self.term != written.term or self.vote != written.vote
         writes = changed or self._new_entries or self._truncated or self._installed
@@ -359,7 +367,7 @@ class Core:
                 output.send.extend(self._after_sync)
                 self._after_sync = []
                 return
-        state = HardState(self.term, self.vote, self.commit)
+        state = HardState(self.term, self.vote, self.commit, self.floor)
         self._ticket += 1
         output.persist = Persist(
             ticket=self._ticket,

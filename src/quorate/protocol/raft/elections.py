@@ -17,6 +17,7 @@ from quorate.protocol.raft.broadcast import (
     update_followers,
 )
 from quorate.protocol.raft.core import NEVER, Core
+from quorate.protocol.raft.healing import ask_for_election, promised_position
 from quorate.protocol.raft.messages import CampaignKind, EntryKind, VoteReply, VoteRequest
 from quorate.protocol.raft.quiesce import quiesce_if_idle
 from quorate.protocol.raft.reads import send_heartbeats
@@ -49,6 +50,9 @@ def handle_timer(core: Core) -> None:
 
 def start_pre_vote(core: Core) -> None:
     """Ask whether this node could win an election, without changing any term."""
+    if core.floor is not None:
+        ask_for_election(core)
+        return
     if not core.configuration.votes(core.node):
         core.election_deadline = core.now + core.draw_election_timeout()
         return
@@ -67,7 +71,7 @@ def start_election(core: Core, kind: CampaignKind) -> None:
 
 def handle_timeout_now(core: Core, sender: int) -> None:
     """Start an election without a pre-vote, since the leader transfers its leadership."""
-    if sender == core.leader and core.configuration.votes(core.node):
+    if sender == core.leader and core.configuration.votes(core.node) and core.floor is None:
         start_election(core, CampaignKind.TRANSFER)
 
 
@@ -80,7 +84,7 @@ def handle_campaign(core: Core, _: Campaign) -> None:
 def handle_vote_request(core: Core, sender: int, message: VoteRequest) -> None:
     """Vote for a candidate whose log is at least as complete (paper 5.4.1)."""
     pre_vote = message.kind is CampaignKind.PRE_VOTE
-    complete = (message.last_term, message.last_index) >= (core.log.last_term, core.log.last_index)
+    complete = (message.last_term, message.last_index) >= promised_position(core)
     if pre_vote:
         free = message.term > core.term
     else:

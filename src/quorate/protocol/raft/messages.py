@@ -46,6 +46,8 @@ class HardState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     term: int = 0
     vote: int = 0
     commit: int = 0
+    floor: tuple[int, int] | None = None
+    """Term and index of the last entry that a damaged disk has lost, until the log has it again."""
 
 
 class SnapshotIdentity(msgspec.Struct, array_like=True, frozen=True, gc=False):

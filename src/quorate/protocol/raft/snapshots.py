@@ -29,7 +29,9 @@ def handle_snapshot_taken(core: Core, event: SnapshotTaken) -> None:
     if core.snapshot is None or event.snapshot.index >= core.snapshot.index:
         core.snapshot = event.snapshot
     keep_from = min(event.keep_from, event.snapshot.index + 1, core.durable + 1)
-    lacking = [index for index in _first_missing(core) if index < keep_from]
+    lacking = [
+        index for index in _first_missing(core) if event.spares_followers and index < keep_from
+    ]
     keep_from = min((index for index in lacking if _log_is_cheaper(core, index)), default=keep_from)
     if keep_from - 1 <= core.log.base_index:
         return

@@ -100,6 +100,8 @@ class SnapshotTaken(msgspec.Struct, frozen=True, gc=False):
     at: int
     snapshot: SnapshotIdentity
     keep_from: int
+    spares_followers: bool = True
+    """Whether entries stay that a live follower lacks. False: some of them can't be read."""
 
 
 class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
