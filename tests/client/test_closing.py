@@ -85,6 +85,7 @@ def test_calls_end_with_their_client_also_if_no_node_answers(tmp_path: Path) -> 
     node = cluster.nodes[0]
 
     async def body() -> None:
+        await cluster.ready()
         clients = {name: AsyncClient(cluster.url) for name in CALLS}
         for client in clients.values():
             # All connections are open when the node stops.
