@@ -17,7 +17,7 @@ import pytest
 from google_crc32c import value as checksum
 
 from quorate.errors import TableDamaged
-from quorate.runtime.lmdb_table import LmdbTable
+from quorate.runtime.lmdb_table import READERS, LmdbTable
 from quorate.runtime.ports import EVERYTHING
 
 ROWS = {b"key-%04d" % number: b"v" * (20 if number % 100 else 9_000) for number in range(600)}
@@ -86,8 +86,11 @@ def test_a_flipped_value_costs_only_its_own_entry(tmp_path: Path) -> None:
         table.write([(b"key-0170", b"EUR 1000")])
         change(tmp_path, b"EUR 1000", b"EUR 9000")
         assert table.get(b"key-0171") == ROWS[b"key-0171"]
-        with pytest.raises(TableDamaged, match="key-0170"):
-            table.get(b"key-0170")
+        kept = []  # more than LMDB has places for readers
+        for _ in range(2 * READERS):
+            with pytest.raises(TableDamaged, match="key-0170") as raised:
+                table.get(b"key-0170")
+            kept.append(raised)
         table.salvage()
         assert table.gaps == ((b"key-0169", b"key-0171"),)
 

@@ -20,11 +20,12 @@ import mmap
 import os
 import stat
 import struct
-from collections.abc import Generator, Iterator, Sequence
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Lock
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import lmdb
 import msgspec
@@ -78,6 +79,8 @@ _DAMAGE: Final = (
     lmdb.PageNotFoundError,
     lmdb.VersionMismatchError,
 )
+
+Result = TypeVar("Result")
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
@@ -151,19 +154,24 @@ class LmdbTable(Table):
 
     def get(self, key: bytes) -> bytes | None:
         """Return a value, or None. Raises TableDamaged."""
-        try:
-            with self._map_in_use, self._environment.begin() as transaction:
-                return self._get(transaction, key)
-        except _DAMAGE as error:
-            raise self._damaged(str(error)) from error
+        return self._read(self._get, key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the value of each key, as `get` does."""
+        return self._read(lambda transaction: [self._get(transaction, key) for key in keys])
+
+    def _read(self, read: Callable[..., Result], *arguments: object) -> Result:
+        """Call `read` with a transaction and the arguments."""
         try:
             with self._map_in_use, self._environment.begin() as transaction:
-                return [self._get(transaction, key) for key in keys]
+                return read(transaction, *arguments)
+        except TableDamaged as error:
+            message = str(error)
         except _DAMAGE as error:
-            raise self._damaged(str(error)) from error
+            message = str(self._damaged(str(error)))
+        # A traceback that somebody keeps would keep the transaction, and one of the few `READERS`.
+        transaction = None
+        raise TableDamaged(message)
 
     def _get(self, transaction: Any, key: bytes) -> bytes | None:
         stored = transaction.get(key)
@@ -184,31 +192,28 @@ class LmdbTable(Table):
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first `limit` pairs with start <= key < end, in order. Raises TableDamaged."""
-        found: list[tuple[bytes, bytes]] = []
-        with closing(self._entries_from(start)) as entries:
-            for key, _, value in entries:
-                if key >= end or key == _STATE:
-                    break
-                found.append((key, value))
-                if len(found) >= limit:
-                    break
-        return found[:limit]
+        entries = self._read(self._entries, start, min(end, _STATE), limit, sys.maxsize)
+        return [(key, value) for key, _, value in entries]
 
-    def _entries_from(self, start: bytes) -> Generator[tuple[bytes, bytes, bytes]]:
-        """Yield each checked key, with its value as it is stored and as it was written."""
-        try:
-            with self._map_in_use, self._environment.begin() as transaction:
-                if start:
-                    self._get(transaction, start[: len(_STATE)])
-                cursor = transaction.cursor()
-                before = b""
-                for key, stored in cursor if cursor.set_range(start) else ():
-                    if key <= before:
-                        raise self._disordered(key)
-                    before = key
-                    yield key, stored, self._checked(key, stored)
-        except _DAMAGE as error:
-            raise self._damaged(str(error)) from error
+    def _entries(
+        self, transaction: Any, start: bytes, end: bytes, limit: int, bytes_max: int
+    ) -> list[tuple[bytes, bytes, bytes]]:
+        """Return the next checked keys, each with its stored checksum and its value."""
+        start = start[: len(_STATE)]  # LMDB takes no longer key, and no user has one as long
+        if start:
+            self._get(transaction, start)
+        cursor = transaction.cursor()
+        found: list[tuple[bytes, bytes, bytes]] = []
+        before = b""
+        for key, stored in cursor if cursor.set_range(start) else ():
+            value = self._checked(key, stored)
+            if key <= before:
+                raise self._disordered(key)
+            if key >= end or len(found) >= limit or bytes_max <= 0:
+                break
+            found.append((key, stored[: _SUM.size], value))
+            before, bytes_max = key, bytes_max - len(value)
+        return found
 
     def write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write values durably, or delete keys whose value is None.
@@ -279,24 +284,16 @@ class LmdbTable(Table):
             if self._pages()["entries"] <= VERIFIED_ENTRIES_MAX:
                 self._verify_pages()
             self._current_state(self._state.writes)
-        upgrades = self._state.covers_keys or self.may_upgrade()
-        old: list[tuple[bytes, bytes]] = []
-        size, following = 0, None
-        with closing(self._entries_from(start)) as entries:
-            for count, (key, stored, value) in enumerate(entries):
-                if count >= PIECE_ENTRIES or size >= PIECE_BYTES:
-                    following = key
-                    break
-                size += len(value)
-                if upgrades and key != _STATE and not stored.startswith(_sum_of(key, value)):
-                    old.append((key, value))
-        if old:
-            with suppress(DiskFull):  # the next scrub does it
-                self.write(old)
-        if following is None:
+        entries = self._read(self._entries, start, _STATE, PIECE_ENTRIES, PIECE_BYTES)
+        if not entries:
             self._crashes = 1
             self._count_run(self._state.writes, self._crashes)
-        return following
+            return None
+        old = [(key, value) for key, stored, value in entries if stored != _sum_of(key, value)]
+        if old and (self._state.covers_keys or self.may_upgrade()):
+            with suppress(DiskFull):  # the next scrub does it
+                self.write(old)
+        return entries[-1][0] + b"\0"
 
     def _verify_pages(self) -> None:
         """Check the structure of the file without LMDB. Nobody may write meanwhile."""

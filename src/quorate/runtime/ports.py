@@ -102,7 +102,7 @@ EVERYTHING: Final[Gap] = (b"", b"\xff" * 511)
 
 
 class Table(Protocol):
-    """An ordered key-value table on disk. Keys have 1 to 511 bytes.
+    """An ordered key-value table on disk. Keys have 1 to 510 bytes.
 
     A damaged table opens all the same. Each call that meets the damage raises TableDamaged. Its
     owner then calls `salvage`, fetches what lay in the `gaps` from other nodes, and closes them.
