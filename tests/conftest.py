@@ -10,9 +10,11 @@ import re
 import shlex
 import signal
 import sys
+import tempfile
 from collections.abc import Generator, Iterator
 from functools import partial
 from pathlib import Path
+from typing import TextIO
 
 import pytest
 from hypothesis import settings
@@ -22,6 +24,7 @@ from tests.shared_servers import SharedServers, end_all, shared_by
 from tests.system import ordinary_user
 
 from quorate.cli import local_cluster
+from quorate.runtime import watchdog
 
 load_short_profile()
 
@@ -87,6 +90,25 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     else:
         with ordinary_user.directory() as path:
             yield path
+
+
+@pytest.fixture(scope="session", autouse=True)
+def stalls() -> Iterator[TextIO]:
+    """The file in which all nodes that this process starts note their stalls."""
+    with tempfile.TemporaryDirectory() as place, Path(place, "stalls").open("w+") as file:
+        # The nodes of root's tests are another user's.
+        Path(place).chmod(0o711)
+        Path(file.name).chmod(0o622)
+        os.environ[watchdog.FILE_VARIABLE] = file.name
+        yield file
+
+
+@pytest.fixture(autouse=True)
+def _no_stalls(stalls: TextIO) -> Iterator[None]:
+    """Fail a test during which a node answered nobody for long, by its CPU time."""
+    yield
+    if noted := stalls.read():
+        pytest.fail(noted, pytrace=False)
 
 
 @pytest.hookimpl(wrapper=True)

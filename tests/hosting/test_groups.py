@@ -190,7 +190,7 @@ def test_a_copy_in_which_a_query_meets_damage_does_not_count_as_healthy() -> Non
             with file.open("r+b") as opened:
                 opened.seek(100_000)
                 opened.write(bytes(50_000))
-            with pytest.raises(QuorateError, match="malformed"):
+            with pytest.raises(QuorateError, match="checksum"):
                 await shop.execute("SELECT sum(length(a)) FROM t")
             (problem,) = (await cluster.store(client).health()).problems
             assert "damaged" in problem.text

@@ -10,7 +10,7 @@ import pytest
 
 from quorate import AsyncClient, Unavailable
 from quorate.cli.local_cluster import free_ports
-from quorate.dht.server import hosted
+from quorate.dht.server import lifecycle
 from quorate.errors import DiskFull
 from quorate.node import Node, NodeConfig
 from quorate.runtime.lmdb_table import LmdbTable
@@ -21,7 +21,7 @@ from quorate.runtime.real_ports import real_ports
 def test_maps_start_when_the_disk_has_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hosted, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(lifecycle, "RETRY_SECONDS", 0.05)
     full = True
 
     def open_table(path: str) -> Table:

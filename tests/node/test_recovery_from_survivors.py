@@ -420,7 +420,7 @@ def test_an_old_copy_brings_no_deleted_entry_back(
 
     def is_purged(cluster: Cluster) -> bool:
         node = cluster.nodes["a"]
-        storage, view = node.service(Maps)._storage, node.ring.view
+        storage, view = node.service(Maps).lifecycle._storage, node.ring.view
         assert storage is not None
         assert view is not None
         key = KeyPlacement(view).place(encoded_key_of(map_prefix(name, MAPS[name]), "gone"))

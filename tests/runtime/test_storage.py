@@ -202,8 +202,8 @@ def test_a_damaged_value_is_not_returned(tmp_path: Path) -> None:
     path = tmp_path / "data.mdb"
     path.write_bytes(path.read_bytes().replace(b"long enough", b"wrong enoug"))
     table = LmdbTable(str(tmp_path))
-    with pytest.raises(StorageFailed, match="damaged at the key b'key'"):
+    with pytest.raises(StorageFailed, match="the entry b'key' does not match"):
         table.get(b"key")
-    with pytest.raises(StorageFailed, match="add it anew"):
+    with pytest.raises(StorageFailed, match="is damaged"):
         table.scan(b"a", b"z", 10)
     table.close()

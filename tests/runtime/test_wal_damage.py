@@ -31,11 +31,12 @@ class Place(NamedTuple):
 
 
 def written(
-    batches: int = BATCHES, segment_bytes: int = SEGMENT
+    batches: int = BATCHES, segment_bytes: int = SEGMENT, *, closes: bool = False
 ) -> tuple[VirtualFiles, list[Place]]:
     """A log of so many batches, and where each of them stands.
 
-    A batch that opens a segment starts at 0, since its segment's opening belongs to it.
+    A batch that opens a segment starts at 0, since its segment's opening belongs to it. Unless it
+    `closes`, the program ends before it has marked any batch.
     """
     files = VirtualFiles()
     wal, _ = open_wal(files, segment_bytes)
@@ -45,7 +46,8 @@ def written(
         path = segments(files)[-1]
         aligned = -(-places[-1].end // 8) * 8 if places and places[-1].path == path else 0
         places.append(Place(path, aligned, used(files, path)))
-    wal.close()
+    if closes:
+        wal.close()
     return files, places
 
 
@@ -122,6 +124,15 @@ def test_a_flipped_bit_is_refused_or_costs_the_last_batch_or_is_harmless(step: i
                 assert last.start <= bit // 8 < last.end
                 outcomes.add("cut")
     assert outcomes == {"refused", "harmless", "cut"}
+
+
+def test_after_a_clean_stop_no_damage_is_taken_for_a_torn_write() -> None:
+    files, places = written(closes=True)
+    flipped, cut = files.copy(), files.copy()
+    flipped.flip(places[-1].path, places[-1].end * 8 - 1)
+    cut.cut(places[-1].path, places[-2].end)
+    assert "batch 11 is damaged or missing, though it was synced" in refused(flipped)
+    assert "though it was synced" in refused(cut)
 
 
 def test_damage_names_the_file_the_offset_and_the_way_out() -> None:
@@ -314,5 +325,5 @@ def test_an_entry_that_was_damaged_after_the_start_is_not_read(offset: int) -> N
     files, places = written()
     wal, _ = open_wal(files, SEGMENT)
     files.open(places[1].path).write(places[1].start + offset, b"rot")
-    with pytest.raises(LogDamaged, match=places[1].path):
-        wal.read(1, 1, BATCHES)
+    assert wal.read(1, 1, BATCHES) == []
+    assert places[1].path in wal.damage

@@ -79,8 +79,10 @@ def test_an_older_copy_of_a_disk_is_refused() -> None:
     assert "is an older copy of its data" in refused[0]
 
 
-@pytest.mark.parametrize("part", ["snapshots", "wal"])
-def test_a_disk_without_one_of_its_parts_is_refused(part: str) -> None:
+@pytest.mark.parametrize(("part", "is_refused"), [("snapshots", False), ("wal", True)])
+def test_a_disk_is_healed_of_a_lost_part_unless_that_had_its_votes(
+    part: str, *, is_refused: bool
+) -> None:
     plan = msgspec.structs.replace(
         draw_plan(1, nodes=3, seconds=8, kinds=()), drift=(1.0,), snapshot_entries=20
     )
@@ -101,8 +103,8 @@ def test_a_disk_without_one_of_its_parts_is_refused(part: str) -> None:
 
     refused: list[str] = []
     world = World(plan, Mix((write,)))
-    world.run()
-    assert "remove" in refused[0]
+    violations = world.run().violations
+    assert "remove" in refused[0] if is_refused else (refused, violations) == (["None"], ())
 
 
 @pytest.mark.parametrize("seed", [15, 81, 144, 177])

@@ -52,7 +52,7 @@ def describe_data(health: ClusterHealth) -> Iterator[str]:
         elif node.draining:
             held = ", ".join(f"{count} of {name}" for name, count in node.holds.items())
             yield f"{node.name} is draining, and still has copies: {held}"
-    if has_files:
+    if has_files or any(node.last_scrub_ms for node in health.nodes):
         scrubs = (f"{node.name} {_when(node.last_scrub_ms)}" for node in health.nodes if node.up)
         yield f"last scrub: {', '.join(scrubs)}"
     yield f"last backup: {_when(health.last_backup_ms)}{_age(health.last_backup_ms)}"

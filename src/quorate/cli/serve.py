@@ -224,6 +224,7 @@ async def _serve(config: NodeConfig, dev: str, systemd: Notifier) -> int:
     # glibc keeps twice as much free memory as the largest block that was freed. Else it would
     # return each piece of a file to the kernel, and new pages cost more than copying the piece.
     bytes(LARGEST_BLOCK_BYTES)
+    node.watchdog.start()
     stop = asyncio.Event()
     for number in STOPS:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

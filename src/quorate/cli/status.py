@@ -1,6 +1,6 @@
 """Show the nodes, what data is unavailable or lacks copies, and how many nodes may still fail.
 
-Exits with 1 if a node is not healthy, or if data is unavailable.
+Exits with 1 if a node is not healthy, and with 3 if data is unavailable.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.cli.connection import cluster_store, with_client
 from quorate.cli.health import describe_data, describe_health, health_of
+from quorate.cli.main import EXIT_UNAVAILABLE
 from quorate.cli.options import add_connection, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore
@@ -36,7 +37,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def run(arguments: list[str]) -> int:
-    """Print the status; return 1 if a node is not healthy, or data is unavailable."""
+    """Print the status; return 1 if a node is not healthy, and 3 if data is unavailable."""
     parsed = build_parser().parse_args(arguments)
     return with_client(parsed, lambda client: _status(client, parsed))
 
@@ -51,6 +52,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
     for node, health in zip(nodes, healths, strict=True):
         node["health"] = health
     _mark_cut_off(nodes, data)
+    _mark_surveyed(nodes, data)
     has_leader = any(node["role"] == "leader" for node in nodes)
     # Without a leader, nobody knows whether the list is complete, and the client would wait.
     databases = await _databases(client, until) if has_leader else []
@@ -77,10 +79,10 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
             "addresses in --peers",
             file=sys.stderr,
         )
-        return 1
+        return EXIT_UNAVAILABLE
     if unknown or (data is not None and not data.available):
         print(f"quorate: {unknown or 'some data is unavailable'}", file=sys.stderr)
-        return 1
+        return EXIT_UNAVAILABLE
     return 0 if all(node["healthy"] for node in nodes) else 1
 
 
@@ -90,6 +92,19 @@ def _mark_cut_off(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> 
     for node in nodes:
         if not node.pop("leader") and node["healthy"] and node["name"] in missed:
             node.update(healthy=False, health="CUT OFF from the other nodes")
+
+
+def _mark_surveyed(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> None:
+    """Mark the nodes in which the survey has found damage, or links that don't work."""
+    surveyed = {each.name: each for each in health.nodes} if health else {}
+    for node in nodes:
+        if (found := surveyed.get(node["name"])) is None:
+            continue
+        troubles = ["DAMAGED"] if found.damaged else []
+        troubles += [f"CUT OFF from {', '.join(found.unreached)}"] if found.unreached else []
+        if troubles:
+            others = [] if node["health"] == "healthy" else [node["health"]]
+            node.update(healthy=False, health="; ".join((*others, *troubles)))
 
 
 async def _data(store: ClusterStore, until: float) -> tuple[ClusterHealth | None, str]:

@@ -55,6 +55,8 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, tag=123):
     operation: int
     digests: tuple[int, ...]
     wall_ms: int
+    is_damaged: bool = False
+    """Whether the owner's disk has lost records, which it has not fetched again yet."""
 
 
 class ListDigests(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=124):
@@ -110,6 +112,8 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=128):
     after: bytes
     others: tuple[int, ...] = ()
     """Partitions to go on with, as far as the answer has space. Older nodes ignore them."""
+    repairs: bool = False
+    """Whether a damaged owner asks. Only then does another damaged one send what it has."""
 
 
 class Copied(msgspec.Struct, frozen=True, array_like=True, tag=129):

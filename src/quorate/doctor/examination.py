@@ -12,7 +12,11 @@ from quorate.doctor.limits import examine_limits, node_on
 from quorate.doctor.nodes import examine_nodes
 from quorate.doctor.ports import examine_ports
 from quorate.doctor.settings import examine_program, examine_settings
+from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
+from quorate.node.data_directory import WAL
+from quorate.node.identity import load_identity
+from quorate.runtime.real_files import RealFiles
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 
@@ -38,8 +42,23 @@ async def examine_node(config: NodeConfig) -> list[Finding]:
     # With a bad certificate, each of them would only complain about that.
     is_known = all(each.state is not State.PROBLEM for each in certificates)
     if is_known and (process or known.keys() - {config.name}):
-        findings += await examine_nodes(known, config.tls, own=config.name, runs=process != 0)
+        empty_id = None if process else _id_without_data(config)
+        findings += await examine_nodes(
+            known, config.tls, own=config.name, runs=process != 0, empty_id=empty_id
+        )
     return findings
+
+
+def _id_without_data(config: NodeConfig) -> int | None:
+    """Return the id with which a node would start if it has no log: 0 if it joins, else None."""
+    files, directory = RealFiles(), config.data_dir
+    try:
+        identity = load_identity(files, directory)
+        if identity is not None:
+            return None if files.list(f"{directory}/{WAL}") else identity.node_id
+    except (OSError, ConfigurationError):
+        return None  # `examine_disk` reports a directory that can't be read
+    return next((each.id for each in config.members if each.name == config.name), 0)
 
 
 async def examine_cluster(

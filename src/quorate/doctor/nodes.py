@@ -16,7 +16,7 @@ from quorate.doctor.data import examine_data
 from quorate.doctor.finding import Finding, fine, problem, readable, warning
 from quorate.engines.cluster.probe import gossip_at, members_at, probe
 from quorate.errors import QuorateError
-from quorate.kv.requests import Status
+from quorate.kv.requests import MemberStatus, Status
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.certificates import Certificate
 from quorate.runtime.transport.tls import TlsConfig
@@ -44,14 +44,17 @@ async def examine_nodes(
     *,
     own: str = "",
     runs: bool = True,
+    empty_id: int | None = None,
     credentials: Credentials | None = None,
 ) -> list[Finding]:
     """Ask the nodes at these addresses, by name, and all others that they know.
 
     `own` is the name of the node on this machine, if it has one, and `runs` reports whether to
     expect answers. With accounts, nodes name the others only to those with `credentials`.
+    `empty_id` is given if that node has no data: its id, or 0 if it joins and gets one.
     """
-    addresses = await _members(addresses, tls, credentials)
+    members = await _members(addresses, tls, credentials)
+    addresses = {each.name: each.address for each in members} or addresses
     others = {name: address for name, address in addresses.items() if runs or name != own}
     asked = await asyncio.gather(*(_ask(name, at, tls) for name, at in others.items()))
     findings = [each for found, _ in asked for each in found]
@@ -62,6 +65,9 @@ async def examine_nodes(
         statuses = [answer.status for answer in answers.values()]
         findings += _check_leader(statuses)
         findings += _check_versions(statuses)
+        if empty_id is not None:
+            node = empty_id or next((each.id for each in members if each.name == own), 0)
+            findings += _check_empty(own, node, statuses)
         findings += [_check_clock(name, answer) for name, answer in answers.items()]
         able = [name for name, answer in answers.items() if answer.status.services]
         # A node without a leader may be cut off, and would find everything unavailable.
@@ -77,16 +83,26 @@ async def examine_nodes(
 
 async def _members(
     addresses: Mapping[str, str], tls: TlsConfig | None, credentials: Credentials | None
-) -> Mapping[str, str]:
-    """Return the members that one of the nodes knows, or the given ones if none answers."""
+) -> Sequence[MemberStatus]:
+    """Return the members that one of the nodes knows; none if no node tells them."""
     asked = await asyncio.gather(
         *(members_at(address, tls=tls, credentials=credentials) for address in addresses.values()),
         return_exceptions=True,
     )
     for answer in asked:
         if not isinstance(answer, BaseException):
-            return {member.name: member.address for member in answer.members}
-    return addresses
+            return answer.members
+    return ()
+
+
+def _check_empty(name: str, node: int, statuses: Sequence[Status]) -> list[Finding]:
+    if not any(node in status.relied_on for status in statuses):
+        return []
+    meaning = f"{name} has lost its data, and the others will refuse it: they relied on its votes"
+    advice = (
+        f"mount its disk, or quorate member remove {name}, add it anew and start it with --join"
+    )
+    return [problem("disk", meaning, advice)]
 
 
 async def _ask(

@@ -58,6 +58,13 @@ class DamageLog:
             del self._open[service, name]
             logger.warning("the damage in %s is healed: %s", service, text)
 
+    def note(self, service: str, name: str, item: Hashable, text: str) -> None:
+        """Note that an item is damaged, or with the text "" that it is healed."""
+        if text:
+            self.found(service, name, item, text)
+        else:
+            self.healed(service, name, item)
+
     def healed_all(self, service: str, name: str) -> None:
         """Note that this node's copy of the data `name` was replaced, or deleted."""
         for item in list(self._open.get((service, name), ())):

@@ -26,13 +26,16 @@ class Replay:
     ) -> None:
         self._group = group
         self._machine = machine
-        self._end = entries[-1].index if entries else 0
+        floor = group.raft.core.floor
+        self._lost_end = floor[1] if floor else 0
+        """The last of the entries that a damaged log has lost. They may have written anything."""
+        self._end = self._lost_end or (entries[-1].index if entries else 0)
         self._entries = entries
         self._last_writes: dict[str, int] = {}
 
     def follow(self, name: str) -> None:
         """Prepare for calls of `register`. Call it while the node is assembled."""
-        self._last_writes[name] = _last_write(name, self._entries)
+        self._last_writes[name] = self._lost_end or _last_write(name, self._entries)
 
     def assembled(self) -> None:
         """Free the entries: nobody calls `follow` any more."""
@@ -58,7 +61,8 @@ class Replay:
 
     def _has_applied(self, index: int) -> bool:
         # A new leader may have cut off the end of the log. Nobody has ever applied that part.
-        return self._group.applied_index >= min(index, self._group.raft.core.log.last_index)
+        core = self._group.raft.core
+        return core.floor is None and self._group.applied_index >= min(index, core.log.last_index)
 
 
 def _last_write(name: str, entries: Sequence[Entry]) -> int:

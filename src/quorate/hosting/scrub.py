@@ -39,11 +39,17 @@ class ScrubSchedule:
         """When the last scrub ended, in Unix ms; 0: none has since the start."""
         self._scrub = scrub
         self._clock = clock
+        self._turn = asyncio.Lock()
 
     async def run(self) -> None:
         """Scrub whenever it is due."""
         await asyncio.sleep(START_SECONDS)
         while True:
-            await self._scrub()
-            self.finished_ms = self._clock.wall() // 1_000_000
+            await self.scrub()
             await asyncio.sleep(INTERVAL_SECONDS)
+
+    async def scrub(self) -> None:
+        """Scrub now, or after the scrub that runs."""
+        async with self._turn:
+            await self._scrub()
+        self.finished_ms = self._clock.wall() // 1_000_000

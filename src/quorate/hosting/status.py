@@ -9,6 +9,7 @@ import msgspec
 
 ALL: Final = ""
 """In the place of a name: all data of a service."""
+LACKS_ENTRIES: Final = "it has yet to fetch what its damaged log has lost"
 
 
 class ServiceStatus(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -322,6 +322,8 @@ class Status(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
     """The version of each service that the node hosts. Empty from older releases."""
     gateways: dict[str, str] = {}
     """The address of each gateway that the node serves, as clients are to be told."""
+    relied_on: tuple[int, ...] = ()
+    """The members whose votes or copies this node has counted. They can't start empty again."""
 
 
 class Metrics(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):

@@ -152,6 +152,17 @@ groups:
             The disk {{ $labels.use }} of {{ $labels.instance }} is full or has failed. quorate status says
             which. Free space on it, mount it, or replace it.
 
+      - alert: QuorateDamageFound
+        # Not increase(): damage that a start finds is in the counter's first sample.
+        expr: >-
+          quorate_damage_unhealed > 0
+          or (quorate_damage_found_total > 0 unless quorate_damage_found_total == quorate_damage_found_total offset 1h)
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has found damage in its {{ $labels.service }}. quorate status says whether
+            it is healed. Check that machine's disks and memory.
+
       - alert: QuorateScrubOverdue
         expr: time() - quorate_last_scrub_timestamp_seconds > 14 * 86400
         labels: { severity: warning }

@@ -55,12 +55,18 @@ def is_empty(raft: Raft) -> bool:
     return raft.term == 0 and raft.core.log.last_index == 0
 
 
+def has_entries(raft: Raft) -> bool:
+    """Return True if a node has entries of its cluster, or had some before its log was damaged."""
+    return raft.core.log.last_index > 0 or raft.core.floor is not None
+
+
 def lacks_acknowledged(message: Heartbeat, raft: Raft) -> bool:
     """Return True if the leader knows that this node had entries which its disk lacks now.
 
-    The commit index of a heartbeat is never above what the receiver has acknowledged.
+    The commit index of a heartbeat is never above what the receiver has acknowledged. A node that
+    knows of a loss has begun a later term.
     """
-    return message.commit > raft.core.log.last_index
+    return message.term >= raft.term and message.commit > raft.core.log.last_index
 
 
 class CountedVoters:
@@ -76,6 +82,11 @@ class CountedVoters:
 
     def __contains__(self, member: int) -> bool:
         return member in self._members
+
+    @property
+    def members(self) -> tuple[int, ...]:
+        """Their ids."""
+        return tuple(sorted(self._members))
 
     def note(self, member: int, message: Any) -> None:
         """Remember the sender of a message that the cluster relies on. Raises OSError.
@@ -103,7 +114,7 @@ def known_of(member: int, raft: Raft, relied_on: CountedVoters) -> AdmissionInfo
     """Return what this node tells another member about itself and that member."""
     configuration = raft.configuration
     known = AdmissionInfo.TOLD | AdmissionInfo.PREPARES
-    if raft.core.log.last_index == 0:
+    if not has_entries(raft):
         known |= AdmissionInfo.EMPTY
     if not configuration.votes(member):
         known |= AdmissionInfo.NO_VOTE

@@ -18,7 +18,7 @@ from quorate.errors import ConfigurationError, StorageError
 from quorate.hosting.host import STORE_GROUP
 from quorate.kv.machine import KeyValueMachine
 from quorate.node.identity import FILE, Identity, save_identity
-from quorate.node.json_files import read_json, write_json
+from quorate.node.json_files import COPY, read_json, write_json
 from quorate.protocol.raft import Raft, RaftConfig, SnapshotIdentity
 from quorate.protocol.raft.membership import decode_configuration, encode_configuration
 from quorate.protocol.raft.messages import HardState
@@ -31,7 +31,7 @@ WAL: Final = "wal"
 SNAPSHOTS: Final = "snapshots"
 HISTORY: Final = "history.tmp"
 """The name of a file with old versions, for the moment until it is open."""
-PIECES: Final = (WAL, SNAPSHOTS, FILE)
+PIECES: Final = (WAL, SNAPSHOTS, FILE + COPY, FILE)
 """What a new directory replaces."""
 BUILDING: Final = "building"
 BUILT: Final = "built"
@@ -85,8 +85,9 @@ def begin_build(files: Files, directory: str) -> str:
 def note_replaced(files: Files, directory: str, paths: Sequence[str]) -> None:
     """Note before `build` what `put_in_place` has to replace or to move aside, besides `PIECES`."""
     place = f"{directory}/{BUILDING}"
-    write_json(files, f"{place}/{RETIRED}", paths)
-    write_json(files, f"{place}/{ADDED}", [e for e in paths if files.exists(f"{place}/{e}")])
+    write_json(files, f"{place}/{RETIRED}", paths, copied=False)
+    added = [path for path in paths if files.exists(f"{place}/{path}")]
+    write_json(files, f"{place}/{ADDED}", added, copied=False)
 
 
 def build(
@@ -183,15 +184,10 @@ def restored(  # noqa: PLR0913  the disk's three parts, and Raft's arguments
 ) -> tuple[Raft, int]:
     """Restore the machine from the newest snapshot, and create Raft from that and the log.
 
-    Return Raft, and the index of the machine's last entry. Raises StorageError if a snapshot is
-    damaged.
+    Return Raft, and the index of the machine's last entry. Raises StorageError if the log is
+    gone.
     """
     snapshot = store.latest()
-    if store.damaged:
-        raise StorageError(
-            f"the snapshots {', '.join(store.damaged)} are damaged: remove this member and "
-            "add it again, so that it gets the state from the others"
-        )
     base, identity, configuration = (0, 0), None, who.configuration
     machine.replay_until(recovered.entries[-1].index if recovered and recovered.entries else 0)
     if snapshot is not None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorate.hosting.host import Host
 from quorate.hosting.service import Service
@@ -32,6 +32,11 @@ REFRESH_SECONDS: Final = 0.5
 """How long a scrape of the metrics waits for a new survey. Then it shows the last one."""
 HARMLESS: Final = (DISK_FULL, "no space left", "finds no leader", "is being opened")
 """Parts of the faults that say nothing against the data of a copy."""
+EVERY_NAME: Final = "\0"
+"""Stands for the names of all data, which only root may see."""
+
+Cut: TypeAlias = tuple[int, int]
+"""Two nodes without a working link."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +76,9 @@ class Health:
         by_name = {each.name: each for each in self._services}
 
         def may_see(service: str, name: str) -> bool:
-            return rights is None or rights.root or by_name[service].may_see(name, rights)
+            if rights is None or rights.root:
+                return True
+            return name != EVERY_NAME and by_name[service].may_see(name, rights)
 
         return self._judge(await self._shared_findings(), may_see)
 
@@ -123,10 +130,12 @@ class Health:
         return findings
 
     def _judge(self, findings: Findings, may_see: Callable[[str, str], bool]) -> ClusterHealth:
-        services, problems = [], []
+        cuts = _cuts(findings.reports)
+        services, problems = [], [*islice(self._cut_links(cuts), PROBLEMS_MAX)]
         for found in (findings.store, *findings.services):
-            summary = _summary(found)
-            own = [*self._problems(found, may_see), *_blocked(found, may_see)]
+            summary = _summary(found, findings.reports, cuts)
+            own = [*self._damage(found, findings.reports, may_see)]
+            own += [*self._problems(found, may_see), *_blocked(found, may_see)]
             leaderless = found is findings.store and not self._host.store.raft.leader
             if leaderless and not summary.unavailable:
                 summary = ServiceHealth(STORE, found.unit, 1, 1, 0, 0)
@@ -144,7 +153,7 @@ class Health:
             problems.append(Problem(STORE, "", unavailable=True, text=text))
         problems.sort(key=lambda each: not each.unavailable)
         return ClusterHealth(
-            tuple(self._nodes(findings)),
+            tuple(self._nodes(findings, cuts)),
             tuple(services),
             tuple(problems),
             self._host.replication.copies,
@@ -153,7 +162,36 @@ class Health:
             tuple(islice(self._notes(findings, may_see), PROBLEMS_MAX)),
         )
 
+    def _name(self, node: int) -> str:
+        member = self._host.store.raft.configuration.member(node)
+        return member.name if member else f"{node:x}"
+
+    def _cut_links(self, cuts: Sequence[Cut]) -> Iterator[Problem]:
+        for one, other in sorted(sorted(map(self._name, cut)) for cut in cuts):
+            text = f"{one} and {other} can't reach each other: see their logs, and the firewalls"
+            yield Problem(STORE, "", unavailable=False, text=text)
+
+    def _damage(
+        self, found: Found, reports: Reports, may_see: Callable[[str, str], bool]
+    ) -> Iterator[Problem]:
+        for node, report in sorted(reports.items()):
+            for each in (each for each in report.damage if each.service == found.name):
+                # What is damaged may have the name of any data in it, such as a map's key.
+                is_shown = may_see(found.name, each.name or EVERY_NAME)
+                name = each.name if is_shown else ""
+                what = found.title(name, 1) if name else f"the {found.name}"
+                text = f"{what}: damaged on {self._name(node)}"
+                text += f" in {each.count} places" if each.count > 1 else ""
+                text += f" ({each.text})" if is_shown else ""
+                yield Problem(found.name, name, unavailable=False, text=text)
+
     def _notes(self, findings: Findings, may_see: Callable[[str, str], bool]) -> Iterator[str]:
+        for node, report in sorted(findings.reports.items()):
+            if report.healed:
+                yield (
+                    f"{self._name(node)} has healed damage since its start ({report.healed} in "
+                    "all): read its log, and check its disks"
+                )
         for found in findings.services:
             for member in self._host.store.raft.configuration.members:
                 status = found.statuses.get(member.id)
@@ -194,7 +232,7 @@ class Health:
                 text += f"; {remedy}"
             yield Problem(found.name, name, unavailable, text)
 
-    def _nodes(self, findings: Findings) -> Iterator[NodeHealth]:
+    def _nodes(self, findings: Findings, cuts: Sequence[Cut]) -> Iterator[NodeHealth]:
         view = self._host.placement.view
         placed = {each.identifier: each for each in view.wanted} if view else {}
         held = {found.name: _held(found) for found in findings.services}
@@ -202,6 +240,8 @@ class Health:
             node = placed.get(member.id) or PlacedNode(member.id)
             report = findings.reports.get(member.id) or NodeReport()
             statuses = report.services
+            scrubs = (report.last_scrub_ms, *(each.last_scrub_ms for each in statuses.values()))
+            unreached = {node for cut in cuts if member.id in cut for node in cut}
             yield NodeHealth(
                 member.id,
                 member.name,
@@ -212,7 +252,10 @@ class Health:
                 holds={name: each[member.id] for name, each in held.items() if each[member.id]},
                 size_bytes={name: each.size_bytes for name, each in statuses.items()},
                 disks=report.disks,
-                last_scrub_ms=max((each.last_scrub_ms for each in statuses.values()), default=0),
+                last_scrub_ms=min(filter(None, scrubs), default=0),
+                damaged=sum(each.count for each in report.damage),
+                healed=report.healed,
+                unreached=tuple(sorted(map(self._name, unreached - {member.id}))),
             )
 
 
@@ -252,20 +295,42 @@ def _count(sets: Sequence[ReplicaSet]) -> int:
     return max(sum(each.count for each in sets), sum(not each.count for each in sets))
 
 
-def _summary(found: Found) -> ServiceHealth:
+def _cuts(reports: Reports) -> list[Cut]:
+    """Return the pairs of nodes that are both up, and of which one does not reach the other."""
+    pairs = ((node, other) for node, each in reports.items() for other in each.unreached)
+    return sorted({(min(pair), max(pair)) for pair in pairs if pair[1] in reports})
+
+
+def _reliable(nodes: Iterable[int], cuts: Sequence[Cut]) -> set[int]:
+    """Return many of the nodes that all reach each other. Any majority of them can work."""
+    kept = set(nodes)
+    while ends := Counter(node for cut in cuts if kept.issuperset(cut) for node in cut):
+        kept.remove(ends.most_common(1)[0][0])
+    return kept
+
+
+def _summary(found: Found, reports: Reports, cuts: Sequence[Cut]) -> ServiceHealth:
+    damaged = {
+        (node, each.name)
+        for node, report in reports.items()
+        for each in report.damage
+        if each.service == found.name
+    }
     total = under_replicated = 0
     down = []
     margins = []
     full = {name for each in found.statuses.values() for name in each.full}
     for each in found.sets:
-        usable = len(each.usable(found.statuses))
+        nodes = each.usable(found.statuses)
+        usable = len(nodes)
         total += each.count
         if usable < each.quorum:
             down.append(each)
         elif usable < each.complete:
             under_replicated += each.count
         if each.quorum:
-            margins.append(max(usable - each.quorum, 0))
+            intact = (n for n in nodes if damaged.isdisjoint(((n, each.name), (n, ALL))))
+            margins.append(max(len(_reliable(intact, cuts)) - each.quorum, 0))
     tolerated = min(margins, default=0)
     refusing = [each for each in found.sets if each.name in full and each not in down]
     unavailable = min(_count([*down, *refusing]), max(total, 1))

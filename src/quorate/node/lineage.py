@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import MembershipRefused
-from quorate.node.admission import is_empty
+from quorate.node.admission import has_entries, is_empty
 from quorate.node.json_files import read_json, write_json
 from quorate.protocol.raft import Raft
 from quorate.runtime.ports import Files, Ports
@@ -66,7 +66,7 @@ class Lineage:
 
     def origin(self) -> Origin:
         """Return what this node tells others in a handshake."""
-        return Origin(self._saved.disk, self._saved.founders, not self._raft.core.log.last_index)
+        return Origin(self._saved.disk, self._saved.founders, not has_entries(self._raft))
 
     def meet(self, node: int, other: Origin) -> bool:
         """Note what another node has told. Return False if it belongs to another history."""

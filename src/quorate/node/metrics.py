@@ -7,11 +7,13 @@ series is limited, however many databases, maps and nodes there are.
 from __future__ import annotations
 
 import ssl
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
+from quorate.hosting.damage import DamageLog
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import Status
 from quorate.node.gossip import NodeGossip
@@ -26,6 +28,7 @@ from quorate.runtime.transport.certificates import authorities, own_certificate
 from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import FileState, TlsConfig
 from quorate.runtime.wal import Wal
+from quorate.runtime.watchdog import Watchdog
 from quorate.store.health import ClusterHealth, DiskHealth
 from quorate.store.types import prefix_end
 from quorate.transactions.records import OPEN as OPEN_TRANSACTIONS
@@ -228,9 +231,33 @@ def of_health(health: ClusterHealth | None, node: int) -> Iterator[Metric]:
         yield Metric(
             "quorate_last_scrub_timestamp_seconds",
             "gauge",
-            "The Unix time at which the node last finished verifying its chunks, if it ever did.",
+            "The Unix time at which the node last finished verifying its files, if it ever did.",
             [({}, own.last_scrub_ms / 1000)] if own.last_scrub_ms else [],
         )
+
+
+def of_damage(damage: DamageLog, services: Iterable[str]) -> Iterator[Metric]:
+    """Count the damage on this node's disks."""
+    found, healed, names = damage.found_total, damage.healed_total, list(services)
+    rows: list[tuple[str, Kind, str, Counter[str]]] = [
+        ("found_total", "counter", "Damage that the node has found on its disks.", found),
+        ("unhealed", "gauge", "Damage that the node has not healed yet.", found - healed),
+    ]
+    for name, kind, about, counts in rows:
+        values = [({"service": service}, counts[service]) for service in names]
+        yield Metric(f"quorate_damage_{name}", kind, about, values)
+
+
+def of_loop(watchdog: Watchdog) -> Iterator[Metric]:
+    """Count how often one piece of work has kept the node from answering."""
+    yield counter(
+        "quorate_stalls_total",
+        "How often the node computed for half a second or more, and answered nobody meanwhile.",
+        watchdog.stalls,
+    )
+    yield counter(
+        "quorate_stalled_seconds_total", "The CPU time of these stalls.", watchdog.stalled_seconds
+    )
 
 
 def of_certificates(tls: TlsConfig | None) -> Iterator[Metric]:

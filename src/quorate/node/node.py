@@ -56,6 +56,7 @@ from quorate.node.identity import (
     identify,
 )
 from quorate.node.leadership import Leadership
+from quorate.node.link_check import LinkProbe
 from quorate.node.participation import Participation
 from quorate.node.peer_inbox import PeerInbox
 from quorate.node.peer_outbox import PeerOutbox
@@ -65,6 +66,8 @@ from quorate.node.request_metrics import RequestMetrics
 from quorate.node.reserve import DiskIsFull, Reserve
 from quorate.node.services import SERVICES, Databases
 from quorate.node.start_errors import address_error, directory_error
+from quorate.node.store_care import StoreCare
+from quorate.node.store_files import open_store_log
 from quorate.node.store_machine import HostedMachine
 from quorate.node.survey import DISK_FULL, AskReport, Reported
 from quorate.node.timeline import Timeline
@@ -101,7 +104,8 @@ from quorate.runtime.transport.listener import Listener, ListenerEvents
 from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
-from quorate.store.health import FULL
+from quorate.runtime.watchdog import Watchdog
+from quorate.store.health import FULL, STORE
 from quorate.store.port import Limits
 
 VERSION: Final = importlib.metadata.version("quorate")
@@ -156,6 +160,8 @@ class Node:
         new_log = partial(ChangeLog, self._spill.store, self._tuning.history_bytes)
         self._machine = KeyValueMachine(self._limits, new_log)
         self.damage = DamageLog()
+        self.watchdog = Watchdog()
+        """Started by a process that has this node alone on its loop."""
         self._identity: Identity
         self._group: RaftGroup
         self._services: Sequence[Service] = ()
@@ -229,6 +235,7 @@ class Node:
 
     async def _close(self) -> None:
         """End everything that runs, also after a start that failed."""
+        self.watchdog.close()
         if self._is_assembled:
             await self.gossip.close()
             self._leadership.close()
@@ -324,6 +331,7 @@ class Node:
             fault=fault,
             services=VERSIONS,
             gateways=self.config.advertised_gateways,
+            relied_on=self._part.relied_on.members,
         )
 
     def _fault(self) -> str:
@@ -370,11 +378,11 @@ class Node:
 
     def _assemble(self) -> None:
         directory = self.config.data_dir
-        groups = self._open_log()
         snapshots = f"{directory}/{SNAPSHOTS}/{STORE_GROUP}"
+        store = SnapshotStore(self._files, snapshots)
+        groups, log_damage = self._open_log(store)
         if STORE_GROUP not in groups and not self._files.list(snapshots):
             self._identity = corrected_identity(self._files, self.config, self._identity)
-        store = SnapshotStore(self._files, snapshots)
         recovered = groups.pop(STORE_GROUP, None)
         raft, applied = restored(
             self._identity,
@@ -407,6 +415,13 @@ class Node:
         )
         self._snapshots.history_bytes = lambda: self._machine.history.history_bytes
         group.snapshots = self._snapshots
+        self._known_peers = KnownPeers(self._identity.node_id, self._identity.contacts)
+        self._known_peers.update(raft.configuration.members, raft.core.configuration_index)
+        others = self._known_peers.addresses.keys() - {self._identity.node_id}
+        self._part = Participation(
+            self.config, self._identity, self._ports, raft, others=others, fail=self._fail
+        )
+        self._part.on_admitted = self._take_part
         self.gossip = NodeGossip(
             self.config, self._tuning.gossip, self._ports, self.timeline, status=self.status
         )
@@ -417,13 +432,6 @@ class Node:
         group.on_applied = self._applied
         group.on_configuration = self._configuration_changed
         group.on_fatal = self._fail
-        self._known_peers = KnownPeers(self._identity.node_id, self._identity.contacts)
-        self._known_peers.update(raft.configuration.members, raft.core.configuration_index)
-        others = self._known_peers.addresses.keys() - {self._identity.node_id}
-        self._part = Participation(
-            self.config, self._identity, self._ports, raft, others=others, fail=self._fail
-        )
-        self._part.on_admitted = self._take_part
         self._open_services(groups, () if recovered is None else recovered.entries)
         self._inbox = self._open_inbox()
         self.on_assembled(group, self._machine)
@@ -435,9 +443,16 @@ class Node:
         self._scope.spawn(self._reserve.run(), "reserve")
         self._scope.spawn(self._prepared.run(), "prepared")
         self._scope.spawn(self._revive(), "revival")
+        self._care.start(log_damage)
         for service in self._services:
             service.start()
-            self._scope.spawn(ScrubSchedule(service.scrub, self._clock).run(), "scrub")
+        for schedule in self._scrubs.values():
+            self._scope.spawn(schedule.run(), "scrub")
+
+    async def scrub(self) -> None:
+        """Read all that this node has stored now, and start to heal what is damaged."""
+        for schedule in self._scrubs.values():
+            await schedule.scrub()
 
     def _open_inbox(self) -> PeerInbox:
         inbox = PeerInbox(
@@ -450,16 +465,18 @@ class Node:
             Gossiped: self.gossip.received,
             DiskIsFull: self._reserve.received,
             **dict.fromkeys((Begin, Prepared), self.ring.received),
-            **dict.fromkeys((AskReport, Reported), self.health.survey.received),
+            **dict.fromkeys((AskReport, Reported, LinkProbe), self.health.survey.received),
             **dict.fromkeys(GROUP_MESSAGES, self._groups.received),
             **{kind: each.received for each in self._services for kind in each.messages},
         }
         return inbox
 
-    def _open_log(self) -> dict[int, RecoveredGroup]:
-        self._wal, groups = Wal.open(
+    def _open_log(self, snapshots: SnapshotStore) -> tuple[dict[int, RecoveredGroup], str]:
+        self._wal, groups, damage = open_store_log(
             self._files,
             f"{self.config.data_dir}/{WAL}",
+            snapshots,
+            self._identity,
             segment_bytes=self._tuning.segment_bytes,
             salt=self._randomness.bits(32),
         )
@@ -471,7 +488,7 @@ class Node:
             on_fatal=self._fail,
             on_disk_full=self._disk_full,
         )
-        return groups
+        return groups, damage
 
     def _open_requests(self) -> None:
         self._leadership = Leadership(
@@ -553,7 +570,13 @@ class Node:
         self._services = [kind(host, self._groups) for kind in SERVICES]
         replay.assembled()
         self._reserve = Reserve(host, self._groups, self._services)
+        self._care = StoreCare(host, self._snapshots)
+        self._scrubs = {STORE: ScrubSchedule(self._care.scrub, self._clock)} | {
+            each.name: ScrubSchedule(partial(self._scrub_service, each), self._clock)
+            for each in self._services
+        }
         self.health = Health(host, self._services)
+        self.health.survey.last_scrub_ms = lambda: min(e.finished_ms for e in self._scrubs.values())
         self._prepared = PreparedTransactions(host, self.service(Databases))
         self._revive = partial(revive_databases, host, self.service(Databases))
         cluster = ClusterRequests(host, self._services, self.health)
@@ -564,6 +587,10 @@ class Node:
         self._requests.add(ChangeMembers, cluster.change_members)
         for service in self._services:
             self._requests.add_service(service)
+
+    async def _scrub_service(self, service: Service) -> None:
+        await self._groups.scrub_log(service.name)
+        await service.scrub()
 
     def _is_suspected(self, node: int) -> bool:
         member = self.gossip.protocol.member(node)
@@ -682,10 +709,10 @@ class Node:
             connection.on_large = partial(self._requests.take, connection)
             connection.on_writable = self._requests.writable_again
             self._requests.opened(connection)
-        elif self._known_peers.introduce(hello.node_id, hello.address) or self._addresses.hear(
-            hello
-        ):
+            return
+        if self._known_peers.introduce(hello.node_id, hello.address) or self._addresses.hear(hello):
             self._update_links()
+        self._links.dial_now(hello.node_id)
 
     def _update_links(self) -> None:
         self._links.update(self._known_peers.addresses, self._further_addresses())
@@ -839,6 +866,8 @@ class Node:
             metrics.of_health(self.health.last, self._identity.node_id),
             *(service.metrics(names=names) for service in self._services),
             metrics.of_disks(self._files, self.config.data_dir, disks),
+            metrics.of_damage(self.damage, self._scrubs),
+            metrics.of_loop(self.watchdog),
             metrics.of_certificates(self.config.tls),
             metrics.of_process(self._ports.processor()),
         )

@@ -23,6 +23,7 @@ from quorate.node.identity import (
     FILE,
     Identity,
 )
+from quorate.node.json_files import COPY
 from quorate.node.lineage import UNNAMED, Lineage, different_histories, second_history
 from quorate.node.start_errors import directory_error
 from quorate.protocol.raft import Member, Raft
@@ -181,7 +182,8 @@ class Participation:
 
     def _refuse_to_forget(self) -> None:
         # Otherwise the next start would continue with this identity, also with --join.
-        self._files.remove(f"{self._config.data_dir}/{FILE}")
+        for name in (FILE, FILE + COPY):
+            self._files.remove(f"{self._config.data_dir}/{name}")
         self._fail(
             MembershipRefused(
                 f"{self._config.name} has lost its data: {self._config.data_dir} is empty, but the "

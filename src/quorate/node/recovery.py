@@ -53,6 +53,7 @@ from quorate.runtime.real_ports import for_reading
 from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.wal import RecoveredGroup
 from quorate.runtime.wal.recovery import WAY_OUT
+from quorate.runtime.wal.salvage import DAMAGED
 from quorate.store import backup_keys
 from quorate.store.health import STORE
 from quorate.store.port import Limits
@@ -373,6 +374,7 @@ def _salvage(
     survivors = Survivors(nodes[0], nodes[1:], nodes[place], names, disks, ports, staging)
     parts = [each.recover(survivors) for each in SERVICES]
     losses = [*_store_losses(survivors, best), *(loss for each in parts for loss in each.losses)]
+    losses += _unhealed(nodes)
     if not address:
         return _result(old, best, losses)
     identity = Identity(
@@ -388,7 +390,8 @@ def _salvage(
     index = _write(best, [put for each in parts for put in each.puts])
     best.machine.reset_for_new_cluster(data_directory.REVISION_RAISE, registers)
     result = _result(identity, best, losses)
-    write_json(files, f"{staging}/{RESULT}", msgspec.structs.replace(result, done=True))
+    done = msgspec.structs.replace(result, done=True)
+    write_json(files, f"{staging}/{RESULT}", done, copied=False)
     replaced = [RESULT, *(path for each in parts for path in each.replaced)]
     data_directory.note_replaced(files, directory, replaced)
     base = data_directory.Base(index, best.term, max(each.current_term for _, each in found))
@@ -403,6 +406,21 @@ def _store_losses(survivors: Survivors, best: StoppedNode) -> list[Loss]:
     text = "the store may lack its latest writes: keys, accounts, new databases and new files"
     members = survivors.absent(node for voters in quorums for node in voters)
     return [Loss(STORE, "", Damage.UNCONFIRMED, text, members)]
+
+
+def _unhealed(nodes: Sequence[recovery.StoppedNode]) -> list[Loss]:
+    """Return what may be missing because a survivor's log was damaged, and is not whole again."""
+    names = tuple(
+        node.name
+        for node in nodes
+        if any(each.hard_state.floor for each in node.logs.values())
+        or any(
+            node.ports.files.exists(f"{node.directory}/{each.name}/{WAL}{DAMAGED}")
+            for each in SERVICES
+        )
+    )
+    text = f"any data may lack the writes that the damaged log of {', '.join(names)} has lost"
+    return [Loss(STORE, "", Damage.UNCONFIRMED, text, names)] if names else []
 
 
 def _write(found: StoppedNode, puts: Sequence[Put]) -> int:

@@ -13,11 +13,13 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.hosting.damage import Damaged
 from quorate.hosting.host import Host
 from quorate.hosting.peers import HOSTING
 from quorate.hosting.service import Service
-from quorate.hosting.status import ALL, ServiceStatus
-from quorate.store.health import DiskHealth
+from quorate.hosting.status import ALL, LACKS_ENTRIES, ServiceStatus
+from quorate.node.link_check import LinkCheck, LinkProbe
+from quorate.store.health import STORE, DiskHealth
 
 SURVEY_SECONDS: Final = 2.0
 """How long a survey waits for a node that seems to be alive."""
@@ -30,11 +32,20 @@ class NodeReport(msgspec.Struct, frozen=True):
     services: dict[str, ServiceStatus] = {}
     disks: tuple[DiskHealth, ...] = ()
     """The disk of the data directory comes first."""
+    damage: tuple[Damaged, ...] = ()
+    """What is not healed yet."""
+    healed: int = 0
+    """How much damage it has healed since its start."""
+    unreached: tuple[int, ...] = ()
+    """The members that did not answer it."""
+    last_scrub_ms: int = 0
+    """When the oldest of its last scrubs ended; 0 until each has run since its start."""
 
     def of(self, service: str) -> ServiceStatus:
-        """Return the status of a service. Nothing can be written without the node's log."""
+        """Return the status of a service. Nothing works without the node's log and its store."""
         status = self.services.get(service) or ServiceStatus()
-        if self.disks and (fault := self.disks[0].fault):
+        store = self.services.get(STORE) or ServiceStatus()
+        if fault := (self.disks[0].fault if self.disks else "") or store.fault(ALL):
             return msgspec.structs.replace(status, unusable={**status.unusable, ALL: fault})
         return status
 
@@ -43,6 +54,8 @@ class AskReport(msgspec.Struct, array_like=True, frozen=True, tag=90):
     """Asks a node for its report."""
 
     survey: int
+    checks_links: bool = False
+    """Whether the asker waits long enough for a check of all links."""
 
 
 class Reported(msgspec.Struct, array_like=True, frozen=True, tag=91):
@@ -52,7 +65,7 @@ class Reported(msgspec.Struct, array_like=True, frozen=True, tag=91):
     report: NodeReport
 
 
-SurveyMessage: TypeAlias = AskReport | Reported
+SurveyMessage: TypeAlias = AskReport | Reported | LinkProbe
 Reports: TypeAlias = dict[int, NodeReport]
 """The reports of the members that are up."""
 
@@ -61,13 +74,15 @@ class Survey:
     """Asks the other nodes, and answers them."""
 
     def __init__(self, host: Host, services: Sequence[Service]) -> None:
+        self.last_scrub_ms: Callable[[], int] = lambda: 0
+        self._links = LinkCheck(host)
         self._host = host
         self._services = services
         self._last = host.ports.clock.wall()
         """The number of the last survey. Those before a restart were lower."""
         self._open: dict[int, Callable[[int, NodeReport], None]] = {}
 
-    def own_report(self) -> NodeReport:
+    def own_report(self, unreached: tuple[int, ...] = ()) -> NodeReport:
         """Return the report of this node."""
         host = self._host
         fault = DISK_FULL if host.journal.is_short else ""
@@ -77,7 +92,11 @@ class Survey:
             total, free, fault = 0, 0, f"its data directory can't be used: {error}"
         disks = [DiskHealth("data", host.directory, free, total, fault)]
         disks += [disk for each in self._services for disk in each.disks()]
-        return NodeReport({each.name: each.status() for each in self._services}, tuple(disks))
+        statuses = {each.name: each.status() for each in self._services}
+        if host.store.raft.core.floor is not None:
+            statuses[STORE] = ServiceStatus(unusable={ALL: LACKS_ENTRIES})
+        damage, healed = host.damage.report(), host.damage.healed_total.total()
+        return NodeReport(statuses, tuple(disks), damage, healed, unreached, self.last_scrub_ms())
 
     async def run(self, seconds: float = SURVEY_SECONDS) -> Reports:
         """Return the reports of the members that answer within so many seconds."""
@@ -97,7 +116,7 @@ class Survey:
             if node == host.node_id or not peers.is_linked(node):
                 continue
             if peers.version(node, HOSTING):
-                host.post(node, AskReport(number))
+                host.post(node, AskReport(number, checks_links=seconds >= SURVEY_SECONDS))
                 if peers.is_alive(node):
                     awaited.add(node)
             elif peers.is_alive(node):
@@ -114,7 +133,13 @@ class Survey:
 
     def received(self, sender: int, message: SurveyMessage) -> None:
         """Handle a question or an answer of another node."""
-        if isinstance(message, AskReport):
-            self._host.post(sender, Reported(message.survey, self.own_report()))
+        if isinstance(message, LinkProbe):
+            self._links.received(sender, message)
+        elif isinstance(message, AskReport):
+            self._host.scope.spawn(self._report(sender, message), "report")
         elif heard := self._open.get(message.survey):
             heard(sender, message.report)
+
+    async def _report(self, asker: int, asked: AskReport) -> None:
+        unreached = await self._links.unreached() if asked.checks_links else ()
+        self._host.post(asker, Reported(asked.survey, self.own_report(unreached)))

@@ -416,6 +416,18 @@ class SnapshotStore:
         with self._opened(meta) as file, disk_errors(self._path(meta)):
             return file.read(offset, size)
 
+    def intact(self) -> list[SnapshotMeta]:
+        """Return the snapshots that were intact when they were read last, newest first."""
+        return list(self._intact_ones())
+
+    def remove_damaged(self) -> None:
+        """Delete the files that were found damaged."""
+        with disk_errors(self._directory):
+            while self.damaged:
+                self.files.remove(self.damaged[-1])
+                self.damaged.pop()
+            self.files.sync_directory(self._directory)
+
     def prune(self, keep: int = 2) -> None:
         """Delete all snapshots except for the newest `keep` intact ones.
 

@@ -16,10 +16,10 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
-from quorate.errors import DiskFull
-from quorate.protocol.raft.messages import Entry, EntryKind
+from quorate.errors import DiskFull, TableDamaged
+from quorate.protocol.raft.messages import Entry, EntryKind, HardState
 from quorate.runtime.host.journal import Journal
-from quorate.runtime.ports import Background, Table
+from quorate.runtime.ports import EVERYTHING, Background, Done, Gap, Table
 from quorate.runtime.wal import GroupWrite, RecoveredGroup
 
 PREFIX_BYTES: Final = 2
@@ -141,6 +141,8 @@ class LoggedStorage(Storage):
         self._closed = False
         self._orders: dict[int, list[bytes]] = {}
         self._index = 0
+        self.on_damage: Callable[[TableDamaged], bool] = lambda _: False
+        """Returns True if it has called `stop`. Otherwise the read raises the error."""
         if recovered is not None:
             self._index = self._durable = recovered.snapshot[0]
             for entry in recovered.entries:
@@ -171,7 +173,13 @@ class LoggedStorage(Storage):
             part = recent.get(prefix)
             if part is not None and key in part.rows:
                 return part.rows[key]
-        return None if self._table is None else self._table.get(key)
+        if self._table is None or self._closed:
+            return None
+        try:
+            return self._table.get(key)
+        except TableDamaged as error:
+            self._stop_for(error)
+            return None
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the current value of each key, as `get` does."""
@@ -182,8 +190,11 @@ class LoggedStorage(Storage):
                 if part is not None and key in part.rows:
                     found[key] = part.rows[key]
         others = [key for key in keys if key not in found]
-        if others and self._table is not None:
-            found.update(zip(others, self._table.get_many(others), strict=True))
+        if others and self._table is not None and not self._closed:
+            try:
+                found.update(zip(others, self._table.get_many(others), strict=True))
+            except TableDamaged as error:
+                self._stop_for(error)
         return [found.get(key) for key in keys]
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
@@ -204,7 +215,12 @@ class LoggedStorage(Storage):
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """Merge the next keys of all sources. Return their pairs, and the key to continue from."""
         prefix = start[:PREFIX_BYTES]
-        table = self._table.scan(start, end, limit) if self._table is not None else []
+        table: list[tuple[bytes, bytes]] = []
+        if self._table is not None and not self._closed:
+            try:
+                table = self._table.scan(start, end, limit)
+            except TableDamaged as error:
+                self._stop_for(error)
         pages: list[list[Change]] = [[*table], [], []]
         for place, recent in enumerate((self._moving, self._recent), start=1):
             part = recent.get(prefix)
@@ -260,16 +276,59 @@ class LoggedStorage(Storage):
         else:
             done()
 
-    def close(self) -> None:
-        """Accept no more writes, and close the table after the running transaction."""
+    @property
+    def is_stopped(self) -> bool:
+        """Whether it takes no writes any more. Then its reads are wrong: pass none of them on."""
+        return self._closed
+
+    @property
+    def gaps(self) -> Sequence[Gap]:
+        """The ranges of keys in which damage has cost writes, until `close_gaps`."""
+        if self._journal.lacks_entries(self._group):
+            return (EVERYTHING,)
+        return self._table.gaps if self._table is not None else ()
+
+    def close_gaps(self, done: Done) -> None:
+        """Note that the lost keys were written again, durably. It may fail as a table's write."""
+        assert self._table is not None
+        self._journal.clear_floor(self._group)
+        self._background.start(partial(self._after_log, done), self._table.close_gaps)
+
+    def _after_log(self, done: Done, result: object, error: BaseException | None) -> None:
+        if isinstance(error, TableDamaged):
+            self.on_damage(error)
+        self._journal.submit(GroupWrite(self._group), partial(done, result, error))
+
+    def check(self, start: bytes, done: Done) -> None:
+        """Verify a piece of the table, as `Table.check` does."""
+        assert self._table is not None
+        self._background.start(done, self._table.check, start)
+
+    def stop(self) -> RecoveredGroup:
+        """Accept no more writes. Return what a new storage on this log has to begin with."""
         self._closed = True
         self._journal.on_pinned.pop(self._group, None)
         if self._timer is not None:
             self._timer.cancel()
+        changes: list[Change] = []
+        for recent in (self._moving, self._recent):
+            for part in recent.values():
+                changes.extend(part.rows.items())
+        entry = Entry(_TERM, self._index, EntryKind.NORMAL, _encode(changes))
+        return RecoveredGroup(HardState(), [entry], (0, 0))
+
+    def close(self) -> None:
+        """Accept no more writes, and close the table after the running transaction."""
+        self._moving, self._recent = {}, {}
+        self.stop()
         self._background.close()
         if self._table is not None:
             self._table.close()
             self._table = None
+
+    def _stop_for(self, error: TableDamaged) -> None:
+        if not self.on_damage(error):
+            raise error
 
     def _remember(self, changes: Sequence[Change]) -> None:
         recent = self._recent
@@ -292,7 +351,7 @@ class LoggedStorage(Storage):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._moving or not self._recent:
+        if self._moving or not self._recent or self._closed:
             return
         self._moving, self._recent = self._recent, {}
         self._bytes = 0
@@ -317,7 +376,8 @@ class LoggedStorage(Storage):
                 # The log has all changes. They also stay in memory until there is space.
                 self._cancel_move()
             elif error is not None:
-                self._on_fatal(error)
+                if not (isinstance(error, TableDamaged) and self.on_damage(error)):
+                    self._on_fatal(error)
             elif start + SLICE < len(changes):
                 self._move(changes, start + SLICE, upto)
             else:

@@ -129,6 +129,18 @@ async def result_of(begin: Callable[[Callable[[Result], None]], object]) -> Resu
     return await told
 
 
+async def outcome_of(begin: Callable[[Callable[[Any, BaseException | None], None]], object]) -> Any:
+    """Call `begin` with a callback, and return the result or raise the error that it gets."""
+
+    def tell(told: Callable[[tuple[Any, BaseException | None]], None]) -> None:
+        begin(lambda result, error: told((result, error)))
+
+    result, error = await result_of(tell)
+    if error is not None:
+        raise error
+    return result
+
+
 async def end_of(begin: Callable[[Callable[[], None]], None]) -> None:
     """Call `begin` with a callback, and return when the callback is called."""
 

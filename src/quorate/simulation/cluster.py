@@ -146,7 +146,7 @@ class SimulatedNode:
     def _assembled(self, group: RaftGroup, machine: KeyValueMachine) -> None:
         self.group = group
         if self.node is not None:
-            self.node.service(Maps).on_begun = self._watch_maps
+            self.node.service(Maps).lifecycle.on_begun = self._watch_maps
         self._observer.attach(self.name, group, machine, damaged=self.damaged)
 
     def _watch_maps(self, maps: MapService) -> None:

@@ -388,7 +388,8 @@ class VirtualFiles:
         """Flip one bit of a file, durably."""
         inode = self._must_find(path)
         for content in (inode.seen, inode.durable):
-            content[bit // 8] ^= 1 << bit % 8
+            if bit // 8 < len(content):  # an end that is not synced is not on the disk yet
+                content[bit // 8] ^= 1 << bit % 8
 
     def cut(self, path: str, size: int) -> None:
         """Shorten a file, durably."""

@@ -41,6 +41,12 @@ class NodeHealth(msgspec.Struct, frozen=True):
     disks: tuple[DiskHealth, ...] = ()
     last_scrub_ms: int = 0
     """When it last finished verifying the checksums of its files, in Unix ms; 0: never."""
+    damaged: int = 0
+    """How many pages, entries, chunks or files it has found damaged, and not healed yet."""
+    healed: int = 0
+    """How many it has healed since its start."""
+    unreached: tuple[str, ...] = ()
+    """The members that are up, and have no working link with this one."""
 
     @property
     def drained(self) -> bool:
@@ -64,7 +70,7 @@ class ServiceHealth(msgspec.Struct, frozen=True):
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """Data that is unavailable or under-replicated."""
+    """Data that is unavailable, under-replicated or damaged, or a link that does not work."""
 
     service: str
     name: str

@@ -6,16 +6,14 @@ number.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import ClassVar, Final
 
 import msgspec
 
-from quorate.dht.functions import FunctionAllowlist, Functions
 from quorate.dht.keys import name_of
 from quorate.dht.messages import MESSAGES, Message
 from quorate.dht.requests import (
@@ -41,10 +39,8 @@ from quorate.dht.requests import (
     UpdateKey,
     needs_upgrade,
 )
-from quorate.dht.server.drop_log import StoreDropLog
+from quorate.dht.server.lifecycle import MapLifecycle
 from quorate.dht.server.recovery import (
-    DIRECTORY,
-    GROUP,
     LOST_MAPS,
     UNKNOWN,
     incomplete_maps,
@@ -52,27 +48,21 @@ from quorate.dht.server.recovery import (
     recover_maps,
 )
 from quorate.dht.server.rights import check_map, may_read
-from quorate.dht.server.service import MapService, MapTuning
-from quorate.errors import DiskFull, StorageError
+from quorate.errors import TableDamaged
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.host import Host
 from quorate.hosting.recovery import ServiceRecovery, Survivors
 from quorate.hosting.service import Caller, Service
-from quorate.hosting.status import ALL, ReplicaSet, ServiceStatus
+from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import View
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.prometheus import Metric
-from quorate.runtime.storage import LoggedStorage
 from quorate.store.types import Delete
 
-RETRY_SECONDS: Final = 5.0
-"""The pause between attempts to start the maps on a full disk."""
 WHOLE_MAPS: Final = frozenset((AskMaps, ListMaps, DropMap))
-
-logger = logging.getLogger("quorate.maps")
 
 
 class Maps(Service):
@@ -94,39 +84,11 @@ class Maps(Service):
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
-        self._functions = FunctionAllowlist(host.settings.map_functions)
-        self._recovered = host.logs.pop(GROUP, None)
-        self._drop_log = StoreDropLog(host)
-        self._storage: LoggedStorage | None = None
-        self._maps: MapService | None = None
-        self._retry: asyncio.TimerHandle | None = None
-        self._closed = False
-        self._trouble = "the cluster has not placed its maps yet: try again"
-        """Why clients have to wait for the maps."""
-        self.on_begun: Callable[[MapService], None] = lambda _: None
-        """Called when the maps have started."""
+        self.lifecycle = MapLifecycle(host)
 
     def on_placement(self, view: View) -> None:
-        """Use a new placement of keys; the first one starts the maps.
-
-        If the disk is full, they start once it has space again.
-        """
-        if self._closed:
-            return
-        if self._maps is None:
-            try:
-                self._maps = self._begin()
-            except DiskFull as error:
-                if str(error) != self._trouble:
-                    logger.error("the maps can't start: %s", error)  # noqa: TRY400  a traceback would not help
-                self._trouble = str(error)
-                self._retry_later(view)
-                return
-            except StorageError as error:
-                self.host.fail(error)
-                return
-            self.on_begun(self._maps)
-        self._maps.place(view, self._drop_log.upto(view.epoch))
+        """Use a new placement of keys; the first one starts the maps."""
+        self.lifecycle.place(view)
 
     def authorize(self, request: MapRequest, rights: Rights) -> None:
         """Check the rights for the maps that a request names."""
@@ -138,15 +100,15 @@ class Maps(Service):
 
     def serve(self, request: MapRequest, caller: Caller) -> None:
         """Carry out a client's request."""
-        if self._maps is None:
+        if refusal := self.lifecycle.refusal():
             self.host.placement.begin()
-            caller.reply(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, self._trouble)))
+            caller.reply(Failed(request.id, refusal))
         elif type(request) not in WHOLE_MAPS:
-            self._maps.serve(request, caller.reply)
+            self.lifecycle.serve(request, caller.reply)
         elif message := self._upgrade_blocker(request):
             caller.reply(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
-            self._maps.serve(request, partial(self._complete, request, caller))
+            self.lifecycle.serve(request, partial(self._complete, request, caller))
 
     def _complete(self, request: MapRequest, caller: Caller, response: MapResponse) -> None:
         """Send a response, after what depends on the members or on the user's rights."""
@@ -194,11 +156,11 @@ class Maps(Service):
 
     def status(self) -> ServiceStatus:
         """Return the size of this node's partitions, or why they can't be used."""
-        if self._storage is not None:
-            return ServiceStatus(
-                self._storage.size_bytes, reusable_bytes=self._storage.reusable_bytes
-            )
-        return ServiceStatus(unusable={ALL: self._trouble} if self._retry else {})
+        return self.lifecycle.status()
+
+    async def scrub(self) -> None:
+        """Verify all entries of the table."""
+        await self.lifecycle.scrub()
 
     async def replica_sets(self, statuses: Mapping[int, ServiceStatus]) -> Iterable[ReplicaSet]:  # noqa: ARG002  the placement says it all
         """Return the owners of the partitions, and those that they move to, and what is lost."""
@@ -224,8 +186,11 @@ class Maps(Service):
 
     def received(self, sender: int, message: Message) -> None:
         """Handle a message from another node. It is dropped until the maps have started."""
-        if self._maps is not None:
-            self._maps.received(sender, message)
+        if (maps := self.lifecycle.maps) is not None:
+            try:
+                maps.received(sender, message)
+            except TableDamaged:
+                return  # as if this node were down
 
     def title(self, name: str, count: int) -> str:
         """Return what messages call some partitions. Only what a recovery lost has a name."""
@@ -238,58 +203,15 @@ class Maps(Service):
 
     def on_peer(self, node: int, *, up: bool) -> None:
         """Deliver what was kept for a node that is back."""
-        if up and self._maps is not None:
-            self._maps.met(node)
+        if up and self.lifecycle.maps is not None:
+            with suppress(TableDamaged):
+                self.lifecycle.maps.met(node)
 
     def metrics(self, *, names: bool) -> Iterator[Metric]:
         """Return the metrics of the maps, none if the cluster has no maps."""
-        if self._maps is not None:
-            yield from self._maps.metrics(names=names)
+        if self.lifecycle.maps is not None:
+            yield from self.lifecycle.maps.metrics(names=names)
 
     async def close(self) -> None:
         """Stop the maps and close their storage."""
-        self._closed = True
-        if self._retry is not None:
-            self._retry.cancel()
-        if self._maps is not None:
-            await self._maps.close()
-        if self._storage is not None:
-            self._storage.close()
-
-    def _retry_later(self, view: View) -> None:
-        if self._retry is not None:
-            self._retry.cancel()
-        self._retry = asyncio.get_running_loop().call_later(RETRY_SECONDS, self.on_placement, view)
-
-    def _begin(self) -> MapService:
-        host, ports = self.host, self.host.ports
-        tuning: MapTuning = host.tuning.maps
-        storage = LoggedStorage(
-            GROUP,
-            self._recovered,
-            host.journal,
-            partial(host.open_table, f"{host.directory}/{DIRECTORY}"),
-            ports.background("quorate-maps"),
-            on_fatal=host.fail,
-            recent_bytes=tuning.recent_bytes,
-        )
-        try:
-            storage.open()
-        except StorageError:
-            storage.close()
-            raise
-        self._storage = storage
-        self._recovered = None
-        return MapService(
-            host.node_id,
-            storage,
-            ports,
-            post=lambda node, message: host.mailbox.post(node, GROUP, message),
-            is_up=host.peers.is_linked,
-            is_member=host.placement.is_member,
-            on_ready=host.placement.ready,
-            on_fatal=host.fail,
-            tuning=tuning,
-            functions=Functions(self._functions.find, ports.background),
-            drop_log=self._drop_log,
-        )
+        await self.lifecycle.close()

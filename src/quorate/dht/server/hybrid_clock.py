@@ -83,6 +83,11 @@ class HybridClock:
             self._reserve()
         return number <= self._reserved
 
+    def skip_ahead(self) -> None:
+        """Let the next start begin above all numbers whose reservation a damaged disk has lost."""
+        upto = max(self._reserved, hybrid_time(self.now_ms)) + RESERVED
+        self._storage.write(((RESERVED_KEY, _encode(upto)),), lambda: None)
+
     def close(self) -> None:
         """Drop the waiting callers, and stop the timer."""
         self._waiting.clear()

@@ -111,7 +111,7 @@ class PartitionTransfer:
                 await asyncio.sleep(RETRY_SECONDS)
                 failed.clear()
             counts = await asyncio.gather(
-                *(self._fetch_from(view, source, each) for source, each in sources.items())
+                *(self.fetch(view, source, each) for source, each in sources.items())
             )
             for (source, partitions), count in zip(sources.items(), counts, strict=True):
                 if count < len(partitions):
@@ -139,13 +139,22 @@ class PartitionTransfer:
         self.on_loss(partition)
         return True
 
-    async def _fetch_from(self, view: View, source: int, partitions: list[int]) -> int:
+    async def fetch(
+        self, view: View, source: int, partitions: list[int], *, repairs: bool = False
+    ) -> int:
         """Copy partitions from one of their owners; return how many it sent until it failed."""
         count, after = 0, b""
         patience = RETRY_SECONDS
         while count < len(partitions):
             first, *others = partitions[count : count + TOGETHER]
-            make = partial(_copy, view.epoch, first, after, tuple(others))
+            make = partial(
+                Copy,
+                epoch=view.epoch,
+                partition=first,
+                after=after,
+                others=tuple(others),
+                repairs=repairs,
+            )
             reply = await ask(self._operations, source, make)
             if isinstance(reply, OtherView) and reply.epoch < view.epoch and patience > 0:
                 patience -= BEHIND_SECONDS
@@ -155,7 +164,7 @@ class PartitionTransfer:
                 break
             await self._keep(reply)
             whole = reply.partitions - 1 if reply.more else reply.partitions
-            for partition in partitions[count : count + whole]:
+            for partition in () if repairs else partitions[count : count + whole]:
                 self._senders[partition].add(source)
             count += whole
             after = reply.records[-1][0] if reply.more else b""
@@ -177,10 +186,6 @@ def _sources(view: View, senders: Mapping[int, set[int]], failed: set[int]) -> d
         for owner in others[: quorum_size(len(owners)) - len(sent)]:
             sources.setdefault(owner, []).append(partition)
     return sources
-
-
-def _copy(epoch: int, first: int, after: bytes, others: tuple[int, ...], operation: int) -> Copy:
-    return Copy(operation, epoch, first, after, others)
 
 
 def _report_loss(partition: int) -> None:

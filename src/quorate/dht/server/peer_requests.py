@@ -68,7 +68,8 @@ class PeerRequests:
         self._post = post
         self._is_up = is_up
         self._running: dict[int, _Running] = {}
-        self._last = 0
+        self.last = 0
+        """The number of the last operation."""
         self._loop = asyncio.get_running_loop()
         self._own_replies: list[Reply] = []
         self._silent_since: dict[int, int] = {}
@@ -80,9 +81,9 @@ class PeerRequests:
 
     def begin(self, make: Callable[[int], PeerOperation]) -> None:
         """Start an operation, made by `make` from its number."""
-        self._last += 1
-        course = make(self._last)
-        self._running[self._last] = _Running(course)
+        self.last += 1
+        course = make(self.last)
+        self._running[self.last] = _Running(course)
         course.time_out(self.now())
 
     def end(self, operation: int) -> None:

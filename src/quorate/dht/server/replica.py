@@ -1,6 +1,7 @@
 """The replica of an owner: stores the newest record of each key, and answers other nodes.
 
-Invariant: a reply leaves only when everything that it tells, written or read, is on disk.
+Invariant: a reply leaves only when everything that it tells, written or read, is on disk. A
+request that meets damage gets no reply, as if this owner were down.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from quorate.dht.server.digests import PartitionDigests, digest_of, rows
 from quorate.dht.server.hybrid_clock import HybridClock
 from quorate.dht.server.serial_replica import SerialReplica
 from quorate.dht.server.tombstones import PurgeHorizons
+from quorate.errors import TableDamaged
 from quorate.protocol import paxos
 from quorate.protocol.leaderless import (
     Fetch,
@@ -72,6 +74,8 @@ class Replica:
         """Called with records as soon as reads see them."""
         self.losses = 0
         """How often this node dropped a partition, and with it perhaps records that it wrote."""
+        self.is_damaged = False
+        """Whether the disk has lost records. Then it answers only what a repair asks."""
         self._clock = clock
         self._serial = SerialReplica(storage, clock, self._horizons, self._write)
         self._handlers: dict[type, Callable[[Any, Tell], None]] = {
@@ -93,16 +97,24 @@ class Replica:
 
     def receive(self, request: Request, answer: Tell) -> None:
         """Handle a request, and reply when the result is on disk."""
+        if self.is_damaged and not _is_of_repair(request):
+            return
         # Paxos requests have their own epoch.
         if not isinstance(request, PaxosRequest) and request.epoch != self._epoch():
             answer(OtherView(request.operation, self._epoch()))
             return
-        self._handlers[type(request)](request, answer)
+        try:
+            self._handlers[type(request)](request, answer)
+        except TableDamaged:
+            return
 
     def read(self, keys: Sequence[bytes], done: Callable[[Sequence[bytes | None]], None]) -> None:
         """Read records; `done` is called when they are on disk."""
         get = self._storage.get
-        records = [get(key) for key in keys]
+        try:
+            records = [get(key) for key in keys]
+        except TableDamaged:
+            return
         self._storage.when_durable(keys, lambda: done(records))
 
     def list(
@@ -115,7 +127,10 @@ class Replica:
         """List the next keys; `done` gets them once they are on disk, and if more may follow."""
         self._serial.flush()
         limit = min(limit, SCANNED_MAX)
-        keys = tuple([key for key, _ in self._storage.scan(prefix, after, limit)])
+        try:
+            keys = tuple([key for key, _ in self._storage.scan(prefix, after, limit)])
+        except TableDamaged:
+            return
         self._storage.when_durable(keys, lambda: done(keys, len(keys) == limit))
 
     def note(self, decision: Decision) -> None:
@@ -147,6 +162,10 @@ class Replica:
     def map_dropped(self) -> None:
         """Note that the storage has lost the records of a map."""
         self.losses += 1
+        self.forget_digests()
+
+    def forget_digests(self) -> None:
+        """Let the next comparison read the records again."""
         self._digests.clear()
 
     def close(self) -> None:
@@ -222,7 +241,7 @@ class Replica:
         self._serial.flush()
         prefixes = (partition.to_bytes(PREFIX_BYTES) for partition in request.partitions)
         digests = tuple([self._digests.upto(prefix, request.upto) for prefix in prefixes])
-        reply = Compared(request.operation, digests, self._clock.cluster.wall_ms)
+        reply = Compared(request.operation, digests, self._clock.cluster.wall_ms, self.is_damaged)
         # Tombstones are deleted if the digests agree, so a crash must not undo what these tell.
         self._storage.synced(lambda: answer(reply))
 
@@ -283,6 +302,10 @@ class Replica:
     def _written(self, changes: Sequence[Change], done: Callable[[], None]) -> None:
         done()
         self.on_stored(changes)
+
+
+def _is_of_repair(request: Request) -> bool:
+    return isinstance(request, Compare) or (isinstance(request, Copy) and request.repairs)
 
 
 def _kept(key: bytes, record: bytes, floor: int) -> bytes | None:

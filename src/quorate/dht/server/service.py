@@ -62,6 +62,7 @@ from quorate.dht.server.hybrid_clock import HybridClock
 from quorate.dht.server.listing import Listing, WitnessIndex
 from quorate.dht.server.map_usage import MapUsage
 from quorate.dht.server.merging_coordinator import MergingCoordinator
+from quorate.dht.server.partition_repair import PartitionRepair
 from quorate.dht.server.partition_transfer import PartitionTransfer
 from quorate.dht.server.peer_requests import PeerRequests, ask
 from quorate.dht.server.replica import Replica
@@ -93,7 +94,7 @@ from quorate.protocol.placement.table import View
 from quorate.runtime.ports import Ports
 from quorate.runtime.prometheus import Metric, counter, gauge
 from quorate.runtime.storage import RECENT_BYTES, Change, Storage
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.tasks import TaskScope, end_of
 
 TOUCH: Final = 4
 """A read of an entry with an idle time is recorded once 1/TOUCH of that time has passed."""
@@ -122,6 +123,16 @@ class DropLog(Protocol):
 
     def applied(self, nodes: Sequence[int], epoch: int) -> None:
         """Note that these nodes have applied all drops up to an epoch, durably."""
+
+
+class Repairing(msgspec.Struct, frozen=True):
+    """What a service needs that only repairs a damaged storage."""
+
+    partitions: set[int]
+    accepts_loss: Callable[[], bool]
+    """Returns whether the operator gives up lost records of which there is no other copy."""
+    done: Callable[[], None]
+    """Called when the storage is whole. A new service has to go on with it."""
 
 
 class MapService:
@@ -171,6 +182,10 @@ class MapService:
             round_seconds=tuning.round_seconds,
             grace_ms=tuning.grace_ms,
         )
+        self._partition_repair = PartitionRepair(
+            self._replica, self._operations, self.transfer, self._clock.cluster, is_member
+        )
+        self._repairing: Repairing | None = None
         self._functions = functions
         self._entry_processor = EntryProcessor(self._serial, functions, self._known_placement)
         self._publisher = ChangePublisher(self._known_placement, self._drops.last_drop)
@@ -209,6 +224,26 @@ class MapService:
             DropMap: partial(self._spawn, self._drop),
         }
 
+    def succeed(self, earlier: MapService) -> None:
+        """Take over from a closed service, so that late replies to it are not mistaken."""
+        self._operations.last = earlier._operations.last
+
+    def repair_first(self, repairing: Repairing) -> None:
+        """Do nothing but fetch the records that the storage has lost. Call it before `place`."""
+        self._repairing = repairing
+        self._partition_repair.pending = repairing.partitions
+        self._replica.is_damaged = True
+
+    @property
+    def lacks_source(self) -> bool:
+        """Whether it has to repair a partition that no other node has."""
+        placement = self._placement
+        return placement is not None and self._partition_repair.has_no_source(placement.view)
+
+    def scrubbed(self) -> None:
+        """Let anti-entropy read all records again: one may be missing from the storage."""
+        self._replica.forget_digests()
+
     def place(self, view: View, drops: Sequence[Drop] = ()) -> None:
         """Use a new placement of the keys, and fetch the partitions that it gives this node.
 
@@ -227,17 +262,26 @@ class MapService:
         first = self._placement is None
         self._placement = KeyPlacement(view)
         self._clock.placed()
+        if self._moving is not None:
+            self._moving.cancel()
+        if self._repairing is not None:
+            self._moving = self._scope.spawn(self._heal(view, self._repairing), "map-heal")
+            return
         if first:
             self._scope.spawn(self._anti_entropy.run(), "map-repair")
             for node in view.current.nodes:
                 self._ask_time(node.identifier)
-        if self._moving is not None:
-            self._moving.cancel()
         self._moving = self._scope.spawn(self.transfer.move(view), "map-move")
+
+    async def _heal(self, view: View, repairing: Repairing) -> None:
+        await self._partition_repair.run(view, repairing.accepts_loss)
+        self._clock.skip_ahead()
+        await end_of(self.storage.synced)
+        repairing.done()
 
     def met(self, node: int) -> None:
         """Deliver the hints kept for a node that can be reached again, and compare the clocks."""
-        if self._placement is not None:
+        if self._placement is not None and self._repairing is None:
             self._hints.deliver(node, self._placement.epoch)
             self._ask_time(node)
 
@@ -257,7 +301,7 @@ class MapService:
     def received(self, sender: int, message: Message) -> None:
         """Handle a message from another node."""
         if isinstance(message, Decision):
-            if not 0 < message.epoch < self._drops.last_drop:
+            if self._repairing is None and not 0 < message.epoch < self._drops.last_drop:
                 self._replica.note(message)
         elif isinstance(message, REQUESTS):
             request: Request = message

@@ -281,6 +281,7 @@ class Page:
             "last_backup_ms": health.last_backup_ms,
             "services": health.services,
             "problems": health.problems,
+            "notes": health.notes,
             "nodes": [
                 {**msgspec.structs.asdict(each), "id": f"{each.id:x}", "drained": each.drained}
                 for each in health.nodes

@@ -73,6 +73,7 @@ class GroupSet(Generic[ReplicaT]):
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         host.replay.follow(kind.name)
+        self._release_earlier_copies()
 
     @property
     def places(self) -> Mapping[str, Place]:
@@ -212,6 +213,10 @@ class GroupSet(Generic[ReplicaT]):
             self._resolve(copy)
         self._tick_later()
 
+    def on_damage(self, copy: HostedGroup[ReplicaT], what: str) -> None:
+        """Report a damaged snapshot of a copy, or with "" that it was replaced."""
+        self._host.damage.note(self.kind.name, "", copy.directory, what)
+
     def on_left(self, copy: HostedGroup[ReplicaT]) -> None:
         """Delete this node's copy. If it shall hold one again, that is a new one."""
         group = copy.place.group
@@ -243,6 +248,15 @@ class GroupSet(Generic[ReplicaT]):
         for copy in list(self.hosted.values()):
             await copy.end_tasks()
         self.log.close()
+
+    def _release_earlier_copies(self) -> None:
+        """Let the log delete the entries of replaced copies. It forgets that at each start."""
+        recovered, own = self.log.recovered, set(self._copies.groups)
+        for number in [each for each in recovered if group_of(each) in own]:
+            if number != self._copies.current(group_of(number))[1]:
+                log = recovered.pop(number)
+                if log.entries or log.hard_state.floor:
+                    self.log.release(number, log.last)
 
     def _follow(self) -> None:
         """Open, move and delete copies, so that they are what the catalogue says."""
@@ -301,6 +315,7 @@ class GroupSet(Generic[ReplicaT]):
         logger.info("this node has no copy of %s any more", copy.title)
         self._deleting.add(copy.place.group)
         copy.close()
+        self.on_damage(copy, "")
         self._host.scope.spawn(delete(), "delete-group")
 
     async def _remove(self, directories: Sequence[str]) -> None:
@@ -355,9 +370,11 @@ class GroupSet(Generic[ReplicaT]):
             if answer is ReadAnswer.READY and copy.voters and not copy.knows(sender):
                 self._send(sender, Dismissed(asked.group, asked.copy))
 
+        if asked.copy or not copy.voters:
+            copy.wake()  # the sender may lack a leader only because this one rests
         if not copy.voters:
-            copy.wake()
-        elif not asked.copy:
+            return
+        if not asked.copy:
             learners = copy.group.raft.configuration.learners
             self._send(sender, Voters(asked.group, copy.voters, learners))
         elif not copy.knows(sender):

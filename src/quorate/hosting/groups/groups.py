@@ -78,6 +78,12 @@ class Groups:
         for each in self._sets.values():
             each.on_disk_full()
 
+    async def scrub_log(self, kind: str) -> None:
+        """Verify the log of the groups of a kind, if they have one of their own."""
+        for each in self._sets.values():
+            if each.kind.name == kind:
+                await each.log.scrub()
+
     async def close(self) -> None:
         """Close all copies."""
         for each in self._sets.values():

@@ -17,6 +17,7 @@ from quorate.hosting.groups.members import member_of, next_change
 from quorate.hosting.groups.replica import GroupKind, GroupLog, Replica
 from quorate.hosting.groups.snapshots import ReplicaSnapshots, promise_of
 from quorate.hosting.host import Host
+from quorate.hosting.status import LACKS_ENTRIES
 from quorate.protocol.quorum import quorum_size
 from quorate.protocol.raft import Message, RaftConfig
 from quorate.protocol.raft.membership import (
@@ -59,6 +60,9 @@ class Events(Protocol):
 
     def on_doubt(self, copy: HostedGroup[Any]) -> None:
         """Handle a copy that is broken, damaged, joining or leaderless, or has to leave."""
+
+    def on_damage(self, copy: HostedGroup[Any], what: str) -> None:
+        """Report a damaged snapshot of a copy, or with "" that it was replaced."""
 
     def on_left(self, copy: HostedGroup[Any]) -> None:
         """Delete a copy that its group has removed."""
@@ -192,6 +196,8 @@ class HostedGroup(Generic[ReplicaT]):
             return self.trouble if self.is_broken else "its copy is being opened"
         if self._host.node_id not in self.group.raft.configuration.voters or self.is_unseeded:
             return "its copy is being made"
+        if self.group.raft.core.floor is not None:
+            return LACKS_ENTRIES
         if self.is_long_leaderless:
             return "its copy finds no leader"
         return self.replica.fault
@@ -249,6 +255,11 @@ class HostedGroup(Generic[ReplicaT]):
         if not self.trouble:
             self.group.disk_full()
             self.replica.update()
+
+    def rewrite(self, damage: str) -> None:
+        """Take a checkpoint, because the files of a replica that has all in memory are damaged."""
+        if not self.trouble:
+            self._snapshots.replace_damaged(damage)
 
     def disconnected(self, node: int) -> None:
         """Notify the group that the connection to a node ended."""
@@ -393,6 +404,7 @@ class HostedGroup(Generic[ReplicaT]):
             scope=self._scope,
             after_entries=host.settings.snapshot_entries,
         )
+        self._snapshots.on_damage = partial(self._events.on_damage, self)
         group.on_role = lambda _: self._role_changed()
         group.on_applied = self._applied
         group.on_fatal = self._broken

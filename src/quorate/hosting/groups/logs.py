@@ -13,11 +13,13 @@ from typing import Final
 
 from quorate.errors import StorageError
 from quorate.hosting.host import Host
+from quorate.hosting.log_care import LogCare, open_log
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Background, Files
 from quorate.runtime.read_only_files import ReadOnlyFiles
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.runtime.wal.recovery import recover
+from quorate.runtime.wal.salvage import finish_replacing
 
 LOG: Final = "wal"
 USED: Final = ".used"
@@ -39,7 +41,11 @@ class GroupsLog:
     def release(self, log_number: int, last: tuple[int, int]) -> None:
         """Delete the entries of a copy that is gone, up to the index and term `last`."""
         assert self._journal is not None
+        self._journal.clear_floor(log_number)
         self._journal.replace(log_number, *last)
+
+    async def scrub(self) -> None:
+        """Do nothing: the node scrubs its log."""
 
     def close(self) -> None:
         """Do nothing: the node closes its log."""
@@ -59,6 +65,10 @@ class OwnLog(GroupsLog):
         self._turn = asyncio.Lock()
         self._thread: Background | None = None
         self._wal: Wal | None = None
+        self._damage = ""
+        self._care: LogCare | None = None
+        self._watching: asyncio.Task[None] | None = None
+        finish_replacing(files, path)
         if (has_copies or files.exists(directory + USED)) and not files.list(path):
             raise StorageError(
                 f"{path} is gone, with writes that this node has acknowledged: remove this member "
@@ -83,7 +93,13 @@ class OwnLog(GroupsLog):
         files, size = self._host.ports.files, self._host.tuning.segment_bytes
         groups: dict[int, RecoveredGroup] = {}
         if self._wal is None:  # else the call that has opened it was cancelled, or has failed
-            self._wal, groups = Wal.open(files, self._path, segment_bytes=size, salt=salt)
+            self._wal, groups, self._damage = open_log(
+                files,
+                self._path,
+                segment_bytes=size,
+                salt=salt,
+                is_alone=lambda _: len(self._host.store.raft.configuration.members) == 1,
+            )
         parent = self._path.rpartition("/")[0]
         for directory in (parent, parent.rpartition("/")[0]):
             files.sync_directory(directory)
@@ -100,9 +116,19 @@ class OwnLog(GroupsLog):
         self._journal = Journal(
             self._wal, self._thread, clock, on_fatal=host.fail, on_disk_full=full
         )
+        service = self._path.split("/")[-2]
+        self._care = LogCare(host, service, self._journal, self._path)
+        self._watching = self._care.start(self._damage)
+
+    async def scrub(self) -> None:
+        """Verify all records."""
+        if self._care is not None:
+            await self._care.scrub()
 
     def close(self) -> None:
         """Wait for the disk, and close the files."""
+        if self._watching is not None:
+            self._watching.cancel()
         if self._journal is not None:
             self._journal.close()
         if self._thread is not None:

@@ -16,8 +16,10 @@ from typing import Any, Final
 
 from quorate.errors import DiskFull, StorageError
 from quorate.protocol.raft import Entry
+from quorate.protocol.raft.messages import HardState
 from quorate.runtime.durations import Durations
 from quorate.runtime.ports import Background, Clock, Done
+from quorate.runtime.tasks import outcome_of
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.runtime.wal.batches import behind_snapshot, without_replaced
 
@@ -35,6 +37,11 @@ PREPARE_AFTER_BYTES: Final = 512 * 1024
 """After this many bytes, another part of the next segment is prepared.
 
 A part is twice as large, so the next segment is ready when the current one is half full."""
+
+MARKS_SECONDS: Final = 0.02
+"""How soon after a batch the file of marks is written."""
+MARKED_GROUPS: Final = 100
+"""For each so many groups, that time is longer by as much again: the file has all of them."""
 
 PINNED_SEGMENTS_MAX: Final = 32
 """If a group's oldest needed entry keeps more segments than this, it is asked to free them."""
@@ -78,6 +85,8 @@ class Journal:
         self._tries = 0
         self._retry: asyncio.TimerHandle | None = None
         self._closed = False
+        self._marking: asyncio.TimerHandle | None = None
+        self._owes_marks = False
         self._unprepared = 0
         self._full_since: float | None = None
         self.on_pinned: dict[int, Callable[[], None]] = {}
@@ -131,6 +140,38 @@ class Journal:
         """How many bytes the log can take without more disk space."""
         return self._wal.room
 
+    @property
+    def damage(self) -> str:
+        """What a read or a scrub has found damaged in a segment that is still there, or ""."""
+        return self._wal.damage
+
+    def lacks_entries(self, group: int | None = None) -> bool:
+        """Return whether a group, or any, has not got back what a damaged log has lost."""
+        return self._wal.lacks_entries(group)
+
+    def check(self, place: tuple[int, int]) -> Awaitable[tuple[int, int] | None]:
+        """Verify a piece of the log, as `Wal.check` does."""
+        return self._result_of(self._wal.check, *place)
+
+    def require_files(self) -> Awaitable[None]:
+        """Raise StorageFailed if the log's files were deleted."""
+        return self._result_of(self._wal.require_files)
+
+    async def shed_damage(self) -> None:
+        """Let the groups write elsewhere what they need of damaged segments, which then go.
+
+        Call it until there is no `damage`. Raises DiskFull and StorageFailed.
+        """
+        self._free_segments(await self._result_of(self._wal.shed_damage))
+
+    def clear_floor(self, group: int) -> None:
+        """Note that a group without Raft, or a deleted one, does not wait for lost entries."""
+        if self._wal.lacks_entries(group):
+            self.submit(GroupWrite(group, HardState()), lambda: None)
+
+    def _result_of(self, function: Callable[..., object], *arguments: object) -> Awaitable[Any]:
+        return outcome_of(lambda done: self._run_in_background(done, function, *arguments))
+
     def reclaim(self, but: Container[int]) -> None:
         """Let the groups give up their entries, and give unused segments back to the disk."""
         self._run_in_background(self._prepared, self._wal.trim)
@@ -172,7 +213,7 @@ class Journal:
         return released
 
     def read(self, group: int, first: int, last: int, done: Callable[[list[Entry]], None]) -> None:
-        """Pass the entries from `first` to `last` to `done`; none if some of them are deleted."""
+        """Pass the entries from `first` to `last` to `done`; none if some can't be read."""
         self._run_in_background(partial(self._was_read, done), self._wal.read, group, first, last)
 
     def _was_read(
@@ -206,8 +247,9 @@ class Journal:
     def close(self) -> None:
         """Start no more writes. The current one may still end."""
         self._closed = True
-        if self._retry is not None:
-            self._retry.cancel()
+        for timer in (self._retry, self._marking):
+            if timer is not None:
+                timer.cancel()
 
     def _release(self, group: int, below_index: int) -> Sequence[int]:
         """Delete unneeded segments, and return the groups that keep too many of the others."""
@@ -290,7 +332,22 @@ class Journal:
             done()
         self._writing = None
         self._prepare_next_segment(writes)
+        if self._owes_marks:
+            self._write_marks()
+        elif self._marking is None and not self._closed:
+            seconds = MARKS_SECONDS * (1 + self._wal.group_count // MARKED_GROUPS)
+            self._marking = self._loop.call_later(seconds, self._write_marks)
         self._begin()
+
+    def _write_marks(self) -> None:
+        self._marking = None
+        self._owes_marks = self._writing is not None and not self.disk_full
+        if self._owes_marks:
+            return
+        if self._background_calls or self._is_slow or self._wal.group_count > MARKED_GROUPS:
+            self._run_in_background(self._prepared, self._wal.write_marks)
+        else:
+            self._wal.write_marks()
 
     def _wait_for_space(self) -> None:
         if self._full_since is None:

@@ -20,12 +20,8 @@ def raft_from(
     """
     recovered = recovered or RecoveredGroup(HardState(), [], (0, 0))
     entries = recovered.continuing(*base)
-    begin = entries[0].index if entries else recovered.snapshot[0] + 1
-    if begin > base[0] + 1:
-        raise StorageError(
-            f"the log begins at entry {begin}, and the snapshot of the entries before it is gone: "
-            "remove this member and add it again, so that it gets them from the others"
-        )
+    if not recovered.follows(*base):
+        raise StorageError(f"the snapshot of the entries up to {recovered.snapshot[0]} is gone")
     note = None
     if recovered.snapshot[0] < base[0]:
         # The node stopped before it noted the snapshot in the log. New entries need that note.

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any
 
-from quorate.errors import DiskFull, QuorateError, SnapshotDamaged
+from quorate.errors import DiskFull, QuorateError, SnapshotDamaged, StorageError
 from quorate.protocol.raft import Entry, SnapshotIdentity
 from quorate.protocol.raft.log import OBJECT_BYTES
 from quorate.protocol.raft.membership import encode_configuration
@@ -84,6 +85,11 @@ class GroupSnapshots:
         self._log = ThrottledLog(logger)
         self.history_bytes: Callable[[], int] = lambda: 0
         """Returns how much of the state are old versions, which a snapshot has to contain."""
+        self.on_damage: Callable[[str], None] = lambda _: None
+        """Called with what is damaged, and with "" when a new snapshot has replaced it."""
+        self._is_damaged = False
+        self._sent: SnapshotIdentity | None = None
+        """The snapshot whose end was sent last. Who asks for it again may have found it damaged."""
         journal.on_pinned[group.log_number] = self._free_segments
         journal.takes_snapshots.add(group.log_number)
 
@@ -112,6 +118,54 @@ class GroupSnapshots:
         if not self._taking and self._group.applied_index:
             self._begin_snapshot()
 
+    async def scrub(self, paced: Callable[[Awaitable[Any]], Awaitable[Any]]) -> None:
+        """Verify all snapshots. `paced` awaits the reading of each chunk."""
+        known = await self._background.run(self._store.intact)
+        current = self._group.raft.core.snapshot
+        own = [_meta(self._group.number, current)] if current else []
+        for meta in dict.fromkeys((*own, *known)):
+            await self._verify(meta, paced)
+
+    def remove_damaged(self) -> None:
+        """Delete the damaged snapshots that the node has started without. It blocks."""
+        if self._store.damaged:
+            self.on_damage(f"the snapshot {self._store.damaged[0]} is damaged")
+            self._store.remove_damaged()
+            self.on_damage("")
+
+    def replace_damaged(self, what: str) -> None:
+        """Take a new snapshot, because the files of the last one are damaged."""
+        self.on_damage(what)
+        if not self._is_damaged:
+            self._is_damaged = True
+            self._scope.spawn(self._take_again(), name="snapshot-heal")
+
+    async def _take_again(self) -> None:
+        while self._is_damaged:
+            if self._taking:
+                await asyncio.sleep(RECEIVE_RETRY_SECONDS)
+            else:
+                self._taking = True
+                self._is_damaged = not await self._take()
+        self.on_damage("")
+
+    async def _verify(
+        self, meta: SnapshotMeta, paced: Callable[[Awaitable[Any]], Awaitable[Any]]
+    ) -> None:
+        chunks = self._store.read_chunks(meta)
+        try:
+            while await paced(self._background.run(next, chunks, None)) is not None:
+                pass
+        except SnapshotDamaged:
+            self.replace_damaged(f"the snapshot at entry {meta.index} is damaged")
+        except StorageError as error:
+            self._note_unreadable(meta, error)
+
+    def _note_unreadable(self, meta: SnapshotMeta, error: Exception) -> None:
+        # Older ones are deleted all the time.
+        if identity_of(meta) == self._group.raft.core.snapshot:
+            self.replace_damaged(f"the snapshot at entry {meta.index} can't be read: {error}")
+
     def _begin_snapshot(self) -> None:
         self._taking = True
         self._scope.spawn(self._take(), name="snapshot-take")
@@ -131,6 +185,9 @@ class GroupSnapshots:
             self._begin_snapshot()
         elif entries := log.between(log.first_index, log.last_index):
             self._journal.append_again(self._group.log_number, entries)
+        elif log.base_index:
+            # After a restart, the log on disk may still have entries before the snapshot.
+            self._journal.replace(self._group.log_number, log.base_index, log.base_term)
 
     def _is_due(self, index: int) -> bool:
         """Return whether the log up to `index` has grown enough for a new snapshot.
@@ -187,19 +244,22 @@ class GroupSnapshots:
             keep_from = max(keep_from, 2)
         if not self._journal.keeps_tail:
             keep_from = taken.index + 1
-        group.step(SnapshotTaken(group.now, identity_of(taken), keep_from))
+        is_readable = not self._journal.damage
+        group.step(SnapshotTaken(group.now, identity_of(taken), keep_from, is_readable))
         await self._journal.mark(group.log_number, taken.index, taken.term)
         await self._journal.release(group.log_number, group.raft.core.log.first_index)
 
-    async def _take(self) -> None:
+    async def _take(self) -> bool:
         try:
             await self.take()
-            self._was_restored = False
         except (DiskFull, SnapshotDamaged) as error:
             self._log.error(f"no snapshot was taken: {error}")
             await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
+            return False
         finally:
             self._taking = False
+        self._was_restored = False
+        return True
 
     async def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> SnapshotMeta:
         writer = await self._background.run(self._store.begin, meta)
@@ -218,9 +278,15 @@ class GroupSnapshots:
 
     async def _load(self, load: LoadChunk) -> None:
         meta = _meta(self._group.number, load.snapshot)
+        if not load.offset and load.snapshot == self._sent:
+            self._sent = None
+            await self._verify(meta, lambda reading: reading)
+        if load.offset + load.size == meta.size:
+            self._sent = load.snapshot
         try:
             data = await self._background.run(self._store.read_raw, meta, load.offset, load.size)
-        except (QuorateError, OSError):
+        except (QuorateError, OSError) as error:
+            self._note_unreadable(meta, error)
             data = b""
         group = self._group
         group.step(ChunkLoaded(group.now, load.node, load.snapshot, load.offset, data))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -52,6 +53,7 @@ class Link:
         self._logged: dict[str, str] = {}
         self.task: asyncio.Task[None] | None = None
         self.connection: Connection | None = None
+        self._hurried: asyncio.Event | None = None
 
     @property
     def is_up(self) -> bool:
@@ -68,6 +70,11 @@ class Link:
         """Close the link for good."""
         if self.task is not None:
             self.task.cancel()
+
+    def end_pause(self) -> None:
+        """Try again soon, if the link waits between two attempts."""
+        if self._hurried is not None:
+            self._hurried.set()
 
     def up(self, welcome: Welcome) -> None:
         """Called when the link opened. It may raise HandshakeRefused, which closes it."""
@@ -89,7 +96,14 @@ class Link:
                 self.trouble = str(error)
             # The exponent is limited, since a node may be away for weeks.
             delay = min(LARGEST_DELAY, FIRST_DELAY * 2 ** min(failures, 10))
-            await asyncio.sleep(randomness.uniform(delay / 2, delay))
+            pause = randomness.uniform(delay / 2, delay)
+            self._hurried = asyncio.Event()
+            # Two nodes that accept and then refuse each other must not do so without any pause.
+            await asyncio.sleep(min(pause, FIRST_DELAY))
+            if pause > FIRST_DELAY:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause - FIRST_DELAY):
+                        await self._hurried.wait()
 
     def _log(self, error: Exception, failures: int) -> None:
         """Log each error once, and as a warning only if it will not go away by itself.

@@ -68,6 +68,12 @@ class PeerLinks:
         self.update({})
         self.update(members, moved)
 
+    def dial_now(self, node_id: int) -> None:
+        """End the pause before the next attempt to reach a member that is known to be back."""
+        for link in (self._peers.get(node_id), self._bulks.get(node_id)):
+            if link is not None:
+                link.end_pause()
+
     def send(self, node_id: int, payload: bytes) -> bool:
         """Send to a member. Return False if the message was dropped.
 

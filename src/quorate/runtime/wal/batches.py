@@ -39,6 +39,8 @@ class GroupMark(msgspec.Struct, array_like=True, gc=False):
     """The index of the last entry, or of the snapshot that replaced it."""
     low_water: int = 1
     """Entries below this index are not needed."""
+    last_term: int = 0
+    """At least the term of the last entry. 0 in checkpoints of earlier releases."""
 
 
 _encoder = msgspec.msgpack.Encoder()

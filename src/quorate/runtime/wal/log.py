@@ -11,6 +11,7 @@ lock of the data directory.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 from quorate.errors import DiskFull, LogDamaged, StorageFailed
@@ -19,6 +20,7 @@ from quorate.runtime.disk_errors import disk_errors
 from quorate.runtime.ports import NO_SPACE, File, Files
 from quorate.runtime.wal import batches, records
 from quorate.runtime.wal.batches import GroupWrite
+from quorate.runtime.wal.marks_file import Marks, MarksFile
 from quorate.runtime.wal.records import RecordKind
 from quorate.runtime.wal.recovery import Recovered, RecoveredGroup, damaged, recover
 from quorate.runtime.wal.segment import Segment, SpareSegments, segment_path
@@ -27,6 +29,8 @@ DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024
 FIRST_SEQUENCE = 1
 BRIEF_BYTES = 256 * 1024
 """The write of a batch up to this size takes almost no time, without the sync."""
+CHECKED_BYTES = 256 * 1024
+"""How much a scrub reads at a time. Appends wait meanwhile."""
 ENTRY_BYTES = 64
 """The maximum size of an entry in addition to its data."""
 BATCH_BYTES = 1024
@@ -54,6 +58,7 @@ class Wal:
         self._sync_count = 0
         self._failure: BaseException | None = None
         self._closed = False
+        self._marks_file = MarksFile(files, directory)
         self.spends_reserve = False
         """Whether any batch may use the reserve, but for its last quarter: for deletions."""
 
@@ -94,6 +99,7 @@ class Wal:
             if error.errno not in NO_SPACE:
                 wal.close()
                 raise _storage_error(error, directory) from error
+        wal.write_marks(syncs=True)
         return wal, recovered.groups
 
     @property
@@ -132,6 +138,22 @@ class Wal:
         following = self._spares.next
         return self._current.room + (0 if following is None else following.size)
 
+    @property
+    def group_count(self) -> int:
+        """How many groups have ever written to the log."""
+        return len(self._marks.groups)
+
+    @property
+    def damage(self) -> str:
+        """What was found damaged in a segment that the log still has, or ""."""
+        return next((segment.damage for segment in list(self._segments) if segment.damage), "")
+
+    def lacks_entries(self, group: int | None = None) -> bool:
+        """Return whether a group, or any, has not got back what a damaged log has lost."""
+        known = self._marks.groups
+        marks = list(known.values()) if group is None else [known.get(group)]
+        return any(each is not None and each.hard_state.floor is not None for each in marks)
+
     def last_index(self, group: int) -> int:
         """Return the index of a group's last entry, or of the snapshot that replaced it."""
         mark = self._marks.groups.get(group)
@@ -155,9 +177,12 @@ class Wal:
         if not writes:
             self._refuse_when_unusable()
             return
-        file = self.write(writes)
+        self.write(writes)
+        self._sync()
+
+    def _sync(self) -> None:
         try:
-            file.sync()
+            self._current.file.sync()
         except OSError as error:
             self.synced(error)
         else:
@@ -174,8 +199,8 @@ class Wal:
     def write(self, writes: Sequence[GroupWrite]) -> File:
         """Write one batch, and return the file whose sync makes it durable.
 
-        The batch must not be empty. Call `synced` with the result of the sync before the next
-        batch. Raises the same errors as `append`.
+        Call `synced` with the result of the sync before the next batch. Raises the same errors as
+        `append`.
         """
         self._refuse_when_unusable()
         self._marks.check(writes)
@@ -211,9 +236,9 @@ class Wal:
         self._sync_count += 1
 
     def read(self, group: int, first: int, last: int) -> list[Entry]:
-        """Return a group's entries from `first` to `last`; none if some of them are deleted.
+        """Return a group's entries from `first` to `last`. Raises StorageFailed.
 
-        Raises LogDamaged and StorageFailed.
+        It returns none if some of them are deleted, or damaged: see `damage`.
         """
         self._refuse_when_unusable()
         entries: list[Entry] = []
@@ -225,8 +250,11 @@ class Wal:
             segment = self._segments[place.sequence - self._segments[0].sequence]
             if reader is None or reader.segment is not segment:
                 reader = _BatchReader(segment, self._salt)
+            body = reader.body_at(place.offset)
+            if body is None:
+                return []
             # Of two writes in one batch, the later one counts.
-            own = [write for write in reader.batch_at(place.offset) if write.group == group]
+            own = [write for write in batches.decode_batch(body) if write.group == group]
             found = {entry.index: entry for write in own for entry in write.entries}
             entries += [found[index] for index in range(first, min(last, place.last) + 1)]
             first = place.last + 1
@@ -240,6 +268,9 @@ class Wal:
         """
         self._refuse_when_unusable()
         self._marks.release(group, below_index)
+        self._delete_unneeded()
+
+    def _delete_unneeded(self) -> None:
         try:
             # In order from the oldest, and each deletion is made durable before the next. After a
             # crash, a gap would look like damage.
@@ -249,6 +280,55 @@ class Wal:
                 self._marks.forget_segment(segment.sequence)
         except OSError as error:
             raise self._failed(error) from error
+
+    def write_marks(self, *, syncs: bool = False) -> None:
+        """Note beside the log how far it is durable. Call it while no batch waits for its sync."""
+        if self._failure is None and not self._closed and self._synced_batch == self._batch:
+            self._marks_file.write(Marks(self._salt, self._batch, self._marks.checkpoint()))
+            if syncs:
+                self._marks_file.sync()
+
+    def require_files(self) -> None:
+        """Raise StorageFailed if a segment was deleted. The open file would take writes in vain."""
+        for segment in (self._segments[0], self._current, self._spares.next):
+            if segment is not None and not self._files.exists(segment.path):
+                self._failure = FileNotFoundError(segment.path)
+                raise StorageFailed(
+                    f"{segment.path} was deleted, or its disk is gone. No write would survive a "
+                    "restart, so this node has to stop"
+                )
+
+    def check(self, sequence: int, offset: int) -> tuple[int, int] | None:
+        """Verify some records from a place on, which is (0, 0) at first, and set `damage`.
+
+        Return the next place, or None at the end. Raises StorageFailed.
+        """
+        self._refuse_when_unusable()
+        segment = next((each for each in self._segments if each.sequence >= sequence), None)
+        if segment is None:
+            return None
+        reader = _BatchReader(segment, self._salt)
+        if segment.sequence != sequence or not offset:
+            reader.check_preamble()
+            offset = records.PREAMBLE_BYTES
+        end = min(segment.end, offset + CHECKED_BYTES)
+        while offset < end and (body := reader.body_at(offset)) is not None:
+            offset += records.record_bytes(body)
+        is_done = bool(segment.damage) or offset >= segment.end
+        return (segment.sequence + 1, 0) if is_done else (segment.sequence, offset)
+
+    def shed_damage(self) -> list[int]:
+        """Delete the damaged segments if possible, and return the groups that prevent it.
+
+        Raises DiskFull and StorageFailed.
+        """
+        self._refuse_when_unusable()
+        if self._current.damage:
+            self.write(())  # in a new segment
+            self._sync()
+        self._delete_unneeded()
+        last = max((each.sequence for each in self._segments if each.damage), default=0)
+        return self._marks.needing(last)
 
     def pinning(self) -> Mapping[int, int]:
         """Return how many segments each group's oldest needed entry protects from deletion.
@@ -269,9 +349,14 @@ class Wal:
         return self._prepare(lambda: self._spares.prepare_slice(self._current.sequence + 1))
 
     def close(self) -> None:
-        """Close the files. All acknowledged batches are already durable."""
+        """Mark the end of the log, and close the files."""
         if self._closed:
             return
+        if self._failure is None and self._synced_batch < self._batch:
+            with suppress(StorageFailed):
+                self._sync()
+        self.write_marks(syncs=True)
+        self._marks_file.close()
         self._closed = True
         self._spares.close()
         for segment in self._segments:
@@ -358,21 +443,31 @@ class _BatchReader:
         self._image = b""
         self._start = 0
 
-    def batch_at(self, offset: int) -> list[GroupWrite]:
-        """Return the batch of a record. Raises LogDamaged and StorageFailed."""
+    def body_at(self, offset: int) -> bytes | None:
+        """Return the body of a record, or None if it is damaged. Raises StorageFailed."""
         self._load(offset, records.HEADER_BYTES)
         header = records.read_header(self._image, offset - self._start, self._salt)
         if header is not None:
             self._load(offset, records.HEADER_BYTES + header.length)
             body = records.read_body(self._image, offset - self._start, header)
             if body is not None:
-                return batches.decode_batch(body)
-        raise damaged(self.segment.path, offset, "a batch is damaged")
+                return body
+        self._note_damage(offset)
+        return None
+
+    def check_preamble(self) -> None:
+        """Verify the start of the segment. Raises StorageFailed."""
+        self._load(0, records.PREAMBLE_BYTES)
+        if records.read_preamble(self._image) is None:
+            self._note_damage(0)
+
+    def _note_damage(self, offset: int) -> None:
+        self.segment.damage = f"{self.segment.path} does not match its checksum at offset {offset}"
 
     def _load(self, offset: int, size: int) -> None:
-        if offset + size > self._start + len(self._image):
+        if not self._start <= offset <= self._start + len(self._image) - size:
             with disk_errors(self.segment.path):
-                self._image = self.segment.file.read(offset, max(size, BRIEF_BYTES))
+                self._image = self.segment.read(offset, max(size, BRIEF_BYTES))
             self._start = offset
 
 

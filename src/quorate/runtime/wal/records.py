@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import enum
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -155,3 +156,14 @@ def find_later(image: bytes, start: int, salt: int, batch: int) -> int | None:
                 return offset
         offset = image.find(MARKER, offset + 1)
     return None
+
+
+def scan(image: bytes, salt: int) -> Iterator[tuple[Header, bytes | None]]:
+    """Yield each intact header of a damaged segment, with its body if that is intact too."""
+    offset = image.find(MARKER)
+    while offset >= 0:
+        header = read_header(image, offset, salt) if offset % ALIGNMENT == 0 else None
+        body = None if header is None else read_body(image, offset, header)
+        if header is not None:
+            yield header, body
+        offset = image.find(MARKER, offset + (1 if body is None else record_bytes(body)))

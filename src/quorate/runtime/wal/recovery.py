@@ -3,13 +3,12 @@
 Batch b+1 is written only after batch b was synced. So if the bytes at the position of batch b+1 are
 not a valid batch, there are two cases:
 
-- There is no later batch after them. Then b+1 was being written when the node stopped. Nobody was
-  told that it is durable, so it is removed.
-- There is an intact header of batch b+2 or later. Then b+1 was durable, somebody may rely on it,
-  and the node must not start (`LogDamaged`).
+- There is an intact header of batch b+2 or later, or the file of marks names b+1 or a later batch.
+  Then b+1 was durable, and somebody may rely on it: `LogDamaged` is raised, and `salvage` goes on.
+- Otherwise b+1 was being written when the node stopped. Nobody was told that it is durable, so it
+  is removed.
 
-This can't detect damage to the very last batch, or the loss of whole batches at the end: both look
-like a log that ended earlier.
+So damage to the last batches goes unnoticed only if the node crashed before it marked them.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ from quorate.protocol.raft.messages import Entry, HardState
 from quorate.runtime.ports import Files
 from quorate.runtime.wal import batches, records
 from quorate.runtime.wal.batches import GroupMark, GroupWrite
+from quorate.runtime.wal.marks_file import NAME, Marks, read_marks
 from quorate.runtime.wal.records import Header, Preamble, RecordKind
 from quorate.runtime.wal.retention import SegmentRetention, measure
 from quorate.runtime.wal.segment import SLICE_BYTES, Segment, segment_path, sequence_of, write_zeros
@@ -31,7 +31,7 @@ from quorate.runtime.wal.segment import SLICE_BYTES, Segment, segment_path, sequ
 WAY_OUT = (
     "Starting from it could lose acknowledged writes. Replace this member: remove it from the "
     "cluster and add it anew with an empty directory, so that the others restore it. If no "
-    "quorum of the others is left, see `quorate recover`."
+    "quorum of the others is left, see `quorate recover`. If there are no others, restore a backup."
 )
 
 
@@ -51,6 +51,11 @@ class RecoveredGroup:
         """(index, term) of the last entry, or of the snapshot if that is later."""
         end = (self.entries[-1].index, self.entries[-1].term) if self.entries else (0, 0)
         return max(end, self.snapshot)
+
+    def follows(self, index: int, term: int) -> bool:
+        """Return whether the log goes on after a snapshot at (index, term), without a hole."""
+        entries = self.continuing(index, term)
+        return (entries[0].index if entries else self.snapshot[0] + 1) <= index + 1
 
     def continuing(self, index: int, term: int) -> list[Entry]:
         """Return the entries that follow a snapshot at (index, term).
@@ -229,6 +234,7 @@ class _Replay:
             if state.commit > mark.last:
                 state = msgspec.structs.replace(state, commit=mark.last)
             entries = tail.entries[mark.low_water - tail.first :]
+            mark.last_term = mark.last_term or (entries[-1].term if entries else mark.snapshot[1])
             recovered[group] = RecoveredGroup(state, entries, mark.snapshot)
         return recovered
 
@@ -244,6 +250,7 @@ def recover(files: Files, directory: str) -> Recovered | None:
     try:
         replay = _Replay()
         used = _replay_segments(replay, segments)
+        _refuse_marked(replay, segments[used - 1], read_marks(files, directory))
         groups = replay.groups(segments[0])
         _repair(segments[used - 1], segments[used:], replay)
         spare = _keep_one(files, directory, segments[used:])
@@ -313,6 +320,16 @@ def _refuse_later(replay: _Replay, last: Segment, segment: Segment, image: bytes
         )
 
 
+def _refuse_marked(replay: _Replay, last: Segment, marks: Marks | None) -> None:
+    """Raise LogDamaged if the log ends before a batch that was durable."""
+    if marks is not None and marks.salt == replay.salt and marks.batch > replay.batch:
+        what = f"batch {replay.batch + 1} is damaged or missing, though it was synced"
+        what += (
+            f" (to give up the writes up to batch {marks.batch}, delete the file {NAME} beside it)"
+        )
+        raise damaged(last.path, last.end, what)
+
+
 def _repair(last: Segment, behind: Sequence[Segment], replay: _Replay) -> None:
     """Write zeros after the last intact batch, and make this batch durable again.
 
@@ -333,7 +350,7 @@ def _zero_behind(segment: Segment, start: int) -> int:
     written = 0
     zeros = bytes(min(SLICE_BYTES, max(0, segment.size - start)))
     for offset in range(start, segment.size, SLICE_BYTES):
-        piece = segment.file.read(offset, SLICE_BYTES)
+        piece = segment.read(offset, SLICE_BYTES)
         # Most parts are all zeros, and a comparison is a hundred times faster than `rstrip`.
         if not zeros.startswith(piece):
             write_zeros(segment.file, offset, offset + len(piece.rstrip(b"\0")))

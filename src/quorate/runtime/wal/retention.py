@@ -122,7 +122,10 @@ class SegmentRetention:
         if write.snapshot is not None and effect.snapshot > mark.snapshot[0]:
             mark.snapshot = write.snapshot
         mark.last = effect.last
+        if mark.last == mark.snapshot[0]:
+            mark.last_term = mark.snapshot[1]
         if write.entries:
+            mark.last_term = write.entries[-1].term
             start = write.entries[0].index
             # Entries that are written again may start below the released index.
             mark.low_water = min(mark.low_water, start)
@@ -171,6 +174,11 @@ class SegmentRetention:
         """Return whether any group still needs an entry in this segment."""
         live = self._live.get(sequence, {})
         return any(span.last >= self.groups[group].low_water for group, span in live.items())
+
+    def needing(self, sequence: int) -> list[int]:
+        """Return the groups that still need an entry in this segment, or in an earlier one."""
+        spans = (each for at, live in self._live.items() if at <= sequence for each in live.items())
+        return sorted({group for group, span in spans if span.last >= self.groups[group].low_water})
 
     def forget_segment(self, sequence: int) -> None:
         """Note that a segment was deleted."""

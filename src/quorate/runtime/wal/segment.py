@@ -24,6 +24,7 @@ RETIRED_MAX = 8
 OPENING_BYTES = 4096
 """The start of an old segment that is zeroed before its reuse."""
 SLICE_BYTES = 1024 * 1024
+SECTOR_BYTES = 4096
 SMALLEST_SEGMENT = 256
 """Room for a preamble, a checkpoint of one group and a record. Tests use this size."""
 
@@ -47,7 +48,7 @@ def sequence_of(name: str) -> int | None:
 class Segment:
     """One open segment file. Its records end at `end`."""
 
-    __slots__ = ("end", "file", "path", "sequence", "size")
+    __slots__ = ("damage", "end", "file", "path", "sequence", "size")
 
     def __init__(self, path: str, sequence: int, file: File) -> None:
         self.path = path
@@ -55,15 +56,28 @@ class Segment:
         self.file = file
         self.size = file.size()
         self.end = 0
+        self.damage = ""
+        """What was found damaged since the log was opened. Such a segment takes no more records."""
 
     @property
     def room(self) -> int:
         """The number of free bytes."""
-        return self.size - self.end
+        return 0 if self.damage else self.size - self.end
 
     def image(self) -> bytes:
         """Read the whole segment."""
-        return self.file.read(0, self.size)
+        return self.read(0, self.size)
+
+    def read(self, offset: int, size: int) -> bytes:
+        """Read some bytes. A sector that can't be read gives zeros, which fail a checksum."""
+        try:
+            return self.file.read(offset, size)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+        if size <= SECTOR_BYTES:
+            return bytes(size)
+        return self.read(offset, size // 2) + self.read(offset + size // 2, size - size // 2)
 
     def grow(self, size: int) -> None:
         """Write zeros up to `size`, and sync. After an OSError, the segment keeps its old size."""
@@ -188,7 +202,8 @@ class SpareSegments:
     def retire(self, segment: Segment) -> None:
         """Remove a segment from the log, durably, and keep the file for reuse if possible."""
         segment.file.close()
-        if segment.size == self._segment_bytes and len(self._retired) < RETIRED_MAX:
+        is_reusable = segment.size == self._segment_bytes and not segment.damage
+        if is_reusable and len(self._retired) < RETIRED_MAX:
             path = f"{self._directory}/{RETIRED}{segment.sequence:016x}{SUFFIX}"
             self._files.rename(segment.path, path)
             self._retired.append(path)

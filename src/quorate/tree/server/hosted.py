@@ -92,6 +92,12 @@ class Znodes(Service):
         copy = None if place is None else self.all.hosted.get(place.group)
         return None if copy is None or copy.trouble or copy.is_joining else copy.replica
 
+    async def scrub(self) -> None:
+        """Verify the file of this node's copy, and write it anew if it is damaged."""
+        for copy in list(self.all.hosted.values()):
+            if not copy.trouble and (damage := await copy.replica.scrub()):
+                copy.rewrite(damage)
+
     def obstacle(self) -> str:
         """Return why this node will not have a copy soon, or "". A missing tree is created."""
         host, place = self.host, self.all.places.get(NAME)

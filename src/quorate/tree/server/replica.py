@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from quorate.errors import SnapshotDamaged
+from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
+from quorate.hosting.scrub import paced
 from quorate.tree.commands import decode_entry
 from quorate.tree.listener import Listener
 from quorate.tree.machine import Outcome, TreeMachine
+from quorate.tree.requests import SERVICE
 from quorate.tree.server.leader import TreeLeader
-from quorate.tree.server.state_files import StateFiles
+from quorate.tree.server.state_files import STATE, StateFiles
 from quorate.tree.state import TreeState, decode_state, encode_state
 
 Result = TypeVar("Result")
@@ -39,7 +41,7 @@ class TreeReplica:
 
     fault = ""
     wants_replacement = False
-    """Its file is read only at a start, and replaced by each checkpoint."""
+    """It has all in memory, so a checkpoint heals its file."""
 
     def __init__(self, host: Host, directory: str, listener: Callable[[], ReplicaListener]) -> None:
         self.base = Base()
@@ -62,8 +64,22 @@ class TreeReplica:
 
     async def open(self, founders: bytes) -> None:
         """Read the snapshot, or write the first one."""
-        self.base, self.machine = await self._host.bulk.run(self._read, founders)
+        try:
+            self.base, self.machine = await self._host.bulk.run(self._read, founders)
+        except SnapshotDamaged as error:
+            self._host.damage.found(SERVICE, "", STATE, str(error))
+            raise
         self.applied = self.base.index
+
+    async def scrub(self) -> str:
+        """Read the file, and return what is damaged in it, or ""."""
+        chunks = self._files.chunks()
+        try:
+            while await paced(self._host.bulk.run(next, chunks, None)) is not None:
+                pass
+        except StorageError:
+            return f"the file of the znodes in {self._directory} is damaged"
+        return ""
 
     def _read(self, founders: bytes) -> tuple[Base, TreeMachine]:
         self._files = StateFiles(self._host.ports.files, self._directory)
@@ -118,6 +134,7 @@ class TreeReplica:
             raise SnapshotDamaged("the log has overtaken the snapshot")
         self._step_down()
         self.machine, self.applied = machine, base.index
+        self._host.damage.healed(SERVICE, "", STATE)
         self._listener().skipped()
 
     def close(self) -> None:

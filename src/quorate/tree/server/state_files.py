@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from quorate.errors import SnapshotDamaged
@@ -33,6 +34,13 @@ class StateFiles:
         self.size_bytes = meta.size
         base = Base(meta.index, meta.term, meta.configuration)
         return base, decode_state(self._store.read_chunks(meta))
+
+    def chunks(self) -> Iterator[bytes]:
+        """Read the file again, and verify each chunk. Raises SnapshotDamaged."""
+        meta = self._store.latest()
+        if meta is None:
+            raise SnapshotDamaged("the file of the znodes is gone")
+        yield from self._store.read_chunks(meta)
 
     def write(self, base: Base, state: TreeState) -> None:
         """Replace the state, durably."""

@@ -5,7 +5,7 @@ import { ago, bytes, count, html, number } from "./elements.js";
 const capital = (text) => text[0].toUpperCase() + text.slice(1);
 
 export function Health({ health }) {
-  const { available, tolerated, copies, services, problems } = health;
+  const { available, tolerated, copies, services, problems, notes } = health;
   const verdict = !available ? "Some data is unavailable." : problems.length ? "All data is available, but some lacks copies." : "All data is available.";
   return html`<section aria-label="Health">
     <p><b class=${available && !problems.length ? "good" : "bad"}>${verdict}</b>${" "}
@@ -13,6 +13,7 @@ export function Health({ health }) {
       <span class="note">The cluster is set to ${copies} ${copies === 1 ? "copy" : "copies"}.${" "}
         ${health.last_backup_ms ? `Its last backup is from ${new Date(health.last_backup_ms).toLocaleString()}.` : "It has no backup."}</span></p>
     ${problems.length > 0 && html`<ul class="problems">${problems.map((each) => html`<li class=${each.unavailable ? "bad" : ""}>${each.text}</li>`)}</ul>`}
+    ${notes.map((each) => html`<p class="note">${each}</p>`)}
     <div class="result"><table class="services">
       <thead><tr><th>Data</th><th>In all</th><th>Unavailable</th><th>Under-replicated</th><th>Nodes that may fail</th></tr></thead>
       <tbody>${services.filter((each) => each.total).map((each) => html`<tr key=${each.name}>
