@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from typing import Any, TypeVar
 
 import msgspec
 
 from quorate import AsyncClient, Credentials
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import MembershipRefused, OutcomeUnknown, QuorateError
+from quorate.hosting.log_care import POLL_SECONDS
 from quorate.node.config import Tuning
 from quorate.protocol.raft.membership import Remove
 from quorate.simulation.cluster import SimulatedNode
@@ -26,6 +28,8 @@ from quorate.store.port import Limits
 ROOT = Credentials(user="root", password="secret")
 TEST_SECONDS = 1_200
 """How much virtual time a test may take."""
+
+Result = TypeVar("Result")
 
 
 class Cluster:
@@ -70,9 +74,42 @@ class Cluster:
         """How many connections the clients have open."""
         return len(self.process.host.streams)
 
-    def client(self, *, timeout: float = 10.0, login: Credentials | None = None) -> AsyncClient:
+    def client(
+        self,
+        *,
+        timeout: float = 10.0,
+        login: Credentials | None = None,
+        process: Process | None = None,
+    ) -> AsyncClient:
         url = "quorate://" + ",".join(node.address for node in self.nodes)
-        return AsyncClient(url, timeout=timeout, credentials=login, ports=self.process.ports)
+        ports = (process or self.process).ports
+        return AsyncClient(url, timeout=timeout, credentials=login, ports=ports)
+
+    async def run_on(self, node: SimulatedNode, work: Coroutine[Any, Any, Result]) -> Result:
+        """Run a coroutine in the process of a node."""
+        task = node.process.start(work)
+
+        async def is_done() -> bool:
+            return task.done()
+
+        await until(is_done)
+        return task.result()
+
+    async def scrub(self, node: SimulatedNode) -> None:
+        """Let a node read all that it has stored, and wait until it has reported what it found."""
+        await self.run_on(node, node.node.scrub())
+        await asyncio.sleep(POLL_SECONDS)
+
+    async def leader_of(self, service: str) -> SimulatedNode:
+        """Return the leader of a service's first group, or of the store if it has no groups."""
+        while True:
+            for node in (each for each in self.nodes if each.serving):
+                sets = [e for e in node.node._groups._sets.values() if e.kind.name == service]
+                copies = [copy for each in sets for copy in each.hosted.values()]
+                leaders = [each.leader for each in copies] if sets else [node.node.leader]
+                if leaders[:1] == [self.id_of(node)]:
+                    return node
+            await asyncio.sleep(0.1)
 
     def freeze(self, *nodes: SimulatedNode, seconds: float = TEST_SECONDS) -> None:
         """Stop nodes as SIGSTOP does: their connections stay open."""

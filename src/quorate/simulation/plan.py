@@ -58,6 +58,7 @@ class FaultKind(enum.StrEnum):
     CLIENT_PAUSE = "client paused"
     CLIENT_CUT = "client cut off"
     LOST_DISK = "data directory deleted"
+    FLIPPED_BIT = "flipped bit"
 
 
 LASTING: Final = frozenset(
@@ -84,7 +85,7 @@ LASTING: Final = frozenset(
 RARE: Final = frozenset(
     (FaultKind.POWER_ALL, FaultKind.BIT_ROT, FaultKind.MISDIRECTED, FaultKind.ROLLING)
 )
-LATER: Final = (FaultKind.LOST_DISK,)
+LATER: Final = (FaultKind.LOST_DISK, FaultKind.FLIPPED_BIT)
 """Kinds with a stream of their own, so that older seeds keep the rest of their plan."""
 LEADER: Final = 0
 """The target number of the machine that leads at that time."""

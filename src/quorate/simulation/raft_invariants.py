@@ -51,8 +51,8 @@ class DurableLog:
     """What is certainly on one member's disk: the end of its log, and its vote.
 
     Invariant: only what the disk has reported as written counts. A disk that a fault has damaged
-    may lose anything. If it lost all, the member can't vote any more, so what it had acknowledged
-    still counts, until the member writes again.
+    may lose anything. If it lost all, the member can't vote any more, and with a floor it votes as
+    if it had lost nothing. So what it had acknowledged still counts, until it writes without one.
     """
 
     def __init__(self) -> None:
@@ -66,7 +66,8 @@ class DurableLog:
     def recovered(self, core: Core) -> list[str]:
         """Take over what a restarted node has recovered; return what is missing."""
         missing = list(self._missing(core))
-        if self._core is not None and not core.term and not core.log.last_index:
+        is_empty = not core.term and not core.log.last_index
+        if self._core is not None and (is_empty or (core.floor and not self._lost)):
             self._lost = self._core, self.last
         self._core = core
         self._tickets = {}
@@ -91,7 +92,8 @@ class DurableLog:
 
     def asked(self, core: Core, persist: Persist) -> None:
         """Note a write that the disk was asked for."""
-        self._lost = None
+        if core.floor is None:
+            self._lost = None
         if persist.truncate_from:
             # Earlier writes that are still under way no longer include what is cut off here.
             kept = persist.truncate_from - 1
@@ -111,10 +113,10 @@ class DurableLog:
 
     def holds(self, index: int, term: int) -> bool:
         """Whether the disk certainly holds this entry, or a snapshot with it."""
-        core, last = self._lost or (self._core, self.last)
-        if core is None or index > last:
-            return False
-        return self._agrees(core.log.term(index), term)
+        return any(
+            core is not None and index <= last and self._agrees(core.log.term(index), term)
+            for core, last in ((self._core, self.last), self._lost or (None, 0))
+        )
 
     @staticmethod
     def _agrees(found: int | None, term: int | None) -> bool:

@@ -19,6 +19,14 @@ async def write_database(client: AsyncClient, name: str, value: bytes) -> None:
     )
 
 
+async def hold_database(client: AsyncClient, name: str, value: bytes) -> None:
+    async def update(transaction) -> None:
+        await transaction.execute("UPDATE item SET value = ?", [value])
+        await transaction.execute("SELECT value FROM item")
+
+    await client.database(name).run(update)
+
+
 async def read_database(client: AsyncClient, name: str) -> bytes | None:
     database = client.database(name)
     if not list(await database.execute("SELECT 1 FROM sqlite_schema WHERE name = 'item'")):
@@ -48,4 +56,5 @@ DATABASE = Kind(
     partial(on_keys, "databases/"),
     "databases",
     restoring(Backups.restore_database),
+    hold_database,
 )

@@ -29,6 +29,8 @@ class Kind:
     permission: Callable[[str, Access], Permission]
     service: str
     restore: Restore
+    hold: Callable[[AsyncClient, str, bytes], Awaitable[object]] | None = None
+    """Write in the way that makes others wait the longest, if that is not `write`."""
 
     @property
     def id(self) -> str:
