@@ -27,8 +27,9 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode, free_ports
+from quorate.hosting.damage import DamageLog
 from quorate.node import Node, NodeConfig
-from quorate.node.metrics import of_health
+from quorate.node.metrics import of_damage, of_health
 from quorate.runtime.ports import File
 from quorate.runtime.prometheus import samples_of
 from quorate.runtime.real_files import RealFiles
@@ -393,6 +394,19 @@ def test_a_failed_disk_and_an_overdue_scrub_fire() -> None:
     history = History()
     history.add({"a": {**samples_of(of_health(health, 1)), "quorate_is_leader": 1}}, minutes=5)
     history.check_alerts("QuorateDiskFailed", "QuorateScrubOverdue")
+
+
+@pytest.mark.slow
+def test_damage_fires_for_an_hour_also_if_it_was_healed_before_the_first_scrape() -> None:
+    damage = DamageLog()
+    damage.found("maps", "", "table", "an entry is damaged")
+    damage.healed("maps", "", "table")
+    samples = {"a": {**samples_of(of_damage(damage, ["maps", "files"])), "quorate_is_leader": 1}}
+    history = History()
+    history.add(samples, minutes=5)
+    history.check_alerts("QuorateDamageFound")
+    history.add(samples, minutes=60)
+    history.check_alerts()
 
 
 async def book() -> None: ...

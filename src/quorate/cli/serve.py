@@ -165,7 +165,7 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--keep-formats",
         action="store_true",
-        help="don't upgrade the format of databases, so that an earlier release can read them",
+        help="don't upgrade the format of stored data, so that an earlier release can read it",
     )
     parser.add_argument(
         "--zookeeper-open",

@@ -79,6 +79,13 @@ class Service(ABC):
         Health, draining and the guard of removals follow from this.
         """
 
+    @abstractmethod
+    async def scrub(self) -> None:
+        """Read all that this node has stored, in `paced` pieces, and start to heal what is damaged.
+
+        Report damage to `host.damage`, as for damage that a read finds.
+        """
+
     @classmethod
     @abstractmethod
     def recover(cls, survivors: Survivors) -> ServiceRecovery:
@@ -101,12 +108,6 @@ class Service(ABC):
     @abstractmethod
     async def close(self) -> None:
         """Stop, and close the storage."""
-
-    async def scrub(self) -> None:  # noqa: B027  optional
-        """Read all that this node has stored, in `paced` pieces, and start to heal what is damaged.
-
-        Report damage to `host.damage`, as for damage that a read finds.
-        """
 
     def start(self) -> None:  # noqa: B027  optional, like the hooks below
         """Begin background work. All parts of the node exist by now."""

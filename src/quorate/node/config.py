@@ -97,7 +97,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     quota_bytes: int = 0
     """The largest size of the store, for all members: that of the leader counts. 0: as it is."""
     keep_formats: bool = False
-    """Whether databases keep the format of earlier releases, so that the cluster can go back."""
+    """Whether data keeps the format of earlier releases, so that the cluster can go back."""
 
     def __post_init__(self) -> None:
         if not self.name:
