@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final, TypeAlias
 
@@ -31,6 +31,8 @@ READ_BYTES: Final = 4 * 1024 * 1024
 _GONE: Final = KeyValue(b"", b"", 0, 0, 0)
 _GONE_MAX: Final = 8192
 """Places at the front of a list are removed this many at a time, since all others have to move."""
+_SEARCHED_MAX: Final = 32
+"""Beyond so many changes of a revision, `find` makes an index of it."""
 
 _revision_of: Final = attrgetter("mod_revision")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -69,6 +71,9 @@ class ChangeLog:
         self._block_revisions = array("Q")
         self._decoded: list[KeyValue] = []
         self._decoded_end = 0
+        self._places: dict[bytes, int] = {}
+        """Where each key is among the changes of `_places_revision`."""
+        self._places_revision = self._searched_revision = 0
 
     @property
     def last_revision(self) -> int:
@@ -80,6 +85,12 @@ class ChangeLog:
         self._recent.append(change)
         self._replaced.append(replaced_bytes)
         self.end += 1
+
+    def extend(self, changes: Sequence[KeyValue], replaced_bytes: Sequence[int]) -> None:
+        """Do what `append` does, for many changes."""
+        self._recent.extend(changes)
+        self._replaced.extend(replaced_bytes)
+        self.end += len(changes)
 
     def last(self, count: int) -> list[KeyValue]:
         """Return the last `count` changes, which belong to one revision."""
@@ -97,9 +108,19 @@ class ChangeLog:
     def find(self, key: bytes, revision: int) -> KeyValue:
         """Return the change of a key at a revision. It must exist."""
         changes, _ = self._part_with(revision)
-        place = _first_at(changes, revision)
+        stop = _first_at(changes, revision + 1)
+        # Counted from the revision's end, since a sweep removes changes at the front.
+        if revision == self._places_revision and key in self._places:
+            return changes[stop - self._places[key]]
+        first = place = _first_at(changes, revision)
         while changes[place].key != key:
             place += 1
+        if place - first > _SEARCHED_MAX:
+            # Only at the second search, and not while the revision may still grow.
+            if revision == self._searched_revision and revision < self.last_revision:
+                self._places_revision = revision
+                self._places = {changes[at].key: stop - at for at in range(first, stop)}
+            self._searched_revision = revision
         return changes[place]
 
     def read(self, position: int, limit: int) -> list[KeyValue]:

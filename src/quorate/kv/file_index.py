@@ -11,6 +11,7 @@ unknown fields: skipping one could fail or not by the depth of the stack.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -113,10 +114,8 @@ class FileIndex:
         if self._seen == history.revision:
             return
         if self._seen < history.compact_revision:
-            self.directories, self.extents = {}, {}
-            self.moves += 1
-            for version in history.live_ascending(ENTRIES, prefix_end(ENTRIES)):
-                self._add(version)
+            for _ in self.build():
+                pass
         else:
             changed = self._changed_keys()
             for key in changed:
@@ -126,6 +125,17 @@ class FileIndex:
                 if (now := history.live.get(key)) is not None:
                     self._add(now)
         self._seen = history.revision
+
+    def build(self) -> Iterator[None]:
+        """Read all entries, in short steps. The history must not change meanwhile."""
+        self.directories, self.extents = {}, {}
+        self.moves += 1
+        versions = self._history.live_ascending(ENTRIES, prefix_end(ENTRIES))
+        for count, version in enumerate(versions, 1):
+            self._add(version)
+            if not count % _CHANGES_AT_ONCE:
+                yield
+        self._seen = self._history.revision
 
     def entry(self, key: bytes) -> Entry | None:
         """Return the entry that a key has now."""

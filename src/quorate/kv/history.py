@@ -12,18 +12,23 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Final
 from weakref import WeakSet
 
 from sortedcontainers import SortedList
 
-from quorate.kv.change_log import BLOCK_BYTES, READ_BYTES, ChangeLog, counted_bytes
+from quorate.kv.change_log import BLOCK_BYTES, READ_BYTES, VERSION_BYTES, ChangeLog, counted_bytes
 from quorate.kv.compaction import Pin
 from quorate.store.types import KeyValue
 
 _PENDING_MAX: Final = 4096
 """Merging this many keys into a large list takes a few milliseconds."""
+_REBUILD_RATIO: Final = 8
+"""To remove one key from a sorted list costs as much as to copy so many."""
+_CHANGES_PER_KEY: Final = 4
+"""To look up a key's older versions costs as much as to look at so many changes."""
+_MARK_END: Final = 1 << 64
 
 
 class History:
@@ -59,7 +64,8 @@ class History:
         self._past: dict[bytes, int | array[int]] = {}
         """The marks of each key's older versions (see `_mark`), by which the log finds them.
 
-        A single one has no array: a million arrays would slow down the garbage collector."""
+        A single one has no array: a million arrays would slow down the garbage collector. Nor has a
+        version with its deletion by `delete_all`: their marks are the two halves of one number."""
         self._base: dict[bytes, KeyValue] = {}
         """The oldest version of keys in `_past`, if a compaction removes it from the log."""
         self._keys = KeyIndex()
@@ -110,7 +116,7 @@ class History:
             if version.mod_revision <= self.compact_revision:
                 self._base[key] = version
         elif isinstance(past, int):
-            self._past[key] = array("Q", (past, mark))
+            self._past[key] = array("Q", (*_unpacked(past), mark))
         else:
             past.append(mark)
         self.replaced_bytes += counted_bytes(version)
@@ -144,6 +150,34 @@ class History:
         self._log.append(tombstone, self.replaced_bytes)
         self.size_bytes += counted_bytes(tombstone)
         return previous
+
+    def delete_all(self, keys: Sequence[bytes], revision: int) -> list[KeyValue]:
+        """Do what `delete` does for each of some existing keys, in a fraction of the time."""
+        last = list(map(self.live.pop, keys))
+        past, deletion = self._past, 2 * revision
+        replaced, added = self.replaced_bytes, 0
+        totals: list[int] = []
+        for version in last:
+            key, mark = version.key, 2 * version.mod_revision + 1
+            earlier = past.get(key)
+            if earlier is None:
+                past[key] = mark * _MARK_END + deletion
+                if version.mod_revision <= self.compact_revision:
+                    self._base[key] = version
+            elif isinstance(earlier, int):
+                past[key] = array("Q", (*_unpacked(earlier), mark, deletion))
+            else:
+                earlier.extend((mark, deletion))
+            size = VERSION_BYTES + len(key)
+            added += size
+            replaced += 2 * size + len(version.value)
+            totals.append(replaced)
+        self.replaced_bytes = replaced
+        self.size_bytes += added
+        self._keys.remove_all(keys)
+        self._past_keys.add_all(keys)
+        self._log.extend([KeyValue(each.key, b"", 0, revision, 0) for each in last], totals)
+        return last
 
     def load(self, versions: Iterable[KeyValue]) -> None:
         """Add versions that were current at the compact revision to an empty history."""
@@ -198,7 +232,7 @@ class History:
         past = self._past.get(key)
         if past is None:
             return ()
-        return (past,) if isinstance(past, int) else past
+        return _unpacked(past) if isinstance(past, int) else past
 
     def _past_at(self, key: bytes, revision: int) -> int:
         """Return the mark of a key's last older version up to `revision`, or 0."""
@@ -219,6 +253,26 @@ class History:
         """Return how many keys exist in [start, end) now."""
         return self._keys.count(start, end)
 
+    def count_at(self, start: bytes, end: bytes, revision: int) -> int:
+        """Return how many keys existed in [start, end) at `revision`. It reads no archive.
+
+        It goes through the keys or through the later changes, whichever is cheaper.
+        """
+        log, count = self._log, self.count(start, end)
+        if revision >= log.archived_revision:
+            position = log.position_of(revision + 1)
+            if log.end - position <= _CHANGES_PER_KEY * (count + self._past_keys.count(start, end)):
+                for change in log.read(position, log.end - position):
+                    key = change.key
+                    if change.version <= 1 and start <= key and (not end or key < end):
+                        count += -1 if change.version else 1
+                return count
+        return sum(1 for _ in self.keys_at(start, end, revision))
+
+    def live_keys(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the keys that exist in [start, end) now, upwards."""
+        return list(self._keys.ascending(start, end))
+
     def live_ascending(self, start: bytes, end: bytes) -> Iterator[KeyValue]:
         """Iterate over the current versions in [start, end) upwards."""
         return map(self.live.__getitem__, self._keys.ascending(start, end))
@@ -231,9 +285,15 @@ class History:
         """Iterate over the versions in [start, end) that were current at `revision`, upwards."""
         return self.versions_of(self.keys_at(start, end, revision), revision)
 
-    def keys_at(self, start: bytes, end: bytes, revision: int) -> Iterator[bytes]:
-        """Iterate over the keys in [start, end) at `revision`, upwards. It reads no archive."""
-        for key in merge(self._keys.ascending(start, end), self._past_keys.ascending(start, end)):
+    def keys_at(
+        self, start: bytes, end: bytes, revision: int, *, descending: bool = False
+    ) -> Iterator[bytes]:
+        """Iterate over the keys in [start, end) at `revision`, in order. It reads no archive."""
+        both = [
+            each.descending(start, end) if descending else each.ascending(start, end)
+            for each in (self._keys, self._past_keys)
+        ]
+        for key in merge(both[0], both[1], reverse=descending):
             live = self.live.get(key)
             unchanged = live is not None and live.mod_revision <= revision
             if unchanged or self._past_at(key, revision) & 1:
@@ -349,6 +409,11 @@ def _mark(version: KeyValue) -> int:
     return 2 * version.mod_revision + (1 if version.version else 0)
 
 
+def _unpacked(marks: int) -> Sequence[int]:
+    """Return the one or two marks in a number."""
+    return (marks,) if marks < _MARK_END else divmod(marks, _MARK_END)
+
+
 class KeyIndex:
     """The keys of a store in byte order.
 
@@ -376,6 +441,24 @@ class KeyIndex:
         self._added[key] = None
         if len(self._added) >= self._pending_max:
             self._merge()
+
+    def add_all(self, keys: Sequence[bytes]) -> None:
+        """Add keys that are not in the index."""
+        if self._all is None and len(keys) >= _PENDING_MAX:
+            self._merge()
+            self._sorted.update(keys)
+        else:
+            for key in keys:
+                self.add(key)
+
+    def remove_all(self, keys: Sequence[bytes]) -> None:
+        """Remove keys that are in the index."""
+        if self._all is None and len(keys) >= _PENDING_MAX + len(self._sorted) // _REBUILD_RATIO:
+            self._merge()
+            self._sorted = SortedList(filterfalse(set(keys).__contains__, self._sorted))
+        else:
+            for key in keys:
+                self.remove(key)
 
     def delay_sorting(self, keys: Callable[[], Iterable[bytes]]) -> None:
         """Take the keys from `keys` for the next query, or when `sort` is called.

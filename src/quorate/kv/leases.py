@@ -77,7 +77,7 @@ class LeaseTable:
         self.touch(lease)
 
     def remove(self, lease: int) -> None:
-        """Delete a lease whose keys are deleted."""
+        """Delete a lease whose keys are deleted, and detach them."""
         del self._leases[lease]
         self._keys.pop(lease, None)
         self.touch(lease)

@@ -51,6 +51,7 @@ from quorate.kv.commands import (
 )
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
 from quorate.kv.directory_rules import DirectoryRules
+from quorate.kv.file_index import FileIndex
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
 from quorate.kv.refusals import (
@@ -369,7 +370,26 @@ class KeyValueMachine:
 
         Raises `SnapshotDamaged`, and then nothing was replaced.
         """
-        self._state = snapshot.rebuild(chunks, State(self._limits.session_window, self._new_log()))
+        state = State(self._limits.session_window, self._new_log())
+        state.history.delay_sorting()
+        for _ in snapshot.rebuild(chunks, state):
+            pass
+        self._replace_state(state)
+
+    def restore_in_steps(self, chunks: Iterable[bytes]) -> Iterator[None]:
+        """Do what `restore` does, in short steps between which the machine may be used.
+
+        Only the step that ends the iteration replaces the state.
+        """
+        state = State(self._limits.session_window, self._new_log())
+        yield from snapshot.rebuild(chunks, state)
+        if self._state.file_index is not None:
+            state.file_index = FileIndex(state.history)
+            yield from state.file_index.build()
+        self._replace_state(state)
+
+    def _replace_state(self, state: State) -> None:
+        self._state = state
         self._end_replay()
         self._read_quota()
         if self._observer is not None:

@@ -120,8 +120,9 @@ def _by_key(history: History, query: Range, *, past: bool) -> tuple[int, Iterato
     """Return the number of keys in a range, and an iterator that reads their versions."""
     descending = query.direction is Direction.DESCENDING
     if past:
-        keys = list(history.keys_at(query.start, query.end, query.revision))
-        return len(keys), history.versions_of(keys[::-1] if descending else keys, query.revision)
+        start, end, revision = query.start, query.end, query.revision
+        keys = history.keys_at(start, end, revision, descending=descending)
+        return history.count_at(start, end, revision), history.versions_of(keys, revision)
     count = history.count(query.start, query.end)
     if descending:
         return count, history.live_descending(query.start, query.end)

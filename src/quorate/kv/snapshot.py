@@ -35,6 +35,7 @@ from quorate.kv.state import State
 from quorate.store.types import KeyValue
 
 SNAPSHOT_FORMAT: Final = 1
+_KEYS_PER_STEP: Final = 10_000
 
 
 class Header(msgspec.Struct, array_like=True, frozen=True, tag=60):
@@ -185,16 +186,15 @@ def _framed(frame: Frame) -> bytes:
     return len(encoded).to_bytes(4) + encoded
 
 
-def rebuild(chunks: Iterable[bytes], state: State) -> State:
-    """Fill an empty state from a capture. Its keys are not sorted yet. Raises `SnapshotDamaged`."""
-    state.history.delay_sorting()
+def rebuild(chunks: Iterable[bytes], state: State) -> Iterator[None]:
+    """Fill an empty state from a capture, in short steps. Raises `SnapshotDamaged`."""
     frames = FrameReader()
     for chunk in chunks:
         for frame in frames.feed(chunk):
             _LOADERS[frame.__class__](state, frame)
+            yield
     frames.check_end()
-    _attach_keys_to_leases(state)
-    return state
+    yield from _attach_keys_to_leases(state)
 
 
 class FrameReader:
@@ -300,9 +300,11 @@ _LOADERS: Final[dict[type, Callable[[State, Any], None]]] = {
 }
 
 
-def _attach_keys_to_leases(state: State) -> None:
+def _attach_keys_to_leases(state: State) -> Iterator[None]:
     if not state.leases:
         return
-    for version in state.history.live.values():
+    for count, version in enumerate(state.history.live.values(), 1):
+        if not count % _KEYS_PER_STEP:
+            yield
         if version.lease:
             state.leases.attach(version.lease, version.key)

@@ -76,15 +76,15 @@ class State:
 
     def delete_range(self, start: bytes, end: bytes, revision: int) -> int:
         """Delete the keys in [start, end) at `revision`, and return their number."""
-        doomed = [version.key for version in self.history.live_ascending(start, end)]
-        for key in doomed:
-            self.delete(key, revision)
+        doomed = self.history.live_keys(start, end)
+        for version in self.history.delete_all(doomed, revision):
+            if version.lease:
+                self.leases.detach(version.lease, version.key)
         return len(doomed)
 
     def end_lease(self, lease: int, revision: int) -> int:
         """End an existing lease, delete its keys at `revision`, and return their number."""
         keys = self.leases.keys(lease)
-        for key in keys:
-            self.delete(key, revision)
+        self.history.delete_all(keys, revision)
         self.leases.remove(lease)
         return len(keys)

@@ -9,6 +9,7 @@ event.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Sequence
 from typing import Final
@@ -31,6 +32,9 @@ _CHECK_COST: Final = 16
 """The cost of checking one watch that is behind, counted in changes."""
 
 _EVENT_BYTES: Final = 64
+
+_LARGE_REVISION: Final = 1024
+"""With more changes than this and than there are watches, each watch searches for its changes."""
 
 
 class _SizedBatch:
@@ -142,7 +146,10 @@ class WatchHub:
                         sized = batches[detail] = _SizedBatch(self._batch(changes, detail))
                     self._offer(watch, revision, sized)
             return
-        self._publish_many(revision, changes)
+        if len(changes) > _LARGE_REVISION and len(changes) > self._watch_count():
+            self._publish_large(revision, changes)
+        else:
+            self._publish_many(revision, changes)
 
     def restored(self) -> None:
         """Continue all watches after a snapshot replaced the state."""
@@ -236,21 +243,52 @@ class WatchHub:
                 sized = batches[chosen] = _SizedBatch(self._batch(wanted, detail))
             self._offer(watch, revision, sized)
 
+    def _watch_count(self) -> int:
+        return sum(len(watches) for watches in self._subscribers.values())
+
+    def _publish_large(self, revision: int, changes: Sequence[KeyValue]) -> None:
+        keys = [change.key for change in changes]
+        places = sorted(range(len(keys)), key=keys.__getitem__)
+        keys.sort()
+        batches: dict[tuple[WatchDetail, int, int], _SizedBatch] = {}
+        for watches in self._subscribers.values():
+            for watch in watches.values():
+                request = watch.request
+                low = bisect_left(keys, request.key)
+                if request.end is None:
+                    high = bisect_right(keys, request.key)
+                else:
+                    high = bisect_left(keys, request.end) if request.end else len(keys)
+                if low >= high or watch.behind:
+                    continue
+                chosen = (request.detail, low, high)
+                sized = batches.get(chosen)
+                if sized is None:
+                    wanted = [changes[place] for place in sorted(places[low:high])]
+                    sized = batches[chosen] = _SizedBatch(self._batch(wanted, request.detail))
+                self._offer(watch, revision, sized)
+
     def _batch(self, changes: Sequence[KeyValue], detail: WatchDetail) -> WatchBatch:
         wants_previous = detail is WatchDetail.PREVIOUS
         replaced = self.machine.history.replaced_by(changes) if wants_previous else None
-        events: list[Event] = []
-        for place, change in enumerate(changes):
-            kind = EventKind.PUT if change.version else EventKind.DELETE
-            events.append(Event(kind, change, replaced[place] if replaced else None))
+        put, delete = EventKind.PUT, EventKind.DELETE
+        events = [
+            Event(put if change.version else delete, change, replaced[place] if replaced else None)
+            for place, change in enumerate(changes)
+        ]
         return WatchBatch(changes[0].mod_revision, tuple(events))
 
     def _offer(self, watch: _Watch, revision: int, sized: _SizedBatch) -> None:
         if watch.behind or revision < watch.start:
             return
+        if watch.bytes > QUEUE_BYTES:
+            watch.behind = revision
+            return
         watch.queue.append(sized)
         watch.bytes += sized.size
-        if len(watch.queue) > QUEUE_BATCHES or watch.bytes > QUEUE_BYTES:
+        # A batch that is too large by itself stays. Else each watch would make its own again.
+        is_full = watch.bytes > QUEUE_BYTES >= sized.size
+        if is_full or len(watch.queue) > QUEUE_BATCHES:
             self._fall_behind(watch, watch.queue[0].batch.revision)
         elif len(watch.queue) == 1:
             self._make_ready(watch)

@@ -20,6 +20,10 @@ from quorate.runtime.transport.connection import Connection
 from quorate.store.types import WatchBatch
 
 EVENT_BYTES_MAX: Final = 1024 * 1024
+TURN_EVENT_BYTES: Final = 4 * 1024 * 1024
+"""After so much for all clients together, the others wait for the next turn of the loop."""
+_UNFINISHED_BYTES: Final = 256 * 1024
+"""Counts for a client that has more to get, since it may have searched the history in vain."""
 PROGRESS_SECONDS: Final = 2.0
 """How often an idle watch is told its revision. The history is kept for 5 minutes."""
 PROGRESS_PER_TURN: Final = 100
@@ -42,7 +46,9 @@ class WatchStreams:
         self._connections: dict[int, Connection] = {}
         self._numbers: dict[Connection, int] = {}
         self._next_number = 0
-        self._next_turns: dict[int, asyncio.Handle] = {}
+        self._waiting: dict[int, None] = {}
+        """The subscribers that go on in a later turn, in their order."""
+        self._next_turn: asyncio.Handle | None = None
         self._progress: asyncio.TimerHandle | None = None
         self._untold: list[int] = []
 
@@ -61,9 +67,7 @@ class WatchStreams:
         subscriber = self._numbers.pop(connection, 0)
         if subscriber:
             del self._connections[subscriber]
-            turn = self._next_turns.pop(subscriber, None)
-            if turn is not None:
-                turn.cancel()
+            self._waiting.pop(subscriber, None)
             self._hub.close_subscriber(subscriber)
 
     def number(self, connection: Connection) -> int:
@@ -72,8 +76,12 @@ class WatchStreams:
 
     def deliver(self) -> None:
         """Send the events that are ready to all clients that keep up."""
+        room = TURN_EVENT_BYTES
         for subscriber in self._hub.ready():
-            self._deliver(subscriber, self._connections[subscriber])
+            if room > 0:
+                room -= self._deliver(subscriber, self._connections[subscriber])
+            else:
+                self._put_off(subscriber)
 
     def deliver_to(self, connection: Connection) -> None:
         """Send one client the events that are ready for it."""
@@ -82,34 +90,48 @@ class WatchStreams:
             self._deliver(subscriber, connection)
 
     def close(self) -> None:
-        """Stop the timer."""
+        """Stop the timers."""
+        if self._next_turn is not None:
+            self._next_turn.cancel()
         if self._progress is not None:
             self._progress.cancel()
 
-    def _deliver(self, subscriber: int, connection: Connection) -> None:
-        """Send the events that are ready, about a mebibyte per turn of the loop.
+    def _deliver(self, subscriber: int, connection: Connection) -> int:
+        """Send the events that are ready, about a mebibyte per turn. Return the cost in bytes.
 
         Sent data counts as queued only after the turn. More at once could exceed the connection's
         limit, and would block the loop.
         """
-        if not connection.writable or subscriber in self._next_turns:
-            return
+        if not connection.writable or subscriber in self._waiting:
+            return 0
         events = []
         for watch, batch in self._hub.take(subscriber, EVENT_BYTES_MAX):
             if isinstance(batch, Refusal):
                 connection.send(encode(Failed(watch, batch)))
             else:
                 events.append((watch, batch))
-        if events:
-            self._send_events(subscriber, connection, events)
-        if self._hub.is_ready(subscriber):
-            self._next_turns[subscriber] = self._loop.call_soon(
-                self._deliver_on, subscriber, connection
-            )
+        size = self._send_events(subscriber, connection, events) if events else 0
+        if not self._hub.is_ready(subscriber):
+            return size
+        self._put_off(subscriber)
+        return max(size, _UNFINISHED_BYTES)
 
-    def _deliver_on(self, subscriber: int, connection: Connection) -> None:
-        del self._next_turns[subscriber]
-        self._deliver(subscriber, connection)
+    def _put_off(self, subscriber: int) -> None:
+        self._waiting[subscriber] = None
+        if self._next_turn is None:
+            self._next_turn = self._loop.call_soon(self._deliver_on)
+
+    def _deliver_on(self) -> None:
+        self._next_turn = None
+        room = TURN_EVENT_BYTES
+        for subscriber in list(self._waiting):
+            if subscriber not in self._waiting:
+                continue
+            if room <= 0:
+                self._put_off(subscriber)
+                return
+            del self._waiting[subscriber]
+            room -= self._deliver(subscriber, self._connections[subscriber])
 
     def plan_progress(self, seconds: float = PROGRESS_SECONDS) -> None:
         """Start the timer that tells idle watches their revision."""
@@ -138,18 +160,20 @@ class WatchStreams:
 
     def _send_events(
         self, subscriber: int, connection: Connection, events: list[tuple[int, WatchBatch]]
-    ) -> None:
+    ) -> int:
+        frame = encode(WatchEvents(tuple(events)))
         try:
-            connection.send(encode(WatchEvents(tuple(events))))
+            connection.send(frame)
         except LimitExceeded as error:
             if len(events) > 1:
                 for each in events:
                     self._send_events(subscriber, connection, [each])
-                return
+                return len(frame)
             watch, batch = events[0]
             self._hub.close(subscriber, watch)
             message = f"the changes of revision {batch.revision} are too much for a watch: {error}"
             self._fail(connection, watch, RefusalCode.LIMIT_EXCEEDED, message)
+        return len(frame)
 
 
 class Backup:

@@ -45,6 +45,6 @@ class HostedMachine:
         """Return the current state, in chunks."""
         return self._machine.capture()
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state with a captured one."""
-        self._machine.restore(chunks)
+    def restore(self, chunks: Iterable[bytes]) -> Iterator[None]:
+        """Replace the state with a captured one, in short steps."""
+        return self._machine.restore_in_steps(chunks)

@@ -332,5 +332,5 @@ class ReplicatedMachine(Protocol):
     def capture(self) -> Iterator[bytes]:
         """Return the current state in parts. Later entries don't change it."""
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state by a captured one."""
+    def restore(self, chunks: Iterable[bytes]) -> Iterator[None]:
+        """Replace the state by a captured one, in short steps. Only the last has an effect."""

@@ -57,6 +57,17 @@ async def listing_and_deleting_keys(run: Run) -> None:
         await run.client.store.delete_range(*ALL)
 
 
+@stays(500, cluster=alone)
+async def reading_pages_of_an_earlier_revision(run: Run) -> None:
+    store = run.client.store
+    await fill(run)
+    revision = (await store.range(Range(*ALL, limit=1))).revision
+    await store.put(b"key/later", VALUE)
+    with run.measured():
+        for _ in range(10):
+            assert (await store.range(Range(*ALL, limit=5, revision=revision))).count == run.size
+
+
 @grows(500, cluster=alone)
 async def catching_up_with_a_watch(run: Run) -> None:
     first = await run.client.store.put(b"before", b"")

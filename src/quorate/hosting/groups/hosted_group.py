@@ -89,7 +89,7 @@ class _Machine(ReplicatedMachine):
         """Not used: `ReplicaSnapshots` exports the replica."""
         raise NotImplementedError
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
+    def restore(self, chunks: Iterable[bytes]) -> Iterator[None]:
         """Not used: `ReplicaSnapshots` installs the snapshot."""
         raise NotImplementedError
 

@@ -328,9 +328,12 @@ class GroupSnapshots:
     async def _restore(self, meta: SnapshotMeta) -> None:
         """Load a received snapshot, unless the state is newer. Raises SnapshotDamaged."""
         chunks = await self._background.run(lambda: list(self._store.read_chunks(meta)))
-        if meta.index > self._group.applied_index:
-            self._group.machine.restore(chunks)
-            self._restored(meta)
+        steps = self._group.machine.restore(chunks)
+        while meta.index > self._group.applied_index:
+            if next(steps, "done"):
+                self._restored(meta)
+                return
+            await asyncio.sleep(0)
 
     def _restored(self, meta: SnapshotMeta) -> None:
         """Note that the state is that of a received snapshot."""
