@@ -281,3 +281,33 @@ def test_a_snapshot_of_a_newer_release_is_not_taken_for_damage() -> None:
         decode_state([b"\x02" + head[1:], *rest])
     with pytest.raises(SnapshotDamaged):
         decode_state([head[:-1], *rest])
+
+
+def test_a_subtree_goes_with_the_events_and_the_state_of_single_deletions() -> None:
+    at_once, singly = Driver(), Driver()
+    creates = [
+        *(Create(path, b"data", ()) for path in ("/a", "/a/b", "/a/b/c", "/a/d", "/stays")),
+        Create("/a/b/own", b"", (), is_ephemeral=True),
+        Create("/a/box", b"", (), ttl=CONTAINER),
+    ]
+    for each in (at_once, singly):
+        each.write(*creates)
+        each.events.clear()
+    assert at_once.administer(DeleteZnode(0, "/a", is_recursive=True)) == len(creates) - 1
+    paths = [path for _, path in at_once.events[::2]]
+    singly.write(Multi([Delete(path, -1) for path in paths]))
+    assert (at_once.events, at_once.znodes) == (singly.events, singly.znodes)
+    assert_consistent(at_once.machine.tree)
+
+
+def test_the_search_for_garbage_goes_on_where_it_has_stopped(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.tree.server.expiry.SEARCHED_MAX", 2)
+    driver.write(*(Create(f"/{number}", b"", (), ttl=1) for number in range(5)))
+    expiry, left = Expiry(driver.machine, 0), []
+    driver.time_ms += 2
+    for _ in range(4):
+        driver.apply(*expiry.garbage(driver.time_ms))
+        left.append(len(driver.machine.tree.perishable))
+    assert left == [5, 3, 1, 0]

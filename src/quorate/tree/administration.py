@@ -5,8 +5,9 @@ These functions raise `CommandRefusedError` before they change anything.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -22,10 +23,14 @@ from quorate.tree.znodes import (
     ROOT,
     Acl,
     Znode,
+    child_of,
     is_valid,
     parent_of,
     wrapped,
 )
+
+Children: TypeAlias = dict[str, dict[str, None]]
+"""The names below each znode that has some."""
 
 
 def put(tree: DataTree, request: PutZnode) -> int:
@@ -54,15 +59,16 @@ def delete(tree: DataTree, request: DeleteZnode) -> int:
         raise invalid(f"the znode {path!r} is built in, and can't be deleted")
     if not request.is_recursive and path in tree.children:
         raise invalid(f"the znode {path!r} has children: delete them, or delete recursively")
-    paths = [each for each in tree.walk(path) if each not in BUILT_IN]
-    for each in reversed(paths):
-        tree.remove(each)
+    count = tree.remove_below(path)
+    if path in tree.znodes and path not in BUILT_IN:
+        tree.remove(path)
+        count += 1
     for each in (ROOT, RESERVED) if path == ROOT else ():
         old = tree.znodes[each]
         if old.data != b"":
             old = tree.write(each, old, b"")
         tree.store(each, _succeeding(old, replace(old, acl=())))
-    return len(paths)
+    return count
 
 
 def publish(
@@ -75,6 +81,7 @@ def publish(
     """
     root = request.path
     znodes = _placed(root, staged)
+    children = _checked_children(root, znodes)
     old = [each for each in tree.walk(root) if each not in BUILT_IN]
     if old and not request.replaces:
         what = "the tree is not empty" if root in BUILT_IN else f"the znode {root!r} exists"
@@ -82,7 +89,7 @@ def publish(
     for path in old:
         if tree.znodes[path].owner:
             raise invalid(f"a live session owns {path!r}: stop the clients that use {root!r} first")
-    newest = max(max(each.mzxid, each.pzxid) for each in znodes.values())
+    newest = max(max(map(attrgetter(name), znodes.values())) for name in ("mzxid", "pzxid"))
     tree.zxid = max(tree.zxid, request.zxid + 1, newest + 1)
     is_new = root not in tree.znodes
     if is_new:
@@ -93,35 +100,44 @@ def publish(
         parent = tree.znodes[parent_of(root)]
         sequence = max(parent.sequence, request.above[0].sequence)
         tree.store(parent_of(root), replace(parent, sequence=sequence))
-    for path in reversed(old):
-        if path not in znodes:
-            tree.remove(path)
-    _store_all(tree, root, znodes, is_new=is_new, is_watched=is_watched)
+    tree.remove_all(path for path in reversed(old) if path not in znodes)
+    _adjust(tree, znodes, children, is_new=is_new, is_watched=is_watched)
+    if is_watched:
+        _announce(tree, root, znodes, is_new=is_new)
+    if is_new:
+        tree.graft(znodes, children)
+    else:
+        for path, znode in znodes.items():
+            tree.store(path, znode)
     return len(znodes) - sum(path in znodes for path in BUILT_IN)
 
 
-def _store_all(
-    tree: DataTree, root: str, znodes: Mapping[str, Znode], *, is_new: bool, is_watched: bool
+def _adjust(
+    tree: DataTree, znodes: dict[str, Znode], children: Children, *, is_new: bool, is_watched: bool
 ) -> None:
-    counts = Counter(map(parent_of, znodes.keys() - {root} | _built_in_below(root)))
-    added = Counter(parent_of(path) for path in znodes if not is_new and path not in tree.znodes)
+    """Make staged znodes what the tree shall have."""
+    existing, zxid = {} if is_new else tree.znodes, tree.zxid
     for path, staged_one in znodes.items():
-        znode, before = staged_one, None if is_new else tree.znodes.get(path)
+        znode, before, names = staged_one, existing.get(path), children.get(path, ())
         if before is not None:
-            znode = _succeeding(before, znode, added[path])
+            added = sum(child_of(path, name) not in existing for name in names) if names else 0
+            znode = _succeeding(before, znode, added)
         if znode.ttl > 0:  # its time begins again
             znode = replace(znode, mtime=tree.time_ms)
-        if znode.children != counts.get(path, 0):
-            znode = replace(znode, children=counts.get(path, 0))
-        if is_watched:
-            znode = replace(znode, mzxid=tree.zxid, pzxid=tree.zxid)
-            if before is not None:
-                tree.events.append((DATA_CHANGED, path, znode.acl))
-            elif path != root:
-                above = parent_of(path)
-                tree.events.append((CREATED, path, znode.acl))
-                tree.events.append((CHILDREN_CHANGED, above, tree.znodes[above].acl))
-        tree.store(path, znode)
+        if znode.children != len(names):
+            znode = replace(znode, children=len(names))
+        znodes[path] = replace(znode, mzxid=zxid, pzxid=zxid) if is_watched else znode
+
+
+def _announce(tree: DataTree, root: str, znodes: Mapping[str, Znode], *, is_new: bool) -> None:
+    """Add the events of znodes that are about to be stored."""
+    events, existing = tree.events, {} if is_new else tree.znodes
+    for path, znode in znodes.items():
+        if path in existing:
+            events.append((DATA_CHANGED, path, znode.acl))
+        elif path != root:
+            above = parent_of(path)
+            events += (CREATED, path, znode.acl), (CHILDREN_CHANGED, above, znodes[above].acl)
 
 
 def _succeeding(old: Znode, new: Znode, added: int = 0) -> Znode:
@@ -134,8 +150,8 @@ def _succeeding(old: Znode, new: Znode, added: int = 0) -> Znode:
     )
 
 
-def _built_in_below(root: str) -> set[str]:
-    return {ROOT: {RESERVED, QUOTA, CONFIG}, RESERVED: {QUOTA, CONFIG}}.get(root, set())
+def _built_in_below(root: str) -> tuple[str, ...]:
+    return {ROOT: (RESERVED, QUOTA, CONFIG), RESERVED: (QUOTA, CONFIG)}.get(root, ())
 
 
 def _placed(root: str, staged: Mapping[str, Znode]) -> dict[str, Znode]:
@@ -150,14 +166,27 @@ def _placed(root: str, staged: Mapping[str, Znode]) -> dict[str, Znode]:
             znodes.pop(path, None)
         elif path in znodes:
             znodes[path] = replace(znodes[path], ttl=0)
+    return znodes
+
+
+def _checked_children(root: str, znodes: Mapping[str, Znode]) -> Children:
+    children: Children = {}
     for path, znode in znodes.items():
         if path.startswith(RESERVED) or not is_valid(path):
             _check_writable(path)
-        if path != root and parent_of(path) not in znodes:
-            raise invalid(f"the staged znode {path!r} has no parent")
+        if path != root:
+            above, _, name = path.rpartition("/")
+            names = children.get(above or ROOT)
+            if names is None:
+                if (above or ROOT) not in znodes:
+                    raise invalid(f"the staged znode {path!r} has no parent")
+                names = children[above or ROOT] = {}
+            names[name] = None
         if znode.owner:
             raise invalid(f"the staged znode {path!r} is ephemeral")
-    return znodes
+    for path in _built_in_below(root):
+        children.setdefault(parent_of(path), {})[path.rpartition("/")[2]] = None
+    return children
 
 
 def _check_writable(path: str) -> None:

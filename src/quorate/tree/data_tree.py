@@ -6,7 +6,8 @@ Znodes are immutable, so that a copy of the dict is a snapshot, and the old ones
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -137,6 +138,43 @@ class DataTree:
         self.events.append((DELETED, path, znode.acl))
         self.events.append((CHILDREN_CHANGED, above, parent.acl))
 
+    def remove_all(self, paths: Iterable[str]) -> None:
+        """Do what `remove` does for each path. Siblings that follow each other cost less."""
+        for above, siblings in groupby(paths, parent_of):
+            self._remove_children(above, list(siblings))
+
+    def remove_below(self, path: str) -> int:
+        """Delete all below a znode, except for the built-in ones. Return how many that were."""
+        count, parents = len(self.znodes), [path] if path in self.children else []
+        below: dict[str, list[str]] = {}
+        for parent in parents:
+            prefix = child_of(parent, "")
+            below[parent] = paths = [prefix + name for name in self.children[parent]]
+            parents += filter(self.children.__contains__, paths)
+        for parent, paths in reversed(below.items()):
+            if parent in BUILT_IN:
+                self.remove_all(each for each in paths if each not in BUILT_IN)
+            else:
+                self._remove_children(parent, paths)
+        return count - len(self.znodes)
+
+    def _remove_children(self, above: str, paths: list[str]) -> None:
+        parent, names, events = self.znodes[above], self.children[above], self.events
+        self.znodes[above] = replace(parent, pzxid=self.zxid, children=parent.children - len(paths))
+        changed, size = (CHILDREN_CHANGED, above, parent.acl), 0
+        for path, znode in zip(paths, map(self.znodes.pop, paths), strict=True):
+            size += size_of(path, znode)
+            if znode.owner or znode.ttl:
+                self._unindex_life(path, znode)
+            events += (DELETED, path, znode.acl), changed
+        self.size_bytes -= size
+        if len(paths) == len(names):
+            del self.children[above]
+        else:
+            start = len(child_of(above, ""))
+            for path in paths:
+                del names[path[start:]]
+
     def write(self, path: str, old: Znode, data: bytes | None) -> Znode:
         """Replace the data of a znode."""
         new = replace(
@@ -152,6 +190,13 @@ class DataTree:
         old = self.znodes.get(path)
         if old is znode:
             return
+        if old is not None and znode is not None:
+            self.size_bytes += size_of(path, znode) - size_of(path, old)
+            if old.owner != znode.owner or old.ttl != znode.ttl:
+                self._unindex_life(path, old)
+                self._index_life(path, znode)
+            self.znodes[path] = znode
+            return
         if old is not None:
             self._unindex(path, old)
         if znode is None:
@@ -160,13 +205,26 @@ class DataTree:
             self.znodes[path] = znode
             self._index(path, znode)
 
+    def graft(self, znodes: Mapping[str, Znode], children: dict[str, dict[str, None]]) -> None:
+        """Do what `store` does for a subtree, of which only the root exists, without children.
+
+        It takes over `children`, the names below its znodes. None of these is ephemeral.
+        """
+        root = next(iter(znodes))
+        self.store(root, znodes[root])
+        self.znodes.update(znodes)
+        self.children.update(children)
+        self.size_bytes += sum(map(size_of, znodes, znodes.values())) - size_of(root, znodes[root])
+        self.perishable.update((path, None) for path, znode in znodes.items() if znode.ttl)
+
     def walk(self, path: str) -> Iterator[str]:
         """Yield the paths of a subtree, each before those below it."""
         stack = [path] if path in self.znodes else []
         while stack:
             path = stack.pop()
             yield path
-            stack += [child_of(path, name) for name in self.children.get(path, ())]
+            if names := self.children.get(path):
+                stack += map(child_of(path, "").__add__, names)
 
     def is_garbage(self, path: str, time_ms: int) -> bool:
         """Return whether a znode is a container that has lost its children, or past its TTL."""
@@ -253,6 +311,10 @@ class DataTree:
         if path != ROOT:
             above, _, name = path.rpartition("/")
             self.children.setdefault(above or ROOT, {})[name] = None
+        if znode.owner or znode.ttl:
+            self._index_life(path, znode)
+
+    def _index_life(self, path: str, znode: Znode) -> None:
         if znode.owner:
             self.ephemerals.setdefault(znode.owner, {})[path] = None
         elif znode.ttl:
@@ -266,6 +328,10 @@ class DataTree:
             del names[name]
             if not names:
                 del self.children[above or ROOT]
+        if znode.owner or znode.ttl:
+            self._unindex_life(path, znode)
+
+    def _unindex_life(self, path: str, znode: Znode) -> None:
         if znode.owner:
             paths = self.ephemerals[znode.owner]
             del paths[path]

@@ -124,8 +124,7 @@ class TreeMachine:
 
     def _end(self, session: int) -> None:
         del self.sessions[session]
-        for path in sorted(self.tree.ephemerals.get(session, ())):
-            self.tree.remove(path)
+        self.tree.remove_all(sorted(self.tree.ephemerals.get(session, ())))
         self._report()
 
     def _collect(self, collect: Collect) -> None:

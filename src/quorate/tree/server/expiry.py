@@ -15,6 +15,8 @@ from quorate.tree.machine import TreeMachine
 MILLISECOND: Final = 1_000_000
 STALL_NS: Final = 1_000 * MILLISECOND
 """A longer time between two sweeps does not count: the node could not hear its clients."""
+SEARCHED_MAX: Final = 20_000
+"""So many containers and TTL nodes are looked at in one search. The next one goes on from there."""
 
 
 class Expiry:
@@ -27,6 +29,7 @@ class Expiry:
         self._expiring: set[int] = set()
         self._garbage: dict[str, int] = {}
         """What the last sweep has found, each with its pzxid."""
+        self._unsearched: list[str] = []
         self._swept_at = now
 
     def renew(self, sessions: Iterable[tuple[int, int]], now: int) -> list[int]:
@@ -65,6 +68,10 @@ class Expiry:
         So a container stays while its children come and go.
         """
         tree, before = self._machine.tree, self._garbage
-        found = (path for path in tree.perishable if tree.is_garbage(path, time_ms))
+        self._unsearched = self._unsearched or list(reversed(tree.perishable))
+        known = [path for path in before if path in tree.perishable][:SEARCHED_MAX]
+        searched = known + self._unsearched[: -SEARCHED_MAX - 1 : -1]
+        del self._unsearched[-SEARCHED_MAX:]
+        found = (path for path in searched if tree.is_garbage(path, time_ms))
         self._garbage = {path: tree.znodes[path].pzxid for path in found}
         return [Collect(path) for path, zxid in self._garbage.items() if before.get(path) == zxid]
