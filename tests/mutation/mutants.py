@@ -600,9 +600,9 @@ MUTANTS = (
     Mutant(
         "the log lets go of maps before the table has them",
         "runtime/storage.py",
-        "        self._move(changes, 0, self._index)\n",
+        "        self._move(list(islice(changes, SLICE)), changes, self._index)\n",
         "        self._journal.replace(self._group, self._index, _TERM)\n"
-        "        self._move(changes, 0, self._index)\n",
+        "        self._move(list(islice(changes, SLICE)), changes, self._index)\n",
         CRASHES,
     ),
     Mutant(

@@ -1,8 +1,8 @@
 """Runs user functions on map entries, in a thread of the node.
 
 A node runs only the functions that its configuration allows, each named by its import path. They
-run one after the other. Python can't stop a thread: when a function takes too long, the node
-abandons the function and its thread.
+run one after the other, and take turns: the calls of one function don't hold up another. Python
+can't stop a thread: when a function takes too long, the node abandons the call and its thread.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
@@ -25,7 +25,7 @@ from quorate.runtime.ports import Background
 SECONDS: Final = 1.0
 """How long a function may take."""
 ABANDONED_MAX: Final = 4
-"""After so many abandoned threads the node runs no more functions."""
+"""After so many abandoned threads of one function, the node runs it no more."""
 RESULT_BYTES_MAX: Final = 1024
 """The largest result of a function. It is stored with the entry until the caller's next change."""
 
@@ -144,8 +144,9 @@ class Functions:
         self._find = find
         self._new_thread = background
         self._thread: Background | None = None
-        self._waiting: deque[tuple[Callable[[], Any], str, Callable[[Any], None]]] = deque()
-        self._abandoned = 0
+        self._waiting: dict[str, deque[tuple[Callable[[], Any], Callable[[Any], None]]]] = {}
+        """The calls of each function, in the order of their turns. The very first one runs."""
+        self._abandoned: Counter[str] = Counter()
 
     def why_not(self, path: str) -> QuorateError | None:
         """Return the error if this node can't run a function, else None."""
@@ -162,8 +163,12 @@ class Functions:
         except QuorateError as error:
             done(error)
             return
-        self._waiting.append((partial(work, function), path, done))
-        if len(self._waiting) == 1:
+        if self._abandoned[path] >= ABANDONED_MAX:
+            done(_never_ends(path))
+            return
+        is_idle = not self._waiting
+        self._waiting.setdefault(path, deque()).append((partial(work, function), done))
+        if is_idle:
             self._next()
 
     def close(self) -> None:
@@ -172,40 +177,48 @@ class Functions:
             self._thread.close()
 
     def _next(self) -> None:
-        if self._abandoned >= ABANDONED_MAX:
-            message = f"{self._abandoned} functions never ended: fix them, then restart the node"
-            waiting, self._waiting = self._waiting, deque()
-            for _, _, done in waiting:
-                done(InvalidRequest(message))
-        if not self._waiting:
-            return
-        work, path, _ = turn = self._waiting[0]
+        path, calls = next(iter(self._waiting.items()))
+        is_abandoned = False
         thread = self._thread = self._thread or self._new_thread("quorate-map-functions")
 
         def give_up() -> None:
-            self._thread = None
-            self._abandoned += 1
-            self._end(InvalidRequest(f"{path} ran for over {SECONDS:g} s and was abandoned"))
+            nonlocal is_abandoned
+            self._thread, is_abandoned = None, True
+            self._abandoned[path] += 1
+            self._end(path, InvalidRequest(f"{path} ran for over {SECONDS:g} s and was abandoned"))
 
         def ended(outcome: object, error: BaseException | None) -> None:
-            if not self._waiting or self._waiting[0] is not turn:
-                self._abandoned -= 1
+            if is_abandoned:
+                self._abandoned[path] -= 1
                 thread.close()
                 return
             timer.cancel()
             if error is None or isinstance(error, QuorateError):
-                self._end(error or outcome)
+                self._end(path, error or outcome)
             else:
-                self._end(InvalidRequest(f"{path} raised {type(error).__name__}: {error}"))
+                self._end(path, InvalidRequest(f"{path} raised {type(error).__name__}: {error}"))
 
         timer = asyncio.get_running_loop().call_later(SECONDS, give_up)
-        thread.start(ended, work)
+        thread.start(ended, calls[0][0])
 
-    def _end(self, outcome: object) -> None:
-        done = self._waiting.popleft()[2]
+    def _end(self, path: str, outcome: object) -> None:
+        calls = self._waiting.pop(path)
+        done = calls.popleft()[1]
+        is_refused = self._abandoned[path] >= ABANDONED_MAX
+        if calls and not is_refused:
+            self._waiting[path] = calls
         # In this order, because `done` may queue the next function at once.
-        self._next()
+        if self._waiting:
+            self._next()
+        for _, refused in calls if is_refused else ():
+            refused(_never_ends(path))
         done(outcome)
+
+
+def _never_ends(path: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"{ABANDONED_MAX} calls of {path} never ended: fix it, then restart the node"
+    )
 
 
 def edit(

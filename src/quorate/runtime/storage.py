@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
@@ -34,6 +35,8 @@ then."""
 SLICE: Final = 2_000
 """The maximum number of changes per transaction. The event loop waits while they are handed
 over."""
+_SKIPPED_MAX: Final = 64
+"""The pages of a scan grow up to this size while deleted keys fill them."""
 _TERM: Final = 1
 _OVERHEAD_BYTES: Final = 100
 
@@ -205,9 +208,11 @@ class LoggedStorage(Storage):
         start = max(prefix, after + b"\0" if after else b"")
         end = _end_of_prefix(prefix)
         pairs: list[tuple[bytes, bytes]] = []
+        size = limit
         while start < end and len(pairs) < limit:
-            found, start = self._page(start, end, limit)
+            found, start = self._page(start, end, size)
             pairs += found
+            size = max(limit, min(4 * size, _SKIPPED_MAX))
         return pairs[:limit]
 
     def _page(
@@ -355,13 +360,10 @@ class LoggedStorage(Storage):
             return
         self._moving, self._recent = self._recent, {}
         self._bytes = 0
-        changes = sorted(
-            (change for part in self._moving.values() for change in part.rows.items()),
-            key=_key_of,
-        )
-        self._move(changes, 0, self._index)
+        changes = _in_order(self._moving)
+        self._move(list(islice(changes, SLICE)), changes, self._index)
 
-    def _move(self, changes: Sequence[Change], start: int, upto: int) -> None:
+    def _move(self, part: list[Change], rest: Iterator[Change], upto: int) -> None:
         """Write one part of the changes to the table, and then the next.
 
         The table may get a change before the log has synced it. That is safe, since the log repeats
@@ -378,12 +380,11 @@ class LoggedStorage(Storage):
             elif error is not None:
                 if not (isinstance(error, TableDamaged) and self.on_damage(error)):
                     self._on_fatal(error)
-            elif start + SLICE < len(changes):
-                self._move(changes, start + SLICE, upto)
+            elif following := list(islice(rest, SLICE)):
+                self._move(following, rest, upto)
             else:
                 self._finish_move(upto)
 
-        part = changes[start : start + SLICE]
         self._background.start(moved, self._table.write, part)
 
     def _cancel_move(self) -> None:
@@ -400,8 +401,12 @@ class LoggedStorage(Storage):
             self._schedule_move()
 
 
-def _key_of(change: Change) -> bytes:
-    return change[0]
+def _in_order(recent: Recent) -> Iterator[Change]:
+    """Iterate over changes by key. A part is sorted when it is reached: all would take long."""
+    for prefix in sorted(recent):
+        rows = recent[prefix].rows
+        for key in sorted(rows):
+            yield key, rows[key]
 
 
 def _end_of_prefix(prefix: bytes) -> bytes:

@@ -20,6 +20,7 @@ from quorate import (
     MapWrites,
 )
 from quorate.dht import functions
+from quorate.runtime.real_ports import real_ports
 
 SERIAL = MapWrites.SERIAL
 never = threading.Event()
@@ -113,9 +114,25 @@ def test_a_function_that_fails_changes_nothing(monkeypatch: pytest.MonkeyPatch) 
             with pytest.raises(InvalidRequest, match="was abandoned"):
                 stock.update("a", hang)
         with pytest.raises(InvalidRequest, match="never ended"):
-            stock.update("a", take, 1)
+            stock.update("a", hang)
+        with pytest.raises(InvalidRequest, match="raised ValueError: still runs"):
+            stock.update("a", fail, "still runs")
         assert stock["a"] == 7
         never.set()
+
+
+def test_many_calls_of_one_function_let_another_take_its_turn() -> None:
+    async def main() -> list[object]:
+        runner = functions.Functions(lambda _: str, real_ports().background)
+        ended: asyncio.Queue[object] = asyncio.Queue()
+        paths = ["busy"] * 5 + ["other"]
+        for path in paths:
+            runner.run(path, lambda function, path=path: function(path), ended.put_nowait)
+        order = [await ended.get() for _ in paths]
+        runner.close()
+        return order
+
+    assert asyncio.run(main()) == ["busy", "other", "busy", "busy", "busy", "busy"]
 
 
 def test_a_node_runs_only_allowed_functions(tmp_path: Path) -> None:

@@ -139,3 +139,34 @@ def test_an_owner_that_learns_of_the_move_a_moment_later_is_asked_again() -> Non
     move = Move(late=(1,), learns=True)
     asyncio.run(move.run())
     assert sorted(move.asked) == [1, 1, 1, 2, 2]
+
+
+@pytest.mark.parametrize("comes_back", [False, True])
+def test_partitions_that_were_given_away_are_deleted_in_turns(
+    monkeypatch: pytest.MonkeyPatch, *, comes_back: bool
+) -> None:
+    monkeypatch.setattr("quorate.dht.server.partition_transfer.ERASED_PER_TURN", 10)
+    move, ports = Move(), real_ports()
+    storage = move.storages[1]
+    for partition in range(PARTITIONS):
+        move.write(1, partition, b"key", b"value")
+
+    def left() -> int:
+        return sum(len(storage.scan(each.to_bytes(2), b"", 9)) for each in range(PARTITIONS))
+
+    async def main() -> None:
+        replica = Replica(storage, HybridClock(1, storage, ports), lambda: 3)
+        operations = PeerRequests(1, replica, ports.clock, lambda *_: None, lambda _: True)
+        transfer = PartitionTransfer(storage, replica, operations, print, lambda _: True)
+        moved = View(3, VIEW.target, None)
+        transfer.prepare(moved)
+        assert PARTITIONS - 10 <= left() < PARTITIONS
+        if comes_back:
+            # Its old records may be older than tombstones that the others have purged.
+            transfer.prepare(View(5, msgspec.structs.replace(VIEW.current, epoch=4), None))
+        else:
+            await transfer.move(moved)
+            assert replica.losses == 2
+        assert not left()
+
+    asyncio.run(main())

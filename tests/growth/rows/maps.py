@@ -102,3 +102,20 @@ async def idling(run: Run) -> None:
     await asyncio.sleep(5)
     with run.measured():
         await asyncio.sleep(10)
+
+
+@stays(10, cluster=alone)
+async def putting_beside_watchers_of_other_maps(run: Run) -> None:
+    async def watch(number: int) -> None:
+        async for _ in run.client.map(f"other{number}").changes():
+            pass
+
+    entries = run.client.map("map")
+    await entries.put(0, VALUE)
+    watches = [asyncio.ensure_future(watch(each)) for each in range(run.size)]
+    await asyncio.sleep(0.3)
+    with run.measured():
+        await entries.put_many(dict.fromkeys(range(1000), VALUE))
+    assert not any(each.done() for each in watches)
+    for each in watches:
+        each.cancel()

@@ -33,6 +33,8 @@ BATCH: Final = 100
 """Keys that are read together to repair them."""
 AT_ONCE: Final = 64
 """Partitions that are compared together."""
+RECORDS_AT_ONCE: Final = 5_000
+"""About so many records does an owner read for one request, unless a partition has more."""
 
 
 class AntiEntropy:
@@ -80,7 +82,13 @@ class AntiEntropy:
             owners = placement.view.owners(partition)
             nodes = tuple(sorted({node for row in owners for node in row}))
             groups.setdefault(nodes, []).append(partition)
-        return sum([await self._repair(placement, nodes, each) for nodes, each in groups.items()])
+        agreed = 0
+        for nodes, group in groups.items():
+            # Keys are spread by their hashes, so one partition tells the size of all.
+            at_once = RECORDS_AT_ONCE // max(1, self._replica.count(group[0], RECORDS_AT_ONCE))
+            for start in range(0, len(group), at_once):
+                agreed += await self._repair(placement, nodes, group[start : start + at_once])
+        return agreed
 
     async def ask_time(self, node: int) -> None:
         """Compare the clocks with another node's."""

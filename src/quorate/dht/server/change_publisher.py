@@ -23,6 +23,7 @@ from quorate.runtime.storage import PREFIX_BYTES, Change
 
 SILENCE_SECONDS: Final = 30.0
 """A client that has not asked for this long is forgotten."""
+CHECK_SECONDS: Final = 1.0
 WAIT_MS_MAX: Final = 2_000
 
 Tell = Callable[[MapResponse], None]
@@ -34,44 +35,60 @@ class ChangePublisher:
     def __init__(self, placement: Callable[[], KeyPlacement], last_drop: int) -> None:
         self._last_drop = last_drop
         self._placement = placement
-        self._listeners: dict[tuple[int, bytes], _Listener] = {}
+        self._listeners: dict[bytes, dict[int, _Listener]] = {}
+        """By prefix and number, so that a write costs nothing for the listeners of other maps."""
+        self._sizes: set[int] = set()
+        """Of the prefixes."""
+        self._checked_at = 0.0
         self._loop = asyncio.get_running_loop()
 
     def ask(self, request: AskChanges, tell: Tell) -> None:
         """Answer a listener with the changes since its last request, or wait for some."""
-        key = request.listener, request.prefix
-        listener = self._listeners.get(key)
+        listeners = self._listeners.setdefault(request.prefix, {})
+        self._sizes.add(len(request.prefix))
+        listener = listeners.get(request.listener)
         if listener is None or not listener.goes_on_from(request.heard):
-            listener = self._listeners[key] = _Listener(self._loop, self._last_drop)
+            listener = listeners[request.listener] = _Listener(self._loop, self._last_drop)
         listener.ask(request, tell, copies=self._placement().copies)
 
     def dropped(self, drop: Drop) -> None:
         """Report a drop. Call it after `stored` for all earlier records, and before later ones."""
         self._last_drop = drop.epoch
-        for (_, prefix), listener in self._listeners.items():
-            listener.last_drop = drop.epoch
-            if prefix.startswith(drop.prefix):
-                listener.drop(drop.epoch)
+        for prefix, listeners in self._listeners.items():
+            for listener in listeners.values():
+                listener.last_drop = drop.epoch
+                if prefix.startswith(drop.prefix):
+                    listener.drop(drop.epoch)
 
     def stored(self, changes: Sequence[Change]) -> None:
         """Buffer records that are now on disk for the listeners of their maps."""
         if not self._listeners:
             return
         now = self._loop.time()
-        for name, listener in list(self._listeners.items()):
-            if now - listener.asked_at > SILENCE_SECONDS:
-                del self._listeners[name]
+        if now - self._checked_at > CHECK_SECONDS:
+            self._checked_at = now
+            self._forget_silent(now)
         for key, record in changes:
             encoded_key = key[PREFIX_BYTES:]
             listeners = [
                 each
-                for (_, prefix), each in self._listeners.items()
-                if encoded_key.startswith(prefix)
+                for size in self._sizes
+                if size <= len(encoded_key) and encoded_key[:size] in self._listeners
+                for each in self._listeners[encoded_key[:size]].values()
             ]
             found = _found(key, record) if listeners and record is not None else None
             if found is not None:
                 for each in listeners:
                     each.add(encoded_key, found)
+
+    def _forget_silent(self, now: float) -> None:
+        for prefix, listeners in list(self._listeners.items()):
+            for number, listener in list(listeners.items()):
+                if now - listener.asked_at > SILENCE_SECONDS:
+                    del listeners[number]
+            if not listeners:
+                del self._listeners[prefix]
+        self._sizes = set(map(len, self._listeners))
 
 
 class _Listener:

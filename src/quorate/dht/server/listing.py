@@ -27,6 +27,8 @@ from quorate.runtime.tasks import result_of
 
 WORK_MAX: Final = 4_000
 """About how many records an owner reads for one request, during which its event loop waits."""
+SCAN_WORK: Final = 8
+"""To begin a scan costs as much as to read so many records, also if it finds none."""
 WITNESSES_MAX: Final = 256
 PAGE_MAX: Final = 64
 READ_TOGETHER: Final = 16
@@ -81,15 +83,19 @@ class WitnessIndex:
         self._maps.setdefault(prefix, set()).add(key[:PREFIX_BYTES])
         return prefix
 
+    def _scan(self, prefix: bytes, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        page = self._storage.scan(prefix, after, limit)
+        self._work += SCAN_WORK + len(page)
+        return page
+
     def _build(self) -> bool:
         """Search further partitions for maps; return whether all are done."""
         while self._indexed < self._coordinator.placement().view.partitions:
             if self._work >= WORK_MAX:
                 return False
             after = partition = self._indexed.to_bytes(PREFIX_BYTES)
-            while page := self._storage.scan(partition, after, 1):
+            while page := self._scan(partition, after, 1):
                 after = past(partition + self._note(page[0][0]))
-                self._work += 1
             self._indexed += 1
         return True
 
@@ -116,8 +122,7 @@ class WitnessIndex:
             # Of the partition in which it goes on, the keys before `after` are not looked at.
             is_needed = after.startswith(partition)
             last, limit = after if is_needed else b"", 1
-            while page := self._storage.scan(partition + prefix, last, limit):
-                self._work += len(page)
+            while page := self._scan(partition + prefix, last, limit):
                 for key, record in page:
                     if has_value(key, record, now_ms):
                         is_needed = True
@@ -125,6 +130,8 @@ class WitnessIndex:
                 last, limit = page[-1][0], min(4 * limit, PAGE_MAX)
             if not is_needed:
                 partitions.remove(partition)
+            elif after.startswith(partition):
+                self._work = 0  # else the next request might end here again
         if not partitions:
             self.forget(prefix)
 

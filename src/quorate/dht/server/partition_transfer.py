@@ -33,6 +33,8 @@ BEHIND_SECONDS: Final = 0.01
 """How long to wait for an owner that learns of the new placement a moment later."""
 TOGETHER: Final = 256
 """So many partitions are asked for at once. The event loop of their owner reads them in one go."""
+ERASED_PER_TURN: Final = 2_000
+"""After about so many records of partitions that it gave away, the node does its other work."""
 
 logger = logging.getLogger("quorate.maps")
 
@@ -58,12 +60,18 @@ class PartitionTransfer:
         self._view: View | None = None
         self._senders: dict[int, set[int]] = {}
         """Who has sent what it has of each partition of the current move."""
+        self._lost: list[int] = []
+        """The partitions that this node gave away, and has yet to delete."""
+        self._has_erased = False
         self.copied_bytes = 0
         self.on_loss: Callable[[int], None] = _report_loss
         """Called with each partition that came from less than a majority of its owners."""
 
     def prepare(self, view: View) -> None:
-        """Delete what this node must not keep. Call this before the node uses the placement."""
+        """Delete what this node must not use. Call this before the node uses the placement.
+
+        Of partitions that it gave away, `move` deletes what would take long.
+        """
         before, self._view = self._view, view
         # A drop raises the epoch and changes no owner. Frequent ones must not starve a move.
         goes_on = before is not None and (before.epoch + 1, before.current, before.target) == (
@@ -74,8 +82,8 @@ class PartitionTransfer:
         if goes_on:
             return
         self._senders = {}
+        self._begin_to_erase(view)
         if view.target is None:
-            self._drop_lost(view)
             return
         mark = _encode(view.target.epoch)
         marked = []
@@ -96,6 +104,11 @@ class PartitionTransfer:
         Each comes from a majority of its owners. If too many of them were removed from the cluster,
         it comes from all that remain. Records that only removed owners had are lost.
         """
+        while self._lost:
+            await end_of(self._storage.synced)
+            await asyncio.sleep(0)
+            self._erase_some()
+        self._count_loss()
         if view.target is None:
             return
         node = self._operations.node
@@ -123,11 +136,27 @@ class PartitionTransfer:
         node = self._operations.node
         return [place for place in range(view.partitions) if node in view.fetching(place)]
 
-    def _drop_lost(self, view: View) -> None:
-        node = self._operations.node
-        for partition, row in enumerate(view.current.rows):
-            if node not in row:
-                self._replica.drop(partition)
+    def _begin_to_erase(self, view: View) -> None:
+        node, rows = self._operations.node, view.current.rows
+        back = {each for each in self._lost if node in (*rows[each], *view.fetching(each))}
+        for partition in sorted(back):
+            self._replica.drop(partition)
+        lost = range(len(rows) - 1, -1, -1) if view.target is None else self._lost
+        self._lost = [each for each in lost if node not in rows[each] and each not in back]
+        self._erase_some()
+        self._count_loss()
+
+    def _erase_some(self) -> None:
+        erased = 0
+        while self._lost and erased < ERASED_PER_TURN:
+            erased += self._replica.erase(self._lost.pop())
+        self._has_erased |= erased > 0
+
+    def _count_loss(self) -> None:
+        """Not for each turn: each loss adds an actor to the merging values that change then."""
+        if self._has_erased:
+            self._has_erased = False
+            self._replica.losses += 1
 
     def _is_complete(self, view: View, partition: int, senders: set[int]) -> bool:
         """Return whether a partition has come from enough of its owners."""

@@ -181,15 +181,25 @@ class Replica:
         found = rows(self._storage, prefix)
         return any(_kept(key, record, floor) != record for key, record in found)
 
+    def count(self, partition: int, limit: int) -> int:
+        """Return how many records a partition has here, or `limit` if there are more."""
+        return sum(1 for _ in islice(rows(self._storage, partition.to_bytes(PREFIX_BYTES)), limit))
+
     def drop(self, partition: int) -> None:
         """Delete a partition that this node no longer owns."""
+        if self.erase(partition):
+            self.losses += 1
+
+    def erase(self, partition: int) -> int:
+        """Do what `drop` does, but leave `losses` to the caller. Return how many keys that were."""
         self._serial.flush()
         prefix = partition.to_bytes(PREFIX_BYTES)
         changes: list[Change] = [(key, None) for key, _ in rows(self._storage, prefix)]
-        if changes or self._storage.get(prefix) is not None:
-            self.losses += 1
-            self._horizons.forget(prefix)
-            self._write([*changes, (prefix, None)], _nothing)
+        if not changes and self._storage.get(prefix) is None:
+            return 0
+        self._horizons.forget(prefix)
+        self._write([*changes, (prefix, None)], _nothing)
+        return len(changes) + 1
 
     def _store(self, request: Store | Keep, answer: Tell) -> None:
         changes: list[Change] = []
