@@ -18,7 +18,8 @@ from quorate.files import entries
 from quorate.files.client import files, links, locks, tree, writers
 from quorate.files.server import garbage_collector
 from quorate.gateways import s3
-from quorate.gateways.etcd import long_ranges, services, translation, watch
+from quorate.gateways.etcd import long_ranges, services, translation, watch_shares
+from quorate.gateways.grpc.limits import GrpcLimits
 from quorate.gateways.kafka import config_admin
 from quorate.gateways.kafka import connection as kafka
 from quorate.gateways.kafka import groups as kafka_groups
@@ -41,10 +42,11 @@ from quorate.gateways.zookeeper.reads import MULTI_READ_BYTES_MAX
 from quorate.hosting.groups import staging
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
+from quorate.node import client_requests
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
-from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
+from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
 from quorate.sorting import header
 from quorate.sql import entry, local
 from quorate.sql import names as database_names
@@ -79,6 +81,8 @@ WRITTEN: Final = {
     "one page of a range": [OURS.page_items, OURS.page_bytes],
     "watches of one connection": [OURS.watches_per_connection],
     "client connections of one node": [MAXIMUM_CONNECTIONS],
+    "connections of one node that are in their handshake": [MAXIMUM_HANDSHAKES],
+    "the results of reads that are sent together": [client_requests.ANSWER_BYTES_MAX],
     "all keys and their history": [OURS.quota_bytes],
     "history": [OURS.history_seconds, INTERRUPTION_NS / 1e9],
     "a lease": [OURS.lease_ttl_min, OURS.lease_ttl_max],
@@ -86,6 +90,7 @@ WRITTEN: Final = {
     "a key, with the name of its map": [KEY_BYTES_MAX],
     "a value of a map": [VALUE_BYTES_MAX],
     "the result of a function": [functions.RESULT_BYTES_MAX],
+    "the time of a function": [functions.SECONDS, functions.ABANDONED_MAX],
     "changed keys that wait for a watcher": [change_buffer.KEYS_MAX, change_buffer.BYTES_MAX],
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "maps inside maps": [DEPTH_MAX],
@@ -144,7 +149,15 @@ WRITTEN: Final = {
     "replies and events that a client has not taken": [zookeeper.OUTPUT_BYTES_MAX],
     "connections of ZooKeeper's clients on one node": [zookeeper.CONNECTIONS_MAX],
     "calls that stay open, on one node": [services.LASTING_MAX],
-    "watches of one user": [watch.WATCHES_MAX, OURS.watches_per_connection],
+    "calls of one connection at the same time": [GrpcLimits().streams],
+    "watches of one connection of etcd's clients": [
+        watch_shares.CLIENT_WATCHES_MAX,
+        watch_shares.CLIENT_SOURCES_MAX,
+    ],
+    "watches of one user, on one node": [
+        watch_shares.WATCHES_MAX,
+        client_requests.GATEWAY_CLIENTS * OURS.watches_per_connection,
+    ],
     "answers that clients have not read yet, on one node": [long_ranges.UNREAD_BYTES_MAX],
     "a transaction": [translation.OPERATIONS_MAX],
     "ZooKeeper: a key": [store.KEY_BYTES],

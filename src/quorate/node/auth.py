@@ -201,11 +201,13 @@ class ClientAuthenticator:
         """Who logged in, and the accounts' secret then. If the secret changes, the login ends."""
         self._nonces: dict[Connection, bytes] = {}
         self._any_node: dict[Connection, None] = {}
+        self._gateways: dict[Connection, None] = {}
 
     def meet(self, connection: Connection, hello: Hello) -> None:
         """Register a client. If it is a gateway, its certificate isn't that of its users."""
         if hello.features & FOR_OTHERS:
             self._known[connection] = ANONYMOUS, b""
+            self._gateways[connection] = None
         if hello.features & ANY_NODE_LOGIN:
             self._any_node[connection] = None
 
@@ -213,10 +215,15 @@ class ClientAuthenticator:
         """Return True if the connection is for services, so that a follower may log it in."""
         return connection in self._any_node
 
+    def is_gateway(self, connection: Connection) -> bool:
+        """Return True if the connection carries the requests of many clients."""
+        return connection in self._gateways
+
     def forget(self, connection: Connection) -> None:
         """Forget a closed connection."""
         self._known.pop(connection, None)
         self._any_node.pop(connection, None)
+        self._gateways.pop(connection, None)
         self._nonces.pop(connection, None)
 
     def principal(self, connection: Connection) -> Principal:

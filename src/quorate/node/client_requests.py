@@ -74,6 +74,8 @@ CATCH_UP_SECONDS: Final = 0.5
 HAND_OVER_RETRY_SECONDS: Final = 0.01
 ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+GATEWAY_CLIENTS: Final = 5
+"""A gateway's connection may have the watches of so many clients."""
 READS_PER_CHECK: Final = 64
 """After so many reads the size of the response is checked."""
 FULL: Final = Refusal(
@@ -510,7 +512,8 @@ class ClientRequests:
             if rights is not None:
                 watch = request.request
                 self._machine.check_watch(watch.key, watch.end, watch.from_revision, rights)
-            if self._hub.count(subscriber) >= self._machine.limits.watches_per_connection:
+            clients = GATEWAY_CLIENTS if self._authenticator.is_gateway(connection) else 1
+            if self._hub.count(subscriber) >= clients * self._machine.limits.watches_per_connection:
                 message = "this connection has too many watches: close one, or connect again"
                 self._fail(connection, request.id, RefusalCode.LIMIT_EXCEEDED, message)
                 return

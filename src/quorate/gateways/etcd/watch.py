@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -26,6 +26,7 @@ from quorate.errors import Compacted, LimitExceeded, PermissionDenied, QuorateEr
 from quorate.gateways.etcd.errors import refuse, rpc_error
 from quorate.gateways.etcd.translation import Headers, bounds, event
 from quorate.gateways.etcd.txn import PRESENT
+from quorate.gateways.etcd.watch_shares import WatchShares
 from quorate.gateways.etcd.watch_state import EventBatch, Watch, tell
 from quorate.gateways.grpc.methods import RpcError, StreamCall
 from quorate.runtime.tasks import TaskScope
@@ -36,8 +37,6 @@ EVENTS_MAX: Final = 1000
 """About how many events one response has at most (etcd's `watchBatchMaxRevs`)."""
 TOLD_PER_TURN: Final = 50
 """After sending to this many watches, other tasks can run."""
-WATCHES_MAX: Final = 100_000
-"""The limit of watches per user, on all streams. Without accounts all clients are one user."""
 
 logger = logging.getLogger("quorate.gateway")
 
@@ -63,18 +62,7 @@ class SharedWatches:
         self._headers = headers
         self._scope = TaskScope(_failed)
         self._feeds: dict[WatchRequest, _Feed] = {}
-        self._watches = 0
-
-    def admit(self) -> bool:
-        """Count a new watch, shared or not; return False if there are too many."""
-        if self._watches >= WATCHES_MAX:
-            return False
-        self._watches += 1
-        return True
-
-    def dismiss(self, watches: int) -> None:
-        """Stop counting `watches` watches."""
-        self._watches -= watches
+        self.shares = WatchShares()
 
     async def join(self, asked: WatchRequest, follower: Watch) -> int:
         """Send all new events to `follower`; return the current revision.
@@ -186,6 +174,9 @@ class WatchStream:
         self._loop = asyncio.get_running_loop()
         self._scope = TaskScope(self._failed)
         self._watches: dict[int, Watch] = {}
+        self._client = call.peer.address
+        self._counted: dict[Watch, Hashable] = {}
+        """The source for which each watch counts."""
         self._next_id = 0
         self._ended: asyncio.Future[None] = self._loop.create_future()
 
@@ -201,7 +192,8 @@ class WatchStream:
             for watch in self._watches.values():
                 self._feeds.leave(watch.asked, watch)
             await self._scope.close()
-            self._feeds.dismiss(len(self._watches))
+            for watch in self._watches.values():
+                self._dismiss(watch)
             for watch in self._watches.values():
                 await watch.close()
 
@@ -230,8 +222,6 @@ class WatchStream:
             refusal = DUPLICATE_ID
         elif self._unknown is not None:
             refusal = await self._denied(start, end, self._unknown)
-        if not refusal and not self._feeds.admit():
-            refusal = TOO_MANY
         if refusal:
             await self._report_ended(NO_WATCH, created=True, cancel_reason=refusal)
             return
@@ -242,9 +232,11 @@ class WatchStream:
             max(0, request.start_revision),
             WatchDetail.PREVIOUS if request.prev_kv else WatchDetail.EVENT,
         )
-        watch = self._watches[identifier] = Watch(
-            identifier, request, asked, self._call.offer, self._serve_alone
-        )
+        watch = Watch(identifier, request, asked, self._call.offer, self._serve_alone)
+        if not self._admit(watch, asked if watch.is_plain else watch):
+            await self._report_ended(NO_WATCH, created=True, cancel_reason=TOO_MANY)
+            return
+        self._watches[identifier] = watch
         if watch.is_plain:
             present = await self._feeds.join(asked, watch)
             watch.reached(present)
@@ -288,9 +280,27 @@ class WatchStream:
 
     def _serve_alone(self, watch: Watch) -> None:
         """Continue a watch that was shared with its own watch of the cluster."""
+        if watch not in self._counted:
+            return  # it was cancelled while the shared watch ended
+        self._dismiss(watch)
+        if not self._admit(watch, watch):
+            self._forget(watch.identifier)
+            watch.reached(EVERYTHING)
+            ended = self._report_ended(watch.identifier, cancel_reason=TOO_MANY)
+            self._scope.spawn(ended, f"watch {watch.identifier}")
+            return
         resumed = msgspec.structs.replace(watch.asked, from_revision=watch.revision + 1)
         source = watch.source = self._store.watch(resumed)
         self._scope.spawn(self._serve(watch, source), f"watch {watch.identifier}")
+
+    def _admit(self, watch: Watch, source: Hashable) -> bool:
+        if is_admitted := self._feeds.shares.admit(self._client, source):
+            self._counted[watch] = source
+        return is_admitted
+
+    def _dismiss(self, watch: Watch) -> None:
+        if watch in self._counted:
+            self._feeds.shares.dismiss(self._client, self._counted.pop(watch))
 
     def _free_id(self) -> int:
         while self._next_id in self._watches:
@@ -310,7 +320,7 @@ class WatchStream:
     def _forget(self, identifier: int) -> Watch | None:
         watch = self._watches.pop(identifier, None)
         if watch is not None:
-            self._feeds.dismiss(1)
+            self._dismiss(watch)
         return watch
 
     async def _serve(self, watch: Watch, source: ResumableWatch) -> None:
