@@ -20,12 +20,23 @@ from benchmarks import report
 from benchmarks.coordination import peers
 from benchmarks.coordination.peers import NODES, Peer, ZooKeeper
 from benchmarks.report import Metric
-from benchmarks.znodes.clients import LOCK, PATHS, WRITES, Client, Kazoo, Raw, Wire, create
-from quorate.cli.local_cluster import LocalCluster
+from benchmarks.znodes.clients import (
+    LOCK,
+    PATHS,
+    WRITES,
+    Client,
+    ClosedByServerError,
+    Kazoo,
+    Raw,
+    Wire,
+    create,
+)
+from quorate.cli.local_cluster import LOG, LocalCluster
 
 CONTENDERS: Final = 6
 STUCK_SECONDS: Final = 120
 WARM_UP_TURNS: Final = 4
+LOG_LINES: Final = 10
 GOALS: Final = {
     "writes/s, 64 in flight": 2,
     "writes/s, 256 in flight": 2,
@@ -92,9 +103,24 @@ def main() -> int:
         for peer in systems:
             stack.callback(peer.stop)
             peer.start()
-        samples = uvloop.run(compare(systems, options.rounds, options.seconds, options.warm_up))
+        try:
+            samples = uvloop.run(compare(systems, options.rounds, options.seconds, options.warm_up))
+        except ClosedByServerError as error:
+            error.add_note(explain(error.address, systems, Path(directory)))
+            raise
     table = report.table("ZooKeeper's protocol", METHOD, samples, METRICS)
     return report.publish([table], options.output)
+
+
+def explain(address: str, systems: list[Peer], directory: Path) -> str:
+    """Say whose server has an address, and what its system has logged. The logs will be deleted."""
+    peer = next(each for each in systems if address in each.endpoints)
+    lines = [f"That is server {peer.endpoints.index(address) + 1} of {peer.name}."]
+    name = LOG if isinstance(peer, Quorate) else "log"
+    for number, log in enumerate(sorted(directory.glob(f"{peer.name}/*/{name}")), 1):
+        last = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
+        lines += [f"The log of server {number} ends with:", *last]
+    return "\n".join(lines)
 
 
 async def compare(

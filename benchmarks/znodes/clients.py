@@ -47,12 +47,21 @@ WRITES: Final = [frame(SET_DATA, path, sized(VALUE) + number(-1)) for path in PA
 READS: Final = [frame(GET_DATA, path, b"\0") for path in PATHS]
 
 
+class ClosedByServerError(ConnectionResetError):
+    """The server at `address` has closed a connection."""
+
+    def __init__(self, address: str, what: str) -> None:
+        super().__init__(f"the server at {address} closed the connection of {what}")
+        self.address = address
+
+
 class Wire(asyncio.Protocol):
     """One connection. It never pings, since no workload leaves it idle for long."""
 
     transport: asyncio.Transport
 
-    def __init__(self) -> None:
+    def __init__(self, address: str) -> None:
+        self.address = address
         self.session = b""
         """Its id and password, as a handshake has them."""
         self.fired = asyncio.Event()
@@ -64,7 +73,8 @@ class Wire(asyncio.Protocol):
     async def open(cls, address: str, session: bytes = bytes(8) + sized(bytes(16))) -> Wire:
         """Begin a session, or resume one."""
         host, port = address.split(":")
-        _, wire = await asyncio.get_running_loop().create_connection(cls, host, int(port))
+        connect = asyncio.get_running_loop().create_connection
+        _, wire = await connect(lambda: cls(address), host, int(port))
         try:
             await wire.call(sized(bytes(12) + number(SESSION_MS) + session + b"\0"))
         except BaseException:
@@ -79,7 +89,10 @@ class Wire(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         for call in self._calls:
             if not call.done():
-                call.set_exception(ConnectionResetError())
+                call.set_exception(self._closed())
+
+    def _closed(self) -> ClosedByServerError:
+        return ClosedByServerError(self.address, "a session" if self.session else "a handshake")
 
     def data_received(self, data: bytes) -> None:
         data, at, replies = self._buffer + data, 0, 0
@@ -104,7 +117,7 @@ class Wire(asyncio.Protocol):
     def call(self, request: bytes) -> asyncio.Future[tuple[int, bytes]]:
         """Return the error code and the body of the reply."""
         if self.transport.is_closing():
-            raise ConnectionResetError
+            raise self._closed()
         self._calls.append(asyncio.get_running_loop().create_future())
         self.transport.write(request)
         return self._calls[-1]

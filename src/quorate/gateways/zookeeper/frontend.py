@@ -257,6 +257,11 @@ class Frontend(ReplicaListener):
 
     def skipped(self) -> None:
         """Close the connections with sessions, which miss events. Their clients resume them."""
+        if self.by_token:
+            self.warn("closed the connections of ZooKeeper's clients: they would miss events")
+        self._close_sessions()
+
+    def _close_sessions(self) -> None:
         self._reign = (0, 0)
         for connection in list(self.by_token.values()):
             connection.abort()
@@ -310,7 +315,7 @@ class Frontend(ReplicaListener):
             self.tick_soon(TICK_SECONDS)
         if self.by_token and (refusal := self.refusal()):
             self.warn(f"closed the connections of ZooKeeper's clients: {refusal}")
-            self.skipped()
+            self._close_sessions()
         # No lease would come of these any more, or their connections were closed meanwhile.
         self._renewals = {n: e for n, e in self._renewals.items() if now - e[0] < 2 * LEADERLESS_NS}
         while self._behind and now - self._behind[0][1] > 2 * LEADERLESS_NS:
