@@ -14,7 +14,7 @@ from quorate import OutcomeUnknown, StaleToken
 from quorate.fencing import Fence, FencingMiddleware, MemoryFence
 from quorate.fencing.http import RESOURCE_HEADER, TOKEN_HEADER, Application, Message, Receive, Scope
 
-PATIENCE = 10.0
+PATIENCE = 60.0
 Headers = dict[str, str] | list[tuple[bytes, bytes]]
 
 

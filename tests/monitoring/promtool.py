@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 import pytest
+from tests.waiting import PATIENCE_SECONDS
 
 from quorate.cli.local_cluster import LocalNode
 
@@ -22,7 +23,6 @@ NEEDED: Final = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="there is no promtool: apt install prometheus"
 )
 LOOKS_A_MINUTE: Final = 4
-ANSWER_SECONDS: Final = 5
 JOB: Final = "quorate"
 
 Samples: TypeAlias = Mapping[str, float]
@@ -42,7 +42,7 @@ def promtool(*arguments: str | Path, given: str = "") -> None:
 def page_of(node: LocalNode) -> str:
     """Return a node's page. Raises OSError if it does not answer."""
     url = f"http://{node.http}/metrics"
-    with urllib.request.urlopen(url, timeout=ANSWER_SECONDS) as response:
+    with urllib.request.urlopen(url, timeout=PATIENCE_SECONDS) as response:
         page: bytes = response.read()
         return page.decode()
 

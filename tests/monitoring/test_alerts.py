@@ -144,7 +144,9 @@ def test_a_stopped_member_is_down(cluster: LocalCluster) -> None:
     stopped.process.send_signal(signal.SIGSTOP)
     try:
         history = HistoryOnAnyDisk()
-        history.add(scrape(cluster.nodes), minutes=20)
+        # Prometheus gives up on a node that is stopped.
+        running = scrape(node for node in cluster.nodes if node is not stopped)
+        history.add({**running, stopped.name: None}, minutes=20)
         history.check_alerts("QuorateNodeDown")
     finally:
         stopped.process.send_signal(signal.SIGCONT)

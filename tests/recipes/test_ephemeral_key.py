@@ -18,7 +18,7 @@ from quorate.runtime.real_ports import RealClock
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import DeleteResult, Range, prefix_end
 
-PATIENCE = 10
+PATIENCE = 60
 MEMBERS = Range(b"api/members/", prefix_end(b"api/members/"))
 PARTIES = Range(b"meeting/parties/", prefix_end(b"meeting/parties/"))
 

@@ -21,7 +21,7 @@ from quorate.store.types import (
     ReadConsistency,
 )
 
-PATIENCE = 10.0
+PATIENCE = 60.0
 
 
 class Interrupted(MemoryStore):

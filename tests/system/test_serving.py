@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 import socket
@@ -12,7 +13,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from tests.waiting import until
+from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 import quorate.sql
@@ -34,7 +35,7 @@ def quorate_command(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def fetch(address: str, path: str) -> str:
-    with urllib.request.urlopen(f"http://{address}{path}", timeout=10) as response:
+    with urllib.request.urlopen(f"http://{address}{path}", timeout=PATIENCE_SECONDS) as response:
         body: bytes = response.read()
         return body.decode()
 
@@ -89,6 +90,7 @@ def test_statements_call_the_functions_that_the_nodes_allow(tmp_path: Path) -> N
     cluster = LocalCluster(tmp_path, nodes=1, base_port=0)
     try:
         cluster.nodes[0].start("--sql-function", "math:hypot")
+        asyncio.run(cluster.ready())
         connection = quorate.sql.connect(f"{cluster.url}/shop")
         connection.create_function("hypot", 2, math.hypot)
         assert connection.execute("SELECT hypot(3, 4)").fetchone() == (5.0,)

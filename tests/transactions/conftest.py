@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -80,6 +81,9 @@ def own_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """A cluster whose nodes a test may kill."""
     cluster = LocalCluster(tmp_path / "nodes", 3, 0, None, None)
     cluster.start()
-    yield cluster
-    for node in cluster.nodes:
-        node.kill()
+    try:
+        asyncio.run(cluster.ready())
+        yield cluster
+    finally:
+        for node in cluster.nodes:
+            node.kill()

@@ -71,7 +71,6 @@ async def pay_and_kill(cluster: LocalCluster, kill: Callable[[int], None]) -> No
 @pytest.mark.system
 @pytest.mark.timeout(900)
 def test_sums_and_receipts_stay_exact_through_100_kills(own_cluster: LocalCluster) -> None:
-    asyncio.run(own_cluster.ready())
     with subprocess.Popen(
         [sys.executable, "-m", "tests.transactions.dying_consumers", str(CONSUMERS)],
         stdin=subprocess.PIPE,

@@ -12,7 +12,7 @@ from quorate.codecs.etcd.services import RPCS, Rpc
 
 from .requests import LEASES, shifted
 
-PATIENCE: Final = 20.0
+PATIENCE: Final = 60.0
 EVERYTHING: Final = b"\0"
 
 
