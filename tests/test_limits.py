@@ -82,7 +82,6 @@ WRITTEN: Final = {
     "watches of one connection": [OURS.watches_per_connection],
     "client connections of one node": [MAXIMUM_CONNECTIONS],
     "connections of one node that are in their handshake": [MAXIMUM_HANDSHAKES],
-    "the results of reads that are sent together": [client_requests.ANSWER_BYTES_MAX],
     "all keys and their history": [OURS.quota_bytes],
     "history": [OURS.history_seconds, INTERRUPTION_NS / 1e9],
     "a lease": [OURS.lease_ttl_min, OURS.lease_ttl_max],
