@@ -134,13 +134,13 @@ class Health:
         services, problems = [], [*islice(self._cut_links(cuts), PROBLEMS_MAX)]
         for found in (findings.store, *findings.services):
             summary = _summary(found, findings.reports, cuts)
-            own = [*self._damage(found, findings.reports, may_see)]
-            own += [*self._problems(found, may_see), *_blocked(found, may_see)]
+            own = [*self._problems(found, may_see), *_blocked(found, may_see)]
             leaderless = found is findings.store and not self._host.store.raft.leader
             if leaderless and not summary.unavailable:
                 summary = ServiceHealth(STORE, found.unit, 1, 1, 0, 0)
                 text = "the store is unavailable: it has no leader"
                 own = [Problem(STORE, "", unavailable=True, text=text)]
+            own = [*self._damage(found, findings.reports, may_see), *own]
             services.append(summary)
             problems += sorted(own, key=lambda each: not each.unavailable)[:PROBLEMS_MAX]
         history = self._host.machine.history

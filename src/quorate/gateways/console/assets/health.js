@@ -6,7 +6,7 @@ const capital = (text) => text[0].toUpperCase() + text.slice(1);
 
 export function Health({ health }) {
   const { available, tolerated, copies, services, problems, notes } = health;
-  const verdict = !available ? "Some data is unavailable." : problems.length ? "All data is available, but some lacks copies." : "All data is available.";
+  const verdict = !available ? "Some data is unavailable." : problems.length ? "All data is available, but there are problems." : "All data is available.";
   return html`<section aria-label="Health">
     <p><b class=${available && !problems.length ? "good" : "bad"}>${verdict}</b>${" "}
       ${available && (tolerated ? `${count(tolerated, "more node")} may fail.` : "No further node may fail.")}${" "}
