@@ -153,6 +153,7 @@ def test_a_restore_that_was_interrupted_can_be_done_again(
     assert here(capsys, *restore_arguments(backup, directory)).code == 0
     assert sorted(path.name for path in directory.iterdir()) == [
         "identity.json",
+        "identity.json.copy",
         "lock",
         "snapshots",
         "wal",

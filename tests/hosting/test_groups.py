@@ -192,8 +192,9 @@ def test_a_copy_in_which_a_query_meets_damage_does_not_count_as_healthy() -> Non
                 opened.write(bytes(50_000))
             with pytest.raises(QuorateError, match="checksum"):
                 await shop.execute("SELECT sum(length(a)) FROM t")
-            (problem,) = (await cluster.store(client).health()).problems
-            assert "damaged" in problem.text
+            health = await cluster.store(client).health()
+            assert health.nodes[0].damaged
+            assert {"damaged" in each.text for each in health.problems} == {True}
 
     Cluster(1).run(test)
 

@@ -56,15 +56,14 @@ MUTANTS = (
     Mutant(
         "a vote for a candidate whose log lacks entries",
         RAFT + "elections.py",
-        "    complete = (message.last_term, message.last_index) >= "
-        "(core.log.last_term, core.log.last_index)\n",
+        "    complete = (message.last_term, message.last_index) >= promised_position(core)\n",
         "    complete = True\n",
         CRASHES,
     ),
     Mutant(
         "logs are compared by length alone",
         RAFT + "elections.py",
-        "(message.last_term, message.last_index) >= (core.log.last_term, core.log.last_index)",
+        "(message.last_term, message.last_index) >= promised_position(core)",
         "message.last_index >= core.log.last_index",
         "partition,isolated leader,power cut,pause",
     ),

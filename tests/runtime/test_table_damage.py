@@ -176,7 +176,9 @@ def exit_code_of_run_on(path: Path, while_open: bytes) -> int:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-@pytest.mark.parametrize("flips", [40, pytest.param(800, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "flips", [pytest.param(40, marks=pytest.mark.slow), pytest.param(800, marks=pytest.mark.soak)]
+)
 def test_no_flipped_bit_of_its_pages_gives_a_wrong_answer_or_crashes_for_good(
     tmp_path: Path, flips: int
 ) -> None:

@@ -142,7 +142,7 @@ def test_small_temporary_tables_survive_whenever_the_leader_dies(script: list[st
     async def test(shop: Shop) -> None:
         connection, done = shop.connect(), 0
         await connection.run("CREATE VIRTUAL TABLE temp.z USING fts5(x)")
-        for moment in range(14):
+        for moment in (*range(14), 100):  # the last one is after the answer
             assert await values(connection, "z('new')") == ["new"] * done
             await connection.run_script(script[:-1])
             leader = await shop.leader()

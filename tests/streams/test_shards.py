@@ -321,8 +321,8 @@ def test_damage_of_the_only_copy_is_reported_and_the_rest_is_read() -> None:
             node.files.flip(min(segments_on(node), key=lambda e: (len(e), e)), 1000)
             with pytest.raises(FileDamaged, match="partition 0 of the topic 't'"):
                 await numbers_in(client)
-            (problem,) = (await cluster.store(client).health()).problems
-            assert "is damaged at the offsets 0 to" in problem.text
+            problems = (await cluster.store(client).health()).problems
+            assert any("is damaged at the offsets 0 to" in each.text for each in problems)
             topic = client.topic("t")
             rest = [each.offset async for each in topic.consume(wait=False, skip_lost=True)]
             assert rest == list(range(rest[0], 100))

@@ -12,7 +12,7 @@ from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import probe
 from quorate.errors import QuorateError, UnsupportedByEngine
 from quorate.runtime.transport.tls import TlsConfig
-from quorate.store.health import STORE, ClusterHealth
+from quorate.store.health import STORE, ClusterHealth, NodeHealth
 
 POLL_SECONDS: Final = 0.5
 """A node that still lacks after this time what the leader had committed before is behind."""
@@ -44,14 +44,7 @@ def describe_data(health: ClusterHealth) -> Iterator[str]:
     yield from (f"note: {note}" for note in health.notes)
     has_files = any(each.name == "files" and each.total for each in health.services)
     for node in health.nodes:
-        for disk in node.disks:
-            if disk.fault:
-                yield f"{node.name}: the disk {disk.use} ({disk.path}) is unusable: {disk.fault}"
-        if node.drained:
-            yield f"{node.name} is drained, and can be removed"
-        elif node.draining:
-            held = ", ".join(f"{count} of {name}" for name, count in node.holds.items())
-            yield f"{node.name} is draining, and still has copies: {held}"
+        yield from _describe_node(node)
     if has_files or any(node.last_scrub_ms for node in health.nodes):
         scrubs = (f"{node.name} {_when(node.last_scrub_ms)}" for node in health.nodes if node.up)
         yield f"last scrub: {', '.join(scrubs)}"
@@ -59,6 +52,22 @@ def describe_data(health: ClusterHealth) -> Iterator[str]:
     tolerated = health.failures_tolerated
     more = "no node" if not tolerated else "1 node" if tolerated == 1 else f"{tolerated} nodes"
     yield f"{more} may fail now; copies: {health.copies}"
+
+
+def _describe_node(node: NodeHealth) -> Iterator[str]:
+    for disk in node.disks:
+        if disk.fault:
+            yield f"{node.name}: the disk {disk.use} ({disk.path}) is unusable: {disk.fault}"
+    if node.healed:
+        yield (
+            f"note: {node.name} has healed damage since its start ({node.healed} in all): "
+            "read its log, and check its disks"
+        )
+    if node.drained:
+        yield f"{node.name} is drained, and can be removed"
+    elif node.draining:
+        held = ", ".join(f"{count} of {name}" for name, count in node.holds.items())
+        yield f"{node.name} is draining, and still has copies: {held}"
 
 
 def _age(unix_ms: int) -> str:

@@ -68,6 +68,9 @@ def _disks(health: ClusterHealth) -> Iterator[Finding]:
             if disk.fault:
                 meaning = f"{disk.path} of {node.name} is unusable: {disk.fault}"
                 yield problem("disk", meaning, "free space on that disk, mount it, or replace it")
+        if node.healed:
+            meaning = f"{node.name} has healed damage since its start ({node.healed} in all)"
+            yield warning("disk", meaning, "read its log, and check its disks")
         if node.last_scrub_ms:
             days = int((time.time() - node.last_scrub_ms / 1000) // 86_400)
             meaning = f"the last scrub of {node.name} ended {days} days ago"

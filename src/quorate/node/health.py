@@ -186,12 +186,6 @@ class Health:
                 yield Problem(found.name, name, unavailable=False, text=text)
 
     def _notes(self, findings: Findings, may_see: Callable[[str, str], bool]) -> Iterator[str]:
-        for node, report in sorted(findings.reports.items()):
-            if report.healed:
-                yield (
-                    f"{self._name(node)} has healed damage since its start ({report.healed} in "
-                    "all): read its log, and check its disks"
-                )
         for found in findings.services:
             for member in self._host.store.raft.configuration.members:
                 status = found.statuses.get(member.id)

@@ -50,12 +50,17 @@ def write_json(files: Files, path: str, content: object, *, copied: bool = True)
         _replace(files, each, stored)
 
 
-def repair_json(files: Files, path: str) -> bool:
-    """Make a file and its copy equal. Return whether one was damaged. Raises OSError."""
+def repair_json(files: Files, path: str, *, converts: bool = True) -> bool:
+    """Make a file and its copy equal. Return whether one was damaged. Raises OSError.
+
+    An intact file of an earlier release gets its checksum only if it `converts`.
+    """
     if not files.exists(path):
         return False
     found = {each: _read(files, each) for each in (path, path + COPY)}
     own, copy = (_text_in(each, path) for each in found.values())
+    if own and not converts:
+        del found[path]
     if text := own or copy:
         for each, stored in found.items():
             if stored != _with_checksum(text, path):

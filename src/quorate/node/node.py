@@ -415,6 +415,12 @@ class Node:
         )
         self._snapshots.history_bytes = lambda: self._machine.history.history_bytes
         group.snapshots = self._snapshots
+        self._connect_parts(groups, () if recovered is None else recovered.entries)
+        self._start_work(log_damage)
+
+    def _connect_parts(self, logs: dict[int, RecoveredGroup], entries: Sequence[Entry]) -> None:
+        """Create all that stands on the store's group. `entries` are those of its log."""
+        group, raft = self._group, self._group.raft
         self._known_peers = KnownPeers(self._identity.node_id, self._identity.contacts)
         self._known_peers.update(raft.configuration.members, raft.core.configuration_index)
         others = self._known_peers.addresses.keys() - {self._identity.node_id}
@@ -432,12 +438,14 @@ class Node:
         group.on_applied = self._applied
         group.on_configuration = self._configuration_changed
         group.on_fatal = self._fail
-        self._open_services(groups, () if recovered is None else recovered.entries)
+        self._open_services(logs, entries)
         self._inbox = self._open_inbox()
         self.on_assembled(group, self._machine)
         self._listener = self._create_listener()
-        self._links = self._part.links = self._connect_peers(outbox)
+        self._links = self._part.links = self._connect_peers(self._outbox)
         self._is_assembled = True
+
+    def _start_work(self, log_damage: str) -> None:
         self._reserve.open()
         self._spill.is_short = lambda: self._journal.is_short
         self._scope.spawn(self._reserve.run(), "reserve")

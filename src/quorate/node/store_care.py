@@ -31,20 +31,20 @@ class StoreCare:
         """Report and heal what the start has found."""
         self._log.start(log_damage)
         self._snapshots.remove_damaged()
-        self._repair_small_files()
+        self._repair_small_files(converts=False)
 
     async def scrub(self) -> None:
         """Verify all files, and start to heal the damaged ones."""
-        self._repair_small_files()
+        self._repair_small_files(converts=True)
         await self._log.scrub()
         await self._snapshots.scrub(paced)
 
-    def _repair_small_files(self) -> None:
+    def _repair_small_files(self, *, converts: bool) -> None:
         # On the event loop, as all their writes are. It writes only if something is wrong.
         host = self._host
         for name in SMALL_FILES:
             path = f"{host.directory}/{name}"
             with suppress(OSError):  # the next scrub tries it again
-                if repair_json(host.ports.files, path):
+                if repair_json(host.ports.files, path, converts=converts):
                     host.damage.found(STORE, "", name, f"{path} does not match its checksum")
                     host.damage.healed(STORE, "", name)
