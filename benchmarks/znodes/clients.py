@@ -66,6 +66,7 @@ class Wire(asyncio.Protocol):
         """Its id and password, as a handshake has them."""
         self.fired = asyncio.Event()
         self._buffer = b""
+        self._cause: Exception | None = None
         self._calls: deque[asyncio.Future[tuple[int, bytes]]] = deque()
         self._on_replies: Callable[[int], None] | None = None
 
@@ -86,13 +87,16 @@ class Wire(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
 
-    def connection_lost(self, _: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
+        self._cause = error  # it may also be one of this client
         for call in self._calls:
             if not call.done():
                 call.set_exception(self._closed())
 
     def _closed(self) -> ClosedByServerError:
-        return ClosedByServerError(self.address, "a session" if self.session else "a handshake")
+        error = ClosedByServerError(self.address, "a session" if self.session else "a handshake")
+        error.__cause__ = self._cause
+        return error
 
     def data_received(self, data: bytes) -> None:
         data, at, replies = self._buffer + data, 0, 0
