@@ -20,11 +20,12 @@ from tests.sql.test_replicas import sync
 from quorate import AsyncClient
 from quorate.errors import StatementFailed, Unavailable
 from quorate.simulation.cluster import SimulatedNode
+from quorate.simulation.local_disk import LocalDisk
 from quorate.sql.client.database import Database
 from quorate.sql.entry import ENTRY_FORMAT, Chunk, Entry, encode_entry
 from quorate.sql.plain_file import find_damage
 from quorate.sql.server.checked_copy import CopyDamaged, write_checked
-from quorate.sql.server.checksums import SEAL, SUMS
+from quorate.sql.server.checksums import SEAL, SUMS, add_checksums, connect
 from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
 from quorate.sql.server.replica import Replica, copy_with_spool
@@ -301,3 +302,32 @@ def test_a_damaged_spool_is_not_copied_to_another_node(tmp_path: Path) -> None:
         assert SPOOL in replica.verify_rest()
         with pytest.raises(CopyDamaged):
             write_checked(partial(copy_with_spool, path, index=3), path + "2", indexes=False)
+
+
+@pytest.mark.parametrize("first", [apsw.SQLITE_OPEN_READWRITE, apsw.SQLITE_OPEN_READONLY])
+def test_each_file_of_an_open_copy_is_under_checksums(tmp_path: Path, first: int) -> None:
+    path = str(tmp_path / "copy.db")
+    Replica(path, sync).close()
+    add_checksums(path, sync)
+    with closing(connect(path, first)) as reader:
+        assert not reader.table_exists("main", "t")
+        with closing(connect(path)) as writer:
+            writer.execute("CREATE TABLE t(x); INSERT INTO t VALUES (1)")
+            assert list(reader.execute("SELECT x FROM t")) == [(1,)]
+            assert reader.readonly("main") == (first == apsw.SQLITE_OPEN_READONLY)
+            names = {each.name for each in tmp_path.iterdir()}
+    assert names == {"copy.db", "copy.db-wal", "copy.db-sums", SEAL}
+
+
+def test_a_simulated_power_cut_keeps_the_log_of_a_copy_as_far_as_it_is_checkpointed() -> None:
+    disk = LocalDisk()
+    path = disk.directory("/copy.db")
+    Replica(path, sync).close()
+    add_checksums(path, sync)
+    file = connect(path)
+    file.pragma("synchronous", "normal")
+    file.execute("CREATE TABLE t(a); INSERT INTO t VALUES (zeroblob(50000))")
+    file.wal_checkpoint()
+    size = Path(f"{path}-wal").stat().st_size
+    disk.take_over(lambda: False)
+    assert Path(disk.directory("/copy.db-wal")).stat().st_size == size

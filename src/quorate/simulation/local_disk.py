@@ -12,6 +12,8 @@ from typing import Final
 
 import apsw
 
+from quorate.sql.server.checksums import open_file
+
 FAST: Final = "/dev/shm"  # noqa: S108  a directory in memory
 LOG: Final = "-wal"
 SHARED: Final = "-shm"
@@ -70,9 +72,9 @@ class LocalDisk:
         before, self._root = self._root, self._new_root()
         # A copy, since the dead process still has the files open, and closing them changes them.
         shutil.copytree(before, self._root, dirs_exist_ok=True, ignore=_shared)
-        for index in Path(before).rglob(f"*{SHARED}"):
-            name = str(index).removeprefix(before).removesuffix(SHARED) + LOG
-            self._synced[name] = max(self._synced.get(name, 0), _checkpointed_bytes(index))
+        for log in Path(before).rglob(f"*{LOG}"):
+            name, durable = str(log).removeprefix(before), _durable_bytes(str(log)[: -len(LOG)])
+            self._synced[name] = max(self._synced.get(name, 0), durable)
         _close_below(before)
         shutil.rmtree(before)
         for log in sorted(Path(self._root).rglob(f"*{LOG}")):
@@ -99,9 +101,12 @@ def _close_below(root: str) -> None:
             connection.close(True)  # noqa: FBT003  apsw's name for it is "force"
 
 
-def _checkpointed_bytes(index: Path) -> int:
-    """Return how much of its log SQLite has copied to the file. It syncs the log before that."""
-    header = index.read_bytes()[: INDEX_HEADER.size]
+def _durable_bytes(path: str) -> int:
+    """Return how much of a file's log SQLite has synced. It does that before each checkpoint."""
+    if (file := open_file(path)) is not None and file.log is not None:
+        return file.log.synced_bytes
+    index = Path(path + SHARED)  # only a file without checksums has it
+    header = index.read_bytes()[: INDEX_HEADER.size] if index.exists() else b""
     if len(header) < INDEX_HEADER.size:
         return 0
     page_bytes, frames = INDEX_HEADER.unpack(header)

@@ -2,6 +2,7 @@
 
 The checksums of the file's pages are in a file beside it, so the copy stays a plain SQLite file.
 Those of SQLite's own log are in memory: SQLite verifies that log when it opens it, and never again.
+The index of that log can have no checksums, so it is kept off the disk: there is no file `-shm`.
 
 Invariant: a page and its checksum can only disagree while SQLite's log still has the page. Only a
 checkpoint writes to the file, and SQLite keeps the log until it has synced the file, which syncs
@@ -43,6 +44,8 @@ _MAGIC: Final = b"QSUMS\0\0\1"
 _SUM_BYTES: Final = 4
 _FILE_HEADER_BYTES: Final = 100
 _LOG: Final = "-wal"
+_ONE_PROCESS: Final = "unix-excl"
+"""This VFS of SQLite keeps the index of a log in the heap, for all connections of the process."""
 _LOG_HEADER_BYTES: Final = 32
 _FRAME_HEADER_BYTES: Final = 24
 _PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))
@@ -223,6 +226,8 @@ class _CheckedLog(_Checked):
         self._page_bytes = file.page_bytes
         self._frame_bytes = _FRAME_HEADER_BYTES + file.page_bytes
         self._is_listed = False
+        self.synced_bytes = 0
+        """How much of it SQLite has made durable."""
         self._header = -1, b""
         """A new frame and its header, which is written with the page that follows it."""
 
@@ -259,6 +264,7 @@ class _CheckedLog(_Checked):
 
     def sync(self) -> None:
         os.fsync(self.descriptor)
+        self.synced_bytes = _LOG_HEADER_BYTES + len(self.sums) * self._frame_bytes
         if not self._is_listed:
             _sync(str(Path(self.path).parent))
             self._is_listed = True
@@ -299,7 +305,7 @@ class _Handle(apsw.VFSFile):
     def __init__(
         self, name: Any, flags: list[int], share: Callable[[], CheckedFile | _CheckedLog]
     ) -> None:
-        super().__init__("", name, flags)
+        super().__init__(_ONE_PROCESS, name, flags)
         self._shared: CheckedFile | _CheckedLog | None = None
         try:
             self._shared = shared = share()
@@ -331,6 +337,12 @@ class _Handle(apsw.VFSFile):
 
 
 class _ReadOnlyHandle(_Handle):
+    def __init__(self, name: Any, flags: list[int], share: Callable[[], CheckedFile]) -> None:
+        # If a file is first opened for reading alone, SQLite puts the index of its log on the disk.
+        writable = flags[0] & ~apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_READWRITE
+        super().__init__(name, [writable, 0], share)
+        flags[1] = flags[0]
+
     def xLock(self, level: int) -> None:  # noqa: N802  APSW's
         # SQLite tries this when it closes a file, and ignores the error, which APSW would raise.
         if level > apsw.SQLITE_LOCK_SHARED:
