@@ -25,10 +25,17 @@ from quorate.sql.client.database import Database
 from quorate.sql.entry import ENTRY_FORMAT, Chunk, Entry, encode_entry
 from quorate.sql.plain_file import find_damage
 from quorate.sql.server.checked_copy import CopyDamaged, write_checked
-from quorate.sql.server.checksums import SEAL, SUMS, add_checksums, connect
+from quorate.sql.server.checksums import (
+    SEAL,
+    SUMS,
+    add_checksums,
+    connect,
+    has_checksums,
+    lacks_checksums,
+)
 from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
-from quorate.sql.server.replica import Replica, copy_with_spool
+from quorate.sql.server.replica import Replica, copy_with_spool, file_in, read_parts, write_copy
 from quorate.sql.server.spool import SPOOL
 
 
@@ -331,3 +338,61 @@ def test_a_simulated_power_cut_keeps_the_log_of_a_copy_as_far_as_it_is_checkpoin
     size = Path(f"{path}-wal").stat().st_size
     disk.take_over(lambda: False)
     assert Path(disk.directory("/copy.db-wal")).stat().st_size == size
+
+
+@pytest.mark.parametrize(("lost", "restarts"), [(SUMS, False), (SUMS, True), (SEAL, False)])
+def test_a_copy_that_loses_a_file_of_its_checksums_serves_no_damage(
+    lost: str, *, restarts: bool
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await accounts(client)
+            await asyncio.sleep(30)
+            leader = (await holders(cluster, database))[0]
+            path = Path(copy_on(leader).path)
+            flip_value(path, Random())
+            path.with_name(path.name + SUMS if lost == SUMS else SEAL).unlink()
+            if restarts:
+                leader.kill()
+                leader.start()
+                await asyncio.sleep(1)
+            assert await rows_in(database) == ROWS
+            await assert_healed(cluster, client, leader)
+
+    Cluster().run(test)
+
+
+def test_the_only_copy_gets_new_checksums_when_the_operator_deletes_the_marker() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database, (node,) = await accounts(client), cluster.nodes
+            await asyncio.sleep(30)
+            Path(copy_on(node).path + SUMS).unlink()  # noqa: ASYNC240  in virtual time
+            node.kill()
+            node.start()
+            await asyncio.sleep(30)
+            assert any(SEAL in e.text for e in (await cluster.store(client).health()).problems)
+            (marker,) = Path(node.files.local.directory("")).rglob(SEAL)  # noqa: ASYNC240  the same
+            marker.unlink()
+            node.kill()
+            node.start()
+            assert await rows_in(database) == ROWS
+
+    Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("way", ["first checksums", "copy from the leader"])
+def test_no_crash_makes_a_file_look_as_if_it_had_lost_its_checksums(
+    tmp_path: Path, way: str
+) -> None:
+    old, crashes = file_in(str(tmp_path), 0), []
+
+    def crash(_: str) -> None:
+        crashes.append(lacks_checksums(str(max(tmp_path.glob("*.db")))))
+
+    Replica(old, sync).close()
+    add_checksums(old, crash)
+    if way == "copy from the leader":
+        write_copy(file_in(str(tmp_path), 1), read_parts(old), crash)
+    assert set(crashes) == {False}
+    assert has_checksums(str(max(tmp_path.glob("*.db"))))

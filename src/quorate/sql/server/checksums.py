@@ -36,7 +36,8 @@ SUMS: Final = "-sums"
 """The end of the name of the file with the checksums."""
 SEAL: Final = f"ffffffffffffffff.db{UNFINISHED}"
 """Checksums count only in a directory with this empty file. Earlier releases, which would write
-pages without checksums, take it for a leftover and delete it when they open the copy."""
+pages without checksums, take it for a leftover and delete it when they open the copy. It is created
+after the checksums, so a file beside it that has none has lost them."""
 PIECE_BYTES: Final = 1024 * 1024
 _HEADER: Final = struct.Struct("<8sI")
 """`_MAGIC` and the size of a page. Four bytes for each page follow."""
@@ -398,6 +399,11 @@ def has_checksums(path: str) -> bool:
     return is_kept or open_file(path) is not None
 
 
+def lacks_checksums(path: str) -> bool:
+    """Return whether a file has had checksums, and has lost them."""
+    return Path(path).with_name(SEAL).exists() and not has_checksums(path)
+
+
 def open_file(path: str) -> CheckedFile | None:
     """Return the checked file at a path, if anybody has it open."""
     file = _files.get(os.path.realpath(path))
@@ -438,16 +444,24 @@ def _share_log(path: str) -> _CheckedLog:
 
 def add_checksums(path: str, sync: Callable[[str], None]) -> None:
     """Give checksums to a closed SQLite file, unless it has them. Raises OSError."""
-    if has_checksums(path):
-        return
-    seal(path)
+    if not has_checksums(path):
+        write_checksums(path, path, sync)
+        seal(path, sync)
+
+
+def write_checksums(source: str, path: str, sync: Callable[[str], None]) -> None:
+    """Write the checksums of the file `source` durably, for the name `path`. Raises OSError."""
+    if not Path(path).with_name(SEAL).exists():
+        for stale in Path(path).parent.glob(f"*{SUMS}"):
+            stale.unlink()
     sums = array("I")
-    with Path(path).open("rb", buffering=PIECE_BYTES) as file:
+    with Path(source).open("rb", buffering=PIECE_BYTES) as file:
         size = _page_bytes_of(file.read(_FILE_HEADER_BYTES))
         file.seek(0)
         while page := file.read(size):
             sums.append(extend(len(sums), page.ljust(size, b"\0")))
     _write_sums(path, _encoded(size, sums), sync)
+    sync(str(Path(path).parent))
 
 
 def _write_sums(path: str, content: bytes, sync: Callable[[str], None]) -> None:
@@ -469,13 +483,12 @@ def _sync(path: str) -> None:
         os.fsync(descriptor)
 
 
-def seal(path: str) -> None:
-    """Let checksums count in the directory of a file. Those that did not are deleted."""
+def seal(path: str, sync: Callable[[str], None]) -> None:
+    """Let checksums count in the directory of a file. Raises OSError."""
     mark = Path(path).with_name(SEAL)
     if not mark.exists():
-        for stale in mark.parent.glob(f"*{SUMS}"):
-            stale.unlink()
         private_file(str(mark))
+        sync(str(mark.parent))
 
 
 def _page_bytes_of(header: bytes) -> int:

@@ -9,7 +9,7 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -31,7 +31,15 @@ from quorate.sql.entry import Check
 from quorate.sql.requests import CHECKS, VOTES
 from quorate.sql.server import comparison
 from quorate.sql.server.checked_copy import CopyDamaged
-from quorate.sql.server.checksums import SUMS, add_checksums, has_checksums, share
+from quorate.sql.server.checksums import (
+    SEAL,
+    SUMS,
+    add_checksums,
+    has_checksums,
+    lacks_checksums,
+    seal,
+    share,
+)
 from quorate.sql.server.kept_copies import keep, kept_path
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.replica import (
@@ -43,6 +51,7 @@ from quorate.sql.server.replica import (
     read_parts,
     remove,
     write_base,
+    write_copy,
     write_parts,
 )
 from quorate.sql.server.service import DatabaseService, disputed
@@ -311,9 +320,8 @@ class DatabaseReplica:
         await host.bulk.run(_write_file, path, base, parts, sync)
         file = await host.bulk.run(self._file_at, path)
         await host.bulk.run(file.close)
-        await host.bulk.run(self._add_checksums, path)
         self._sleep()
-        self._file, self._missed = file, []
+        self._file, self._missed, self._has_checksums = file, [], True
         self.start(self._log, self._on_broken)
 
     def close(self) -> None:
@@ -343,6 +351,9 @@ class DatabaseReplica:
         host, last = self._host, self._file
         if not Path(last.path).exists():
             raise StorageFailed(f"{last.path} is gone")
+        if self._has_checksums:
+            seal(last.path, host.ports.local.sync)  # in case the marker alone was lost
+            _require_checksums(last.path)
         with ExitStack() as undo:
             file = undo.enter_context(closing(self._file_at(last.path)))
             if (file.index, file.base) != (last.index, last.base):
@@ -480,6 +491,7 @@ class DatabaseReplica:
         path = newest_file(self._local) or self._first_file(is_founder=bool(founders))
         for unused in (SEED, SEED + UNFINISHED):
             remove(f"{self._local}/{unused}")
+        _require_checksums(path)
         file = self._file_at(path)
         file.close()
         if file.index < file.base.reached:
@@ -497,14 +509,27 @@ class DatabaseReplica:
 
     def _first_file(self, *, is_founder: bool) -> str:
         path, seed = file_in(self._local, 0), Path(self._local, SEED)
+        sync = self._host.ports.local.sync
         if is_founder and seed.exists():
-            with suppress(FileNotFoundError):
-                Path(f"{seed}{SUMS}").replace(path + SUMS)
+            if has_checksums(str(seed)):
+                # The seed keeps its own, for a start after a crash.
+                write_parts(path + SUMS, read_parts(f"{seed}{SUMS}"), sync)
             seed.replace(path)
-            self._host.ports.local.sync(self._local)
+            sync(self._local)
+        elif (marker := seed.with_name(SEAL)).exists():
+            marker.unlink()  # it is that of an unused seed
+            sync(self._local)
         return path
+
+
+def _require_checksums(path: str) -> None:
+    if lacks_checksums(path):
+        raise StorageFailed(
+            f"{path}{SUMS} is gone, so the pages can't be verified: if there is no other copy, "
+            f"restore a backup, or delete {SEAL} beside it and restart the node to trust them"
+        )
 
 
 def _write_file(path: str, base: Base, parts: Iterable[bytes], sync: Sync) -> None:
     write_base(path, base, sync)
-    write_parts(path, parts, sync)
+    write_copy(path, parts, sync)

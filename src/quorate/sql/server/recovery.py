@@ -31,7 +31,7 @@ from quorate.protocol.raft import Entry, EntryKind
 from quorate.protocol.raft.membership import decode_configuration
 from quorate.runtime.private_files import make_private_directory
 from quorate.sql.plain_file import find_damage
-from quorate.sql.server.checksums import SUMS, has_checksums, seal
+from quorate.sql.server.checksums import SUMS, has_checksums, lacks_checksums, seal
 from quorate.sql.server.replica import (
     BASE,
     NAME_DIGITS,
@@ -146,6 +146,8 @@ def _copy_in(node: StoppedNode, directory: str, log_number: int) -> Iterator[Cop
 
 def _take(survivors: Survivors, copy: Copy, relative: str) -> bool:
     """Make a copy the node's own, with all entries of its log. Return False if it is damaged."""
+    if lacks_checksums(copy.path):
+        return False
     cluster, local = survivors.own.cluster_id, survivors.ports.local
     if not survivors.staging:
         with TemporaryDirectory(prefix="quorate-recover-") as scratch:
@@ -166,10 +168,11 @@ def _take(survivors: Survivors, copy: Copy, relative: str) -> bool:
 def _duplicate(copy: Copy, directory: Path, sync: Sync) -> str:
     """Return the path of a duplicate. SQLite would write beside the file, even to read it."""
     path = str(directory / Path(copy.path).name)
-    seal(path)
     for suffix in ("", "-wal", BASE, SPOOL, *[SUMS] * has_checksums(copy.path)):
         if Path(copy.path + suffix).exists():
             write_parts(path + suffix, read_parts(copy.path + suffix), sync)
+    if has_checksums(copy.path):
+        seal(path, sync)
     return path
 
 

@@ -40,7 +40,15 @@ from quorate.sql.entry import (
     decode_entry,
 )
 from quorate.sql.requests import SESSION_WINDOW
-from quorate.sql.server.checksums import SEAL, SUMS, CheckedFile, connect, open_file
+from quorate.sql.server.checksums import (
+    SEAL,
+    SUMS,
+    CheckedFile,
+    connect,
+    open_file,
+    seal,
+    write_checksums,
+)
 from quorate.sql.server.connection import LOG_BYTES_KEPT, create_own_tables
 from quorate.sql.server.effects import apply_effects
 from quorate.sql.server.functions import add_functions
@@ -604,8 +612,19 @@ def read_parts(path: str) -> Iterator[bytes]:
             yield part
 
 
-def write_parts(path: str, parts: Iterable[bytes], sync: Sync) -> None:
-    """Write a file durably. It gets its name when it is complete.
+def write_copy(path: str, parts: Iterable[bytes], sync: Sync) -> None:
+    """Write the file of a copy, which never exists without checksums. Raises as `write_parts`."""
+    write_parts(path, parts, sync, lambda unfinished: write_checksums(unfinished, path, sync))
+    try:
+        seal(path, sync)
+    except OSError as error:
+        raise explained(error, path) from error
+
+
+def write_parts(
+    path: str, parts: Iterable[bytes], sync: Sync, finish: Callable[[str], None] = lambda _: None
+) -> None:
+    """Write a file durably. It gets its name when it is complete, and `finish` has had it.
 
     Raises DiskFull and StorageFailed.
     """
@@ -614,6 +633,7 @@ def write_parts(path: str, parts: Iterable[bytes], sync: Sync) -> None:
         with Path(private_file(unfinished)).open("wb") as file:
             file.writelines(parts)
         sync(unfinished)
+        finish(unfinished)
         Path(unfinished).replace(path)
         sync(str(Path(path).parent))
     except OSError as error:
