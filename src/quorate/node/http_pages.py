@@ -12,6 +12,7 @@ from aiohttp import web
 
 from quorate.kv.requests import Status
 from quorate.node.http import LazyPages
+from quorate.runtime.http_site import HttpSite
 from quorate.runtime.prometheus import Metric, page_of
 
 PROMETHEUS: Final = "text/plain; version=0.0.4"
@@ -78,5 +79,5 @@ async def serve(
     runner = web.AppRunner(application, access_log=None)
     await runner.setup()
     for listener in listeners:
-        await web.SockSite(runner, listener, ssl_context=tls).start()
+        await HttpSite(runner, listener, tls).start()
     return runner

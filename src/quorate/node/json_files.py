@@ -7,13 +7,14 @@ is theirs, and is taken as it is.
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Final, TypeVar
 
 import msgspec
 from google_crc32c import value as checksum
 
 from quorate.errors import ConfigurationError
+from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.ports import Files
 
 COPY: Final = ".copy"
@@ -69,9 +70,13 @@ def repair_json(files: Files, path: str, *, converts: bool = True) -> bool:
 
 
 def _read(files: Files, path: str) -> bytes:
-    with suppress(OSError), closing(files.open(path)) as file:
-        return file.read(0, file.size())
-    return b""
+    try:
+        with closing(files.open(path)) as file:
+            return file.read(0, file.size())
+    except OSError as error:
+        if lacks_resources(error):
+            raise
+        return b""
 
 
 def _replace(files: Files, path: str, stored: bytes) -> None:

@@ -34,7 +34,7 @@ from google_crc32c import value as checksum
 from lmdb.verify import VerifyError, verify
 
 from quorate.errors import DiskFull, StorageFailed, TableDamaged
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk_errors import disk_errors, lacks_resources
 from quorate.runtime.ports import EVERYTHING, Gap, Table
 from quorate.runtime.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.real_files import RealFile, RealFiles
@@ -303,7 +303,7 @@ class LmdbTable(Table):
         try:
             problems = verify(str(path))  # type: ignore[no-untyped-call]  # it has no stub
         except (VerifyError, OSError, struct.error, RecursionError) as error:
-            problems = [str(error)]
+            problems = [] if lacks_resources(error) else [str(error)]
         if problems:
             raise self._damaged(problems[0])
 

@@ -20,6 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from quorate.runtime.acceptor import Acceptor
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 from quorate.runtime.tasks import TaskScope
 
@@ -37,7 +38,7 @@ KEEPALIVE_TRIES = 2
 
 
 class RealListening:
-    """A listening TCP or Unix socket."""
+    """A listening Unix socket."""
 
     def __init__(self, server: asyncio.Server, port: int) -> None:
         self._server = server
@@ -106,12 +107,16 @@ class RealNetwork:
         """Accept connections, each with a new protocol from the factory. Raises OSError.
 
         If the host name has several addresses, only the first is used, so that there is one port.
+        It is a port for peers too: see `Acceptor`.
         """
-        return await accept_on(await open_listener(host, port), factory, tls)
+        listener = await open_listener(host, port)
+        return Acceptor(
+            listener, factory, tls, handshake_seconds=TLS_HANDSHAKE_SECONDS, takes_peers=True
+        )
 
 
 class OpenedNetwork(RealNetwork):
-    """A network that listens on a socket that is already open.
+    """A network that listens for clients on a socket that is already open.
 
     Several processes may share such a socket. Each connection goes to one of them.
     """
@@ -127,7 +132,7 @@ class OpenedNetwork(RealNetwork):
         tls: ssl.SSLContext | None,
     ) -> Listening:
         """Accept connections, each with a new protocol from the factory. Raises OSError."""
-        return await accept_on(self._listener, factory, tls)
+        return Acceptor(self._listener, factory, tls, handshake_seconds=TLS_HANDSHAKE_SECONDS)
 
 
 async def open_listener(host: str, port: int) -> socket.socket:
@@ -145,27 +150,6 @@ async def open_listener(host: str, port: int) -> socket.socket:
         listener.close()
         raise
     return listener
-
-
-async def accept_on(
-    listener: socket.socket,
-    factory: Callable[[], asyncio.Protocol],
-    tls: ssl.SSLContext | None,
-) -> RealListening:
-    """Accept connections on a socket. Closing the result closes the socket. Raises OSError."""
-    try:
-        server = await asyncio.get_running_loop().create_server(
-            factory,
-            sock=listener,
-            backlog=BACKLOG,
-            ssl=tls,
-            ssl_handshake_timeout=None if tls is None else TLS_HANDSHAKE_SECONDS,
-        )
-    except BaseException:
-        listener.close()
-        raise
-    bound: int = listener.getsockname()[1]
-    return RealListening(server, bound)
 
 
 def _configure(one: socket.socket) -> None:

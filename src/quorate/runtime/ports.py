@@ -19,6 +19,8 @@ Done: TypeAlias = Callable[[Any, BaseException | None], None]
 
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 """The numbers of an `OSError` without space: the disk is full, or the user's quota is used up."""
+NO_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+"""Those without a free descriptor or memory. They pass, and say nothing about a disk or a file."""
 
 
 class File(Protocol):

@@ -24,7 +24,7 @@ from quorate.errors import DiskFull, StorageError, StorageFailed
 from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import PIECE_BYTES
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk_errors import disk_errors, raise_if_passing
 from quorate.runtime.ports import File, Files, Space, Table
 from quorate.store.types import prefix_end
 
@@ -342,9 +342,11 @@ class DiskChunks(ChunkStore):
     def _take_stock(self, names_in: Callable[[str], set[str]]) -> None:
         found: set[str] = set()
         for directory in self._directories:
-            # The chunks of a disk that fails just now are absent, like those of a failed one.
-            with suppress(OSError):
+            try:
                 found |= names_in(directory)
+            except OSError as error:
+                # The chunks of a disk that fails just now are absent, like those of a failed one.
+                raise_if_passing(error, directory)
         absent, used, count = set(), 0, 0
         for key, row in self._rows():
             used, count = used + row.size, count + 1

@@ -15,10 +15,13 @@ from quorate.files.requests import PIECE_BYTES
 from quorate.files.server.chunk_store import Claim
 from quorate.files.server.service import FileService, Place
 from quorate.hosting.scrub import paced
+from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.tasks import TaskScope, result_of
 
 PIECE_SECONDS: Final = 3.0
 """How long another node may take to send a piece, before it is asked again."""
+RESOURCES_SECONDS: Final = 0.25
+"""How long a verification waits if the process has no descriptor for it."""
 PIECE_TRIES: Final = 4
 CHUNK_SECONDS: Final = 10.0
 """How long to wait for a node that gets a chunk. It goes on, and can be asked again."""
@@ -82,6 +85,9 @@ class Copies:
         while True:
             reading = result_of(partial(self._read, place, offset))
             found, error = await (paced(reading) if slowly else reading)
+            if lacks_resources(error):
+                await asyncio.sleep(RESOURCES_SECONDS)
+                continue
             if error is not None or (found is not None and not are_right(*found)):
                 self._service.on_damage(place)
                 return False

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.files.server.chunk_store import has_space
+from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.ports import NO_SPACE, Background, Files, Ports, Space
 from quorate.store.health import FULL, DiskHealth
 
@@ -83,6 +84,8 @@ class Disk:
                 probed = await self._thread.run(self._probe)
             except OSError as error:
                 probed = ProbeResult(error.strerror or str(error))
+                if lacks_resources(error):  # that says nothing about the disk
+                    probed = self._last._replace(is_new=False)
             finally:
                 timer.cancel()
             self._note(probed)

@@ -54,6 +54,7 @@ from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode
+from quorate.runtime.disk_errors import OutOfResources
 from quorate.runtime.ports import Ports
 from quorate.runtime.tasks import ended
 from quorate.store.health import FULL, DiskHealth
@@ -330,7 +331,11 @@ class Files(Service):
             await self._disks_changed.wait()
             self._disk_changed()
             self._disks_changed.clear()
-            await self._service.rescan()
+            try:
+                await self._service.rescan()
+            except OutOfResources:
+                self._disks_changed.set()  # for the next run
+                raise
             self._recheck()
 
     def _damaged(self, place: Place) -> None:

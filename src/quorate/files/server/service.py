@@ -30,6 +30,7 @@ from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
+from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.ports import Background
 
 DAMAGED: Final = Refusal(
@@ -283,7 +284,8 @@ class FileService:
 
     def _read(self, request: ReadChunk, tell: Tell) -> None:
         def done(found: tuple[bytes, bytes] | None, error: BaseException | None) -> None:
-            if error is not None or (request.verify and found and not are_right(*found)):
+            has_failed = error is not None and not lacks_resources(error)
+            if has_failed or (request.verify and found and not are_right(*found)):
                 self.on_damage((request.file, request.chunk))
             if error is not None:
                 _answer(request.id, tell, error)
@@ -298,7 +300,7 @@ class FileService:
 def _answer(request: int, tell: Tell, error: BaseException | None, copies: int = 0) -> None:
     if error is None:
         tell(ChunkWritten(request, copies))
-    elif isinstance(error, TableDamaged):  # it passes, so writers try again
+    elif isinstance(error, TableDamaged) or lacks_resources(error):  # it passes: try again
         tell(Failed(request, Refusal(RefusalCode.UNAVAILABLE, str(error))))
     elif isinstance(error, QuorateError):
         tell(Failed(request, refusal_of(error)))

@@ -30,13 +30,13 @@ from quorate.gateways.kafka.transaction_requests import TransactionApi
 from quorate.gateways.kafka.transaction_sweeper import TransactionSweeper
 from quorate.gateways.kafka.transactions import Transactions
 from quorate.gateways.user_clients import UserClients
+from quorate.runtime.acceptor import Acceptor
 from quorate.runtime.tasks import TaskScope
 from quorate.runtime.throttled_log import ThrottledLog
 
 CONNECTIONS_MAX: Final = 10_000
 BUFFER_BYTES: Final = 512 * 1024
 """A socket is not read while twice as much waits."""
-HANDSHAKE_SECONDS: Final = 30.0
 REPLAY_SECONDS: Final = 10.0
 SWEEP_SECONDS: Final = 0.5
 
@@ -58,22 +58,13 @@ class KafkaGateway:
         self._logins = Logins(users)
         self._in_flight = InFlight()
         self._handlers = self._topic_handlers() | self._coordinator_handlers()
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Acceptor] = []
         self._connections: dict[Connection, None] = {}
         self._numbers = count()
 
     async def start(self, listeners: Sequence[socket.socket], tls: ssl.SSLContext | None) -> None:
         """Accept clients."""
-        for listener in listeners:
-            server = await asyncio.start_server(
-                self._accept,
-                sock=listener,
-                limit=BUFFER_BYTES,
-                backlog=socket.SOMAXCONN,
-                ssl=tls,
-                ssl_handshake_timeout=HANDSHAKE_SECONDS if tls else None,
-            )
-            self._servers.append(server)
+        self._servers = [Acceptor(each, self._new_protocol, tls) for each in listeners]
         self._scope.spawn(self._sweep(), "the sweeper of Kafka's gateway")
 
     async def close(self) -> None:
@@ -82,6 +73,9 @@ class KafkaGateway:
             server.close()
         self._groups.close()
         await self._scope.close()
+
+    def _new_protocol(self) -> asyncio.Protocol:
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(BUFFER_BYTES), self._accept)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         has_room = len(self._connections) < CONNECTIONS_MAX

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import resource
 import struct
 from collections import deque
 from collections.abc import Sequence
@@ -97,10 +96,8 @@ class Connection(asyncio.Protocol):
         self.peer = f"{host}:{port}"
         self.identities = (("ip", host.removeprefix("::ffff:")),)
         self._frontend.add(self)
-        # The node stops if it can't open its log.
-        limit = min(CONNECTIONS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
-        if len(self._frontend.connections) > limit > 0:
-            self._drop(f"this node has {limit} already, the most that it takes")
+        if len(self._frontend.connections) > CONNECTIONS_MAX:
+            self._drop(f"this node has {CONNECTIONS_MAX} already, the most that it takes")
 
     def data_received(self, data: bytes) -> None:
         """Begin the requests that are complete."""

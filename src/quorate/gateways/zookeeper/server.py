@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import ssl
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
 
 from quorate.gateways.user_clients import UserClients
 from quorate.gateways.zookeeper.connection import Connection
 from quorate.gateways.zookeeper.frontend import Frontend
-
-HANDSHAKE_SECONDS: Final = 30.0
+from quorate.runtime.acceptor import Acceptor
 
 
 class ZooKeeperGateway:
     """The listening sockets of one node's gateway."""
 
-    def __init__(self, frontend: Frontend, servers: Sequence[asyncio.Server]) -> None:
+    def __init__(self, frontend: Frontend, servers: Sequence[Acceptor]) -> None:
         self._frontend = frontend
         self._servers = servers
 
@@ -34,15 +31,6 @@ async def serve(
     listeners: Sequence[socket.socket], users: UserClients, tls: ssl.SSLContext | None
 ) -> ZooKeeperGateway:
     """Answer ZooKeeper's clients. They have the rights of the ACLs, not those of a user."""
-    frontend, loop = Frontend(users.node), asyncio.get_running_loop()
-    servers = []
-    for listener in listeners:
-        server = await loop.create_server(
-            partial(Connection, frontend),
-            sock=listener,
-            backlog=socket.SOMAXCONN,
-            ssl=tls,
-            ssl_handshake_timeout=HANDSHAKE_SECONDS if tls else None,
-        )
-        servers.append(server)
-    return ZooKeeperGateway(frontend, servers)
+    frontend = Frontend(users.node)
+    connect = partial(Connection, frontend)
+    return ZooKeeperGateway(frontend, [Acceptor(each, connect, tls) for each in listeners])

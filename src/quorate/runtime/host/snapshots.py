@@ -27,6 +27,7 @@ from quorate.protocol.raft.step import (
     SnapshotTaken,
     StoreChunk,
 )
+from quorate.runtime.disk_errors import OutOfResources, lacks_resources
 from quorate.runtime.host.journal import Journal
 from quorate.runtime.host.raft_group import NANOSECONDS, RaftGroup
 from quorate.runtime.ports import Background
@@ -120,7 +121,10 @@ class GroupSnapshots:
 
     async def scrub(self, paced: Callable[[Awaitable[Any]], Awaitable[Any]]) -> None:
         """Verify all snapshots. `paced` awaits the reading of each chunk."""
-        known = await self._background.run(self._store.intact)
+        try:
+            known = await self._background.run(self._store.intact)
+        except OutOfResources:
+            return  # the next scrub does it
         current = self._group.raft.core.snapshot
         own = [_meta(self._group.number, current)] if current else []
         for meta in dict.fromkeys((*own, *known)):
@@ -163,7 +167,7 @@ class GroupSnapshots:
 
     def _note_unreadable(self, meta: SnapshotMeta, error: Exception) -> None:
         # Older ones are deleted all the time.
-        if identity_of(meta) == self._group.raft.core.snapshot:
+        if identity_of(meta) == self._group.raft.core.snapshot and not lacks_resources(error):
             self.replace_damaged(f"the snapshot at entry {meta.index} can't be read: {error}")
 
     def _begin_snapshot(self) -> None:

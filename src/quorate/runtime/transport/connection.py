@@ -271,6 +271,11 @@ class Connection(asyncio.Protocol):
         return join_address(str(found[0]), int(found[1])) if isinstance(found, tuple) else "?"
 
     @property
+    def socket(self) -> object:
+        """The transport's socket, or None if it has none."""
+        return None if self._transport is None else self._transport.get_extra_info("socket")
+
+    @property
     def within_process(self) -> bool:
         """Whether the other end is in this process."""
         return self._transport is not None and bool(self._transport.get_extra_info(OWN_PROCESS))

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.errors import ConnectionLost, FrameInvalid, TransportError
+from quorate.runtime.connection_budget import is_guest, welcome_peer
 from quorate.runtime.ports import Listening, Network
 from quorate.runtime.transport.connection import (
     HEADER_SIZE,
@@ -164,6 +165,7 @@ class _ServerHandshake:
         events = book.events
         connection.on_lost = events.on_lost
         if hello.role is not Role.CLIENT:
+            welcome_peer(connection.socket)
             deliver = events.on_peer_frames if hello.role is Role.PEER else events.on_bulk_frames
             node_id = hello.node_id
             connection.on_frames = lambda _, frames: deliver(node_id, frames)
@@ -182,5 +184,11 @@ class _ServerHandshake:
                 RefusalCode.BUSY,
                 f"this node has {self._connections.maximum} connections, which is its limit: use "
                 "another node, or raise the limit",
+            )
+        if hello.role is Role.CLIENT and is_guest(connection.socket):
+            return Refusal(
+                RefusalCode.BUSY,
+                "this node has as many connections as its limit of open files allows: use another "
+                "node, or raise the limit (ulimit -n)",
             )
         return self._connections.events.welcome(hello, connection)

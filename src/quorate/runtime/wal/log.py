@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from quorate.errors import DiskFull, LogDamaged, StorageFailed
 from quorate.protocol.raft.messages import Entry
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk_errors import OutOfResources, disk_errors, raise_if_passing
 from quorate.runtime.ports import NO_SPACE, File, Files
 from quorate.runtime.wal import batches, records
 from quorate.runtime.wal.batches import GroupWrite
@@ -371,6 +371,8 @@ class Wal:
         sequence = self._current.sequence + 1
         try:
             return self._prepare(lambda: self._spares.take(sequence, size))
+        except OutOfResources:
+            raise  # the reserve would need a descriptor too
         except DiskFull:
             if not self._may_spend(writes, self._current.size - size):
                 raise
@@ -386,6 +388,7 @@ class Wal:
         try:
             return step()
         except OSError as error:
+            raise_if_passing(error, self._directory)
             if error.errno in NO_SPACE:
                 raise _storage_error(error, self._directory) from error
             raise self._failed(error) from error

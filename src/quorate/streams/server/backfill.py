@@ -119,7 +119,7 @@ class Backfill:
                 await (self._read_again() if is_alone else self._repair())
 
     async def _read_again(self) -> None:
-        """Try each damaged segment once more: a read also fails for want of descriptors."""
+        """Try each damaged segment once more: the error of a disk may pass."""
         for partition, segment in self._storage.damaged():
             if segment.number not in self.lost:
                 self.lost.add(segment.number)

@@ -2,7 +2,8 @@
 
 `NUMBER.log` has batches, as readers get them. `NUMBER.index` has an entry for each block of
 batches, with its checksum. The `Segment` has the checksum of the index. What lies in the files
-beyond its sizes does not count, and is overwritten. All methods block.
+beyond its sizes does not count, and is overwritten. All methods block, and may raise
+OutOfResources.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import msgspec
 
 from quorate.codecs.kafka.batches import place_of
 from quorate.errors import FileDamaged
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk_errors import disk_errors, raise_if_passing
 from quorate.runtime.ports import Files
 
 BLOCK_BYTES: Final = 64 * 1024
@@ -143,6 +144,7 @@ class SegmentFiles:
                     parts.append(data)
                     reached = block.end
         except OSError as error:
+            raise_if_passing(error, self._directory)
             raise self._damage(segment, error) from error
         return b"".join(parts), segment.end
 
@@ -154,6 +156,7 @@ class SegmentFiles:
                     return offset
                 offset = block.end
         except OSError as error:
+            raise_if_passing(error, self._directory)
             raise self._damage(segment, error) from error
         return segment.end
 

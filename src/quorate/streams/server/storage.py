@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.errors import FileDamaged, SnapshotDamaged, StorageError, StorageFailed
 from quorate.hosting.groups.replica import Base
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk_errors import OutOfResources, disk_errors
 from quorate.runtime.ports import Ports
 from quorate.streams.server.partition_log import PartitionLog
 from quorate.streams.server.segments import Segment, SegmentFiles
@@ -22,6 +22,8 @@ from quorate.streams.topics import Partition
 
 SEGMENT_SHARE_OF_LOG: Final = 16
 """A segment is not closed before it has this share of a segment of the log."""
+RESOURCES_SECONDS: Final = 0.25
+"""How long a read waits if the process has no descriptor for it."""
 
 Result = TypeVar("Result")
 
@@ -220,6 +222,8 @@ class ShardStorage(SegmentReader):
         async with self.lock:
             try:
                 found = await self._reader.run(read_state, self._files, self._directory)
+            except OutOfResources:
+                return ""
             except StorageError as error:
                 return str(error)
         return "" if found is not None else f"{self._directory} has lost its file `state`"
@@ -244,7 +248,7 @@ class ShardStorage(SegmentReader):
     async def read(
         self, partition: Partition, offset: int, max_bytes: int
     ) -> tuple[bytes, int] | None:
-        """Return blocks, or None if the segment is gone. Raises FileDamaged."""
+        """Return blocks, or None if the caller must look again. Raises FileDamaged."""
         return await self._use(partition, offset, self.segments.read, max_bytes)
 
     async def skip_older(self, partition: Partition, offset: int, time: int) -> int:
@@ -267,6 +271,9 @@ class ShardStorage(SegmentReader):
         assert segment is not None
         try:
             return await self._reader.run(function, segment, offset, argument)
+        except OutOfResources:
+            await asyncio.sleep(RESOURCES_SECONDS)
+            return None
         except FileDamaged:
             now = log.segment_of(offset) if self.shard.logs.get(partition) is log else None
             if now is None or now.number != segment.number:

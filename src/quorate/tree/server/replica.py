@@ -9,6 +9,7 @@ from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
+from quorate.runtime.disk_errors import OutOfResources
 from quorate.tree.commands import decode_entry
 from quorate.tree.listener import Listener
 from quorate.tree.machine import Outcome, TreeMachine
@@ -77,6 +78,8 @@ class TreeReplica:
         try:
             while await paced(self._host.bulk.run(next, chunks, None)) is not None:
                 pass
+        except OutOfResources:
+            pass  # the next scrub does it
         except StorageError:
             return f"the file of the znodes in {self._directory} is damaged"
         return ""
