@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import errno
 import logging
 from contextlib import closing, suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ from quorate import AsyncClient, ReadConsistency
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import MembershipRefused, QuorateError
 from quorate.hosting.groups.catalogue import Plan
+from quorate.hosting.groups.group_set import PAUSE_SECONDS_MAX
 from quorate.hosting.groups.snapshots import ReplicaSnapshots
 from quorate.protocol.raft.membership import AddLearner, Member
 from quorate.simulation.cluster import SimulatedNode
@@ -27,6 +29,7 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import WorkloadContext
 from quorate.simulation.world import World
 from quorate.sql.client.streams import read_parts
+from quorate.sql.server.group_replica import DatabaseReplica
 
 
 def files_of(node: SimulatedNode) -> list[Path]:
@@ -228,3 +231,35 @@ def test_no_write_is_lost_while_data_is_rearranged_under_faults(
     mix = dataclasses.replace(MIXES[name], workloads=(*MIXES[name].workloads, rearrange))
     for seed in seeds_of_run(count):
         assert not World(draw_plan(seed, nodes=5), mix).run().violations, f"seed {seed}"
+
+
+def test_a_node_whose_copies_keep_failing_waits_ever_longer_and_keeps_one_marker(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    open_file, attempts = DatabaseReplica._open_file, []
+
+    async def test(cluster: Cluster) -> None:
+        def fail(replica: DatabaseReplica, founders: bytes) -> object:
+            if replica._host.node_id != node_id:
+                return open_file(replica, founders)
+            attempts.append(replica)
+            raise OSError(errno.EIO, "the disk can't read")
+
+        async with cluster.client() as client:
+            await client.database("shop").execute("CREATE TABLE t(a)")
+            await cluster.replicated(client)
+            node = cluster.nodes[2]
+            node_id = cluster.id_of(node)
+            with monkeypatch.context() as patch:
+                patch.setattr(DatabaseReplica, "_open_file", fail)
+                node.kill()
+                node.start()
+                await asyncio.sleep(100)  # virtual time
+                assert 4 <= len(attempts) <= 10
+                assert sum(e.endswith(".copy") for e in node.files.list("/data/databases")) == 1
+                assert not any(each.exc_info for each in caplog.records)
+                assert (await cluster.store(client).health()).problems
+            await asyncio.sleep(PAUSE_SECONDS_MAX)
+            await cluster.replicated(client)
+
+    Cluster().run(test)

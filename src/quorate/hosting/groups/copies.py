@@ -7,6 +7,7 @@ the old copy must never be taken for those of the new one.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Final
 
 from quorate.runtime.ports import Files
@@ -67,6 +68,10 @@ class Copies:
         self._files.create(self._path(group, copy) + SUFFIX).close()
         self._files.sync_directory(self._directory)
         self._numbers[group] = copy
+        with suppress(OSError):  # only the highest marker counts
+            for found in filter(None, map(_NAME.fullmatch, self._files.list(self._directory))):
+                if found[3] and int(found[1]) == group and int(found[2] or 0) < copy:
+                    self._files.remove(f"{self._directory}/{found[0]}")
 
     def forget(self, group: int) -> list[str]:
         """Remove the markers of a deleted group. Return the directories of all its copies."""

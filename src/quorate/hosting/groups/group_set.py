@@ -39,6 +39,11 @@ REFRESH_SECONDS: Final = 2.0
 """How long a read of the store may take. Raft does not send one again that a link has lost."""
 ASK_EVERY: Final = 8
 """One that only may have been removed asks every so many times: elections need that long too."""
+PAUSE_SECONDS_MIN: Final = 1.0
+PAUSE_SECONDS_MAX: Final = 60.0
+"""If a copy fails that has replaced a failed one, the next has to wait, each time twice as long."""
+FORGIVE_SECONDS: Final = 600.0
+"""A copy that has lasted so long is replaced at once."""
 
 logger = logging.getLogger("quorate.groups")
 
@@ -70,6 +75,8 @@ class GroupSet(Generic[ReplicaT]):
         self._deleting: set[int] = set()
         self._doubts: dict[HostedGroup[ReplicaT], int] = {}
         """The copies in doubt, and for how many ticks."""
+        self._replaced: dict[int, tuple[float, float]] = {}
+        """For each group, when its last failed copy was deleted, and the pause since then."""
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         host.replay.follow(kind.name)
@@ -228,6 +235,8 @@ class GroupSet(Generic[ReplicaT]):
         except (DiskFull, OSError) as error:
             logger.warning("this node's copy of %s can't be deleted yet: %s", copy.title, error)
         else:
+            if _has_failed(copy):
+                self._lengthen_pause(group)
             self._delete(copy, [copy.directory])
 
     def on_disk_full(self) -> None:
@@ -248,6 +257,16 @@ class GroupSet(Generic[ReplicaT]):
         for copy in list(self.hosted.values()):
             await copy.end_tasks()
         self.log.close()
+
+    def _lengthen_pause(self, group: int) -> None:
+        now = asyncio.get_running_loop().time()
+        self._replaced = {g: e for g, e in self._replaced.items() if now < e[0] + FORGIVE_SECONDS}
+        _, pause = self._replaced.get(group, (now, 0.0))
+        self._replaced[group] = now, min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
+
+    def _pauses(self, group: int) -> bool:
+        replaced = self._replaced.get(group)
+        return replaced is not None and asyncio.get_running_loop().time() < sum(replaced)
 
     def _release_earlier_copies(self) -> None:
         """Let the log delete the entries of replaced copies. It forgets that at each start."""
@@ -346,6 +365,8 @@ class GroupSet(Generic[ReplicaT]):
         belongs = host.node_id in copy.place.nodes
         if copy.trouble and not copy.is_broken:
             return False  # it reports again once it is open
+        if belongs and _has_failed(copy) and self._pauses(group):
+            return True  # it stays, so that the health shows why it has failed
         if belongs and not copy.trouble and copy.replica.wants_replacement:
             # It may be needed for a majority while another node is down.
             others = [node for node in copy.place.nodes if node != host.node_id]
@@ -396,3 +417,7 @@ class GroupSet(Generic[ReplicaT]):
             self.received(node, message)
         elif node:
             self._host.post(node, message)
+
+
+def _has_failed(copy: HostedGroup[ReplicaT]) -> bool:
+    return copy.is_broken or (not copy.trouble and copy.replica.wants_replacement)

@@ -441,7 +441,8 @@ class HostedGroup(Generic[ReplicaT]):
 
     def _broken(self, error: BaseException) -> None:
         """Stop this copy. The other nodes go on without it."""
-        logger.error("this node's copy of %s stops: %s", self.title, error, exc_info=error)
+        bug = None if isinstance(error, QuorateError | OSError) else error
+        logger.error("this node's copy of %s stops: %s", self.title, error, exc_info=bug)
         self.close()
         self.trouble = f"this node's copy of {self.title} can't be used: {error}"
         self.is_broken = True
