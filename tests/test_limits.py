@@ -94,6 +94,9 @@ WRITTEN: Final = {
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "maps inside maps": [DEPTH_MAX],
     "a value of a database, or a row of a result": [ROW_BYTES_MAX],
+    "a value or a row that a statement computes or reads on its way, as with `group_concat`": [
+        connection.COMPUTED_BYTES_MAX
+    ],
     "columns of a table or a result": [tables.COLUMNS_MAX],
     "parameters of a statement": [statements.PARAMETERS_MAX],
     "a pattern of `REGEXP`": [patterns.PATTERN_MAX],

@@ -14,14 +14,14 @@ from tests.sql.test_replacing import holders
 from tests.sql.test_service import Client
 
 import quorate
-from quorate.errors import QuorateError, StatementFailed
+from quorate.errors import LimitExceeded, QuorateError, StatementFailed
 from quorate.runtime.real_ports import real_ports
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.database import Transaction
 from quorate.sql.local import open_local
-from quorate.sql.server import readers, write_queue, writer
+from quorate.sql.server import connection, readers, write_queue, writer
 from quorate.sql.server.service import DatabaseService
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -167,3 +167,47 @@ def test_a_follower_with_a_full_disk_sends_those_on_who_wait_for_changes() -> No
                 assert [each.after for each in changes] == [{"x": 1}]
 
     Cluster().run(test)
+
+
+MEGABYTE = "hex(zeroblob(500000))"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        f"(SELECT group_concat({MEGABYTE}) FROM n)",
+        f"(SELECT json_group_array({MEGABYTE}) FROM n)",
+        "randomblob(200000000)",
+        "zeroblob(200000000) || ''",
+        "printf('%200000000d', 1)",
+        f"replace(hex(zeroblob(100)), '0', {MEGABYTE})",
+    ],
+)
+def test_a_statement_that_computes_a_huge_value_fails_alone(
+    monkeypatch: pytest.MonkeyPatch, value: str
+) -> None:
+    monkeypatch.setattr(connection, "COMPUTED_BYTES_MAX", 2_000_000)
+    query = f"{NUMBERS.format(200)} SELECT length({value})"
+    with quorate.Client("memory:") as client:
+        shop = client.database("shop")
+        shop.execute("CREATE TABLE t(x)")
+        for run in (shop.execute, lambda text: list(shop.stream(text))):
+            with pytest.raises(LimitExceeded, match="2000000 bytes"):
+                run(query)
+        with pytest.raises(LimitExceeded):
+            shop.execute(f"INSERT INTO t VALUES (0); INSERT INTO t {query}")
+        shop.execute(f"INSERT INTO t SELECT length({MEGABYTE})")
+        assert list(shop.execute("SELECT x FROM t")) == [(1_000_000,)]
+
+
+def test_a_stored_value_above_that_limit_can_be_moved_and_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with quorate.Client("memory:") as client:
+        shop = client.database("shop")
+        shop.execute("CREATE TABLE t(x)")
+        shop.execute("INSERT INTO t VALUES (zeroblob(3000000))")
+        monkeypatch.setattr(connection, "COMPUTED_BYTES_MAX", 2_000_000)
+        shop.execute("ALTER TABLE t RENAME TO u")
+        shop.execute("DELETE FROM u WHERE length(x) > 2000000; INSERT INTO u VALUES (1)")
+        assert list(shop.execute("SELECT x FROM u")) == [(1,)]

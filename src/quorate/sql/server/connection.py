@@ -40,6 +40,9 @@ from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
 
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most that the results of one request may have."""
+COMPUTED_BYTES_MAX: Final = 128 * 1024 * 1024
+"""The most that a value or a row may have while a user's statement runs."""
+_SQLITE_BYTES_MAX: Final = 2**31 - 1
 PART_BYTES: Final = 4 * 1024 * 1024
 """In a connection's transaction, a result comes in parts of this size."""
 LOG_BYTES_KEPT: Final = 64 * 1024 * 1024
@@ -280,6 +283,7 @@ class UserConnection:
             self._rules.forget()
             self._running, self._total_before = "", sqlite.total_changes()
             try:
+                self._bound_values()
                 self._cursor.execute(text, parameters, can_cache=can_cache)
                 size += self._fetch(rows, room - size, in_parts=in_parts and self._is_readonly)
                 self._end_statement(failed=False)
@@ -295,6 +299,7 @@ class UserConnection:
 
     def _fetch(self, rows: list[Any], room: int, *, in_parts: bool) -> int:
         size, self._has_more = 0, False
+        self._bound_values()
         for row in self._cursor:
             row_size = _size_of(row)
             size += row_size
@@ -308,6 +313,10 @@ class UserConnection:
                 self._has_more = True
                 break
         return size
+
+    def _bound_values(self) -> None:
+        """Keep a user's statement from filling the node's memory with a value, until its end."""
+        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, COMPUTED_BYTES_MAX)
 
     def _drop_rows(self) -> None:
         self._has_more = False
@@ -511,9 +520,12 @@ class UserConnection:
             refusal = self._rules.refusal or str(error)
             return NeedsTurnError() if refusal == OUTDATED else InvalidRequest(refusal)
         if isinstance(error, apsw.InterruptError):
-            if self._is_slow:
-                return TooSlowError()
-            return stopped()
+            return TooSlowError() if self._is_slow else stopped()
+        if isinstance(error, apsw.TooBigError):
+            return LimitExceeded(
+                f"string or blob too big: the statement needs a value or a row of over "
+                f"{COMPUTED_BYTES_MAX} bytes: compute it in parts"
+            )
         if isinstance(error, UnicodeError):
             return StatementFailed(f"a text is not UTF-8: {error}")
         if isinstance(error, apsw.Error) and not isinstance(error, apsw.BindingsError):
@@ -600,6 +612,7 @@ class UserConnection:
                 raise NeedsTurnError
             self._allow_undo()
             self._rules.guards_schema = True
+            self._bound_values()
             return True
         if verdict.kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK) or (
             is_savepoint and not self.has_savepoints
@@ -613,6 +626,7 @@ class UserConnection:
         finally:
             self._rules.trusts = False
         self._allow_undo()
+        self._bound_values()
         return True
 
     def _allow_undo(self) -> None:
@@ -631,6 +645,8 @@ class UserConnection:
             self.capture.free_pages()
 
     def _end_statement(self, *, failed: bool) -> None:
+        # The node itself has to handle all that a loaded file has.
+        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, _SQLITE_BYTES_MAX)
         if self._can_undo:
             self._can_undo = False
             if self.sqlite.in_transaction:

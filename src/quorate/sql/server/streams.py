@@ -83,6 +83,7 @@ class StreamConnection(UserConnection):
         (parameters,) = statement.parameters
         self._take_counters(statement)
         self._adopt(statement.settings)
+        self._bound_values()
         text = statement.text
         try:
             text = self._visible.rewritten(text) if MENTION.search(text) else text
