@@ -91,12 +91,20 @@ def test_all_three_nodes_heal_each_other_of_different_damage(tmp_path: Path) -> 
     run(tmp_path, "abc", test)
 
 
-def test_a_table_that_is_gone_is_fetched_again(tmp_path: Path) -> None:
+def empty_files_of(directory: Path) -> None:
+    for path in directory.iterdir():
+        path.write_bytes(b"")
+
+
+@pytest.mark.parametrize("lose", [shutil.rmtree, empty_files_of])
+def test_a_table_that_is_gone_is_fetched_again(
+    tmp_path: Path, lose: Callable[[Path], None]
+) -> None:
     async def test(cluster: Cluster) -> None:
         node = cluster.nodes["a"]
         await until(lambda: any(e.snapshot[0] for e in node._wal._marks.checkpoint()))
         await cluster.stop("a")
-        shutil.rmtree(tmp_path / "a/maps")
+        lose(tmp_path / "a/maps")
         await cluster.start("a")
         await is_healed(cluster.nodes["a"])
         await cluster.stop("bc")

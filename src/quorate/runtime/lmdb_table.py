@@ -308,6 +308,11 @@ class LmdbTable(Table):
             raise self._damaged(problems[0])
 
     @property
+    def is_new(self) -> bool:
+        """Whether nothing was ever written to the file, which may have been empty or missing."""
+        return not self._fault and not self._opened.info()["last_txnid"]
+
+    @property
     def gaps(self) -> Sequence[Gap]:
         """The ranges of keys in which a salvage has lost entries."""
         return self._state.gaps

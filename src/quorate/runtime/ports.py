@@ -145,6 +145,11 @@ class Table(Protocol):
         return
 
     @property
+    def is_new(self) -> bool:
+        """Whether it is known that nothing was ever written to the table's present file."""
+        return False
+
+    @property
     def gaps(self) -> Sequence[Gap]:
         """The ranges of keys in which a salvage has lost entries."""
         return ()

@@ -87,6 +87,11 @@ class VirtualTable(Table):
         self._replace({}, (EVERYTHING,))
 
     @property
+    def is_new(self) -> bool:
+        """Whether the table has no file."""
+        return not self._size
+
+    @property
     def gaps(self) -> Sequence[Gap]:
         """The ranges of keys in which a salvage has lost entries."""
         return self._gaps

@@ -30,6 +30,7 @@ from quorate.hosting.status import ALL, ServiceStatus
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import View
+from quorate.runtime.ports import Table
 from quorate.runtime.storage import LoggedStorage
 from quorate.runtime.tasks import ended, outcome_of
 
@@ -196,14 +197,11 @@ class MapLifecycle:
     def _open_storage(self) -> LoggedStorage:
         host = self._host
         tuning: MapTuning = host.tuning.maps
-        has_moved = self._recovered is not None and self._recovered.snapshot[0] > 0
-        if has_moved and not host.ports.files.list(self._directory):
-            self._salvage()  # the log has let entries go for a table that is gone
         storage = LoggedStorage(
             GROUP,
             self._recovered,
             host.journal,
-            partial(host.open_table, self._directory),
+            self._open_table,
             host.ports.background("quorate-maps"),
             on_fatal=host.fail,
             recent_bytes=tuning.recent_bytes,
@@ -216,6 +214,15 @@ class MapLifecycle:
         storage.on_damage = partial(self._on_damage, storage)
         self._storage, self._recovered = storage, None
         return storage
+
+    def _open_table(self) -> Table:
+        table = self._host.open_table(self._directory)
+        if table.is_new and self._recovered is not None and self._recovered.snapshot[0] > 0:
+            # The log has let entries go for a table that is gone.
+            table.close()
+            self._salvage()
+            return self._host.open_table(self._directory)
+        return table
 
     def _post(self, storage: LoggedStorage, node: int, message: Message) -> None:
         if not storage.is_stopped:
