@@ -66,6 +66,8 @@ class Host:
     damage: DamageLog
     fail: Callable[[BaseException], None]
     """Stops the node."""
+    hanging_logs: dict[str, float]
+    """For each log whose disk does not answer, the seconds that its write has taken so far."""
 
     def post(self, node: int, message: Any) -> None:
         """Send a message to another node. It may get lost."""

@@ -22,6 +22,7 @@ from quorate.runtime.wal.recovery import WAY_OUT
 from quorate.runtime.wal.salvage import DAMAGED, finish_replacing, replace_log, salvage
 
 POLL_SECONDS: Final = 1.0
+HANGS_AFTER_SECONDS: Final = 5.0
 _ITEM: Final = "log"
 
 Groups: TypeAlias = dict[int, RecoveredGroup]
@@ -90,7 +91,7 @@ class LogCare:
         host, journal = self._host, self._journal
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            await journal.require_files()
+            await self._require_files()
             if journal.damage:
                 is_damaged = True
                 self._found(journal.damage)
@@ -101,6 +102,24 @@ class LogCare:
                 with suppress(OSError):
                     await host.bulk.run(host.ports.files.remove_tree, self._directory + DAMAGED)
                 host.damage.healed(self._service, "", _ITEM)
+
+    async def _require_files(self) -> None:
+        """Check the log's files, and note for how long the disk keeps that waiting."""
+        journal, hanging = self._journal, self._host.hanging_logs
+        checked = asyncio.ensure_future(journal.require_files())
+        # Count polls, not the clock: a process that was frozen must not blame its disk.
+        seconds, answers = 0.0, journal.answers
+        try:
+            while not (await asyncio.wait([checked], timeout=POLL_SECONDS))[0]:
+                seconds = seconds + POLL_SECONDS if answers == journal.answers else 0.0
+                answers = journal.answers
+                hanging.pop(self._directory, None)
+                if seconds >= HANGS_AFTER_SECONDS:
+                    hanging[self._directory] = seconds
+            checked.result()
+        finally:
+            checked.cancel()
+            hanging.pop(self._directory, None)
 
     def _found(self, text: str) -> None:
         self._host.damage.found(self._service, "", _ITEM, text)

@@ -48,6 +48,7 @@ from quorate.node.counters import NodeCounters
 from quorate.node.data_directory import SNAPSHOTS, WAL, restored
 from quorate.node.database_recovery import revive_databases
 from quorate.node.gossip import Gossiped, NodeGossip
+from quorate.node.hanging_disk import stop_if_disk_hangs
 from quorate.node.health import Health
 from quorate.node.http import HttpServer
 from quorate.node.identity import (
@@ -69,7 +70,7 @@ from quorate.node.start_errors import address_error, directory_error
 from quorate.node.store_care import StoreCare
 from quorate.node.store_files import open_store_log
 from quorate.node.store_machine import HostedMachine
-from quorate.node.survey import DISK_FULL, AskReport, Reported
+from quorate.node.survey import DISK_FULL, DISK_HANGS, AskReport, Reported
 from quorate.node.timeline import Timeline
 from quorate.node.wire import VERSIONS
 from quorate.protocol.gossip import MemberState
@@ -159,6 +160,7 @@ class Node:
         )
         new_log = partial(ChangeLog, self._spill.store, self._tuning.history_bytes)
         self._machine = KeyValueMachine(self._limits, new_log)
+        self._hanging_logs: dict[str, float] = {}
         self.damage = DamageLog()
         self.watchdog = Watchdog()
         """Started by a process that has this node alone on its loop."""
@@ -338,6 +340,8 @@ class Node:
         """Return what is wrong with this node itself, or "". The state of others does not count."""
         if self.failed.done():
             return "it has stopped after an error"
+        if self._hanging_logs:
+            return DISK_HANGS
         if self._journal.is_short:
             return DISK_FULL
         if not self._files.exists(self.config.data_dir):
@@ -452,6 +456,7 @@ class Node:
         self._scope.spawn(self._prepared.run(), "prepared")
         self._scope.spawn(self._revive(), "revival")
         self._care.start(log_damage)
+        self._scope.spawn(stop_if_disk_hangs(self._host, self.health.survey), "disk-watch")
         for service in self._services:
             service.start()
         for schedule in self._scrubs.values():
@@ -572,6 +577,7 @@ class Node:
             replication=replication,
             damage=self.damage,
             fail=self._fail,
+            hanging_logs=self._hanging_logs,
         )
         self._groups = Groups(host)
         self.gossip.on_change = self._liveness_changed

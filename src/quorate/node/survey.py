@@ -24,6 +24,7 @@ from quorate.store.health import STORE, DiskHealth
 SURVEY_SECONDS: Final = 2.0
 """How long a survey waits for a node that seems to be alive."""
 DISK_FULL: Final = "its disk is full"
+DISK_HANGS: Final = "its disk does not answer"
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -85,7 +86,7 @@ class Survey:
     def own_report(self, unreached: tuple[int, ...] = ()) -> NodeReport:
         """Return the report of this node."""
         host = self._host
-        fault = DISK_FULL if host.journal.is_short else ""
+        fault = DISK_HANGS if host.hanging_logs else DISK_FULL if host.journal.is_short else ""
         try:
             total, free = host.ports.files.space(host.directory)
         except OSError as error:

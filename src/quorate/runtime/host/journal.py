@@ -102,6 +102,8 @@ class Journal:
         self.keeps_tail = True
         """Whether groups keep some entries for slow followers, although a snapshot has them."""
         self.syncs = 0
+        self.answers = 0
+        """How many calls of the log have ended, including failed ones."""
         self.durations = Durations()
 
     @property
@@ -299,10 +301,12 @@ class Journal:
 
     def _returned(self, done: Done, result: object, error: BaseException | None) -> None:
         self._background_calls -= 1
+        self.answers += 1
         done(result, error)
 
     def _synced(self, _: object, error: BaseException | None) -> None:
         self._syncing = False
+        self.answers += 1
         try:
             self._wal.synced(error)
         except StorageError as failure:
