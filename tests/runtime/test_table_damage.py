@@ -202,3 +202,17 @@ def test_no_flipped_bit_of_its_pages_gives_a_wrong_answer_or_crashes_for_good(
         assert outcome in (0, 1), f"byte {at % PAGE} of page {at // PAGE}"
         outcomes[outcome] += 1
     assert outcomes[1]
+
+
+def test_a_large_neighbour_is_checked_once_and_hides_no_damage(tmp_path: Path, monkeypatch) -> None:
+    rows = [(b"large-%d" % number, bytes(100_000)) for number in (2, 4, 6, 8)]
+    with opened(tmp_path) as table:
+        table.write(rows)
+        checked, check = [], table._checked
+        monkeypatch.setattr(table, "_checked", lambda *e: checked.append(e[0]) or check(*e))
+        for number in range(50):
+            assert not table.scan(b"large-7-%02d" % number, b"large-7-%02d~" % number, 10)
+        assert sorted(checked) == [b"large-6", b"large-8"]
+        change(tmp_path, b"large-4", b"large-6")
+        with pytest.raises(TableDamaged):
+            table.scan(b"large-3", b"large-5", 10)

@@ -43,6 +43,8 @@ class GetKeys(msgspec.Struct, frozen=True, array_like=True, tag=201):
     id: int
     level: MapConsistency
     encoded_keys: tuple[bytes, ...]
+    takes_part: bool = False
+    """Whether the answer may have only the first values. Older nodes ignore it."""
 
 
 class ChangeKey(msgspec.Struct, frozen=True, array_like=True, tag=202):
@@ -237,7 +239,7 @@ class KeysPut(msgspec.Struct, frozen=True, array_like=True, tag=210):
 
 
 class KeysFound(msgspec.Struct, frozen=True, array_like=True, tag=211):
-    """The encoded keys' values; None for an encoded key that was never written."""
+    """The encoded keys' values, or the first ones; None for one that was never written."""
 
     id: int
     found: tuple[Found | None, ...]

@@ -51,6 +51,8 @@ class Service(ABC):
     """The types of messages between nodes."""
     bulk_messages: ClassVar[Sequence[type]] = ()
     """Those of `messages` that take the bulk link, so that they don't delay Raft."""
+    unordered_messages: ClassVar[Sequence[type]] = ()
+    """Those that others may overtake. They take the bulk link whenever they are large or many."""
 
     def __init__(self, host: Host, groups: Groups) -> None:
         self.host = host

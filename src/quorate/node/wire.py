@@ -42,5 +42,6 @@ decode_messages: Final[Callable[[Any], list[tuple[int, Any]]]] = msgspec.msgpack
 BULK_MESSAGES: Final[frozenset[type]] = frozenset(
     (SnapshotChunk, *(kind for each in SERVICES for kind in each.bulk_messages))
 )
+UNORDERED_MESSAGES: Final = frozenset(kind for each in SERVICES for kind in each.unordered_messages)
 VERSIONS: Final = {HOSTING: HOSTING_VERSION} | {each.name: each.version for each in SERVICES}
 """What a node announces in its handshake."""

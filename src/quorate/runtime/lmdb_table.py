@@ -53,6 +53,9 @@ VERIFIED_ENTRIES_MAX: Final = 100_000
 """A scrub verifies the pages of tables up to this size. That can't pause, and writes wait."""
 QUICK_ENTRIES_MAX: Final = 20_000
 """The pages of tables up to this size are also verified when they are opened."""
+LARGE_BYTES: Final = 32 * 1024
+LARGE_MAX: Final = 1_024
+"""How many large neighbours are remembered: one may be beside thousands of empty ranges."""
 CRASHES_MAX: Final = 2
 GAPS_MAX: Final = 1_000
 
@@ -101,6 +104,8 @@ class LmdbTable(Table):
         # LMDB may not move its map while anybody reads there.
         self._map_in_use = Lock()
         self._opened: Any = None
+        self._large: set[tuple[int, bytes]] = set()
+        """The large neighbours that were intact, each with the version of the table."""
         self._fault = ""
         """Why no entry can be trusted, or ""."""
         self._state = _State()
@@ -179,16 +184,28 @@ class LmdbTable(Table):
             return self._checked(key, stored)
         cursor = transaction.cursor()
         if cursor.set_range(key):
-            later, stored = cursor.item()
-            self._checked(later, stored)
+            later = self._neighbour(transaction, cursor)
             if later < key or (cursor.next() and cursor.key() <= later):
                 raise self._disordered(later)
         if cursor.prev() if cursor.set_range(key) else cursor.last():
-            earlier, stored = cursor.item()
-            self._checked(earlier, stored)
+            earlier = self._neighbour(transaction, cursor)
             if earlier > key or (cursor.prev() and cursor.key() >= earlier):
                 raise self._disordered(earlier)
         return None
+
+    def _neighbour(self, transaction: Any, cursor: Any) -> bytes:
+        """Return the checked key at a cursor. A large entry is checked once between two writes.
+
+        Another key that damage has made equal to it is out of order, which the caller notices.
+        """
+        key: bytes = cursor.key()
+        if self._large and (transaction.id(), key) in self._large:
+            return key
+        if len(self._checked(key, cursor.value())) >= LARGE_BYTES:
+            if len(self._large) >= LARGE_MAX:
+                self._large.clear()
+            self._large.add((transaction.id(), key))
+        return key
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first `limit` pairs with start <= key < end, in order. Raises TableDamaged."""
@@ -205,7 +222,9 @@ class LmdbTable(Table):
         cursor = transaction.cursor()
         found: list[tuple[bytes, bytes, bytes]] = []
         before = b""
-        for key, stored in cursor if cursor.set_range(start) else ():
+        if not cursor.set_range(start) or (start and cursor.key() >= end):  # `_get` has checked it
+            return found
+        for key, stored in cursor:
             value = self._checked(key, stored)
             if key <= before:
                 raise self._disordered(key)
@@ -450,6 +469,7 @@ class LmdbTable(Table):
             if self._opened is not None:
                 self._opened.close()
             files.sync_directory(self._path)
+            self._large.clear()  # the new file counts its versions anew
             self._open()
 
     def close(self) -> None:

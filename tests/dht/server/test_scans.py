@@ -7,14 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from quorate.dht.requests import Found, KeysScanned, MapResponse, ScanKeys, Version
-from quorate.dht.server.scans import (
-    BYTES_MAX,
-    KEYS_MAX,
-    LARGEST_READ,
-    Listed,
-    PartitionScan,
-    Read,
-)
+from quorate.dht.server.pieces import RESPONSE_BYTES, PiecewiseRead
+from quorate.dht.server.scans import KEYS_MAX, Listed, PartitionScan, Read, size_of
 from quorate.protocol.leaderless import Ending, MapConsistency
 from quorate.protocol.leaderless.step import Result
 
@@ -31,7 +25,10 @@ def scan(cells_each: int, value: bytes) -> list[KeysScanned]:
         done(Ending(Result.DONE, named, more=len(rest) > limit))
 
     def read(named: Sequence[bytes], done: Read) -> None:
-        done([Found(value, Version(1, 1)) for _ in named])
+        def read_all(some: Sequence[bytes], then: Read) -> None:
+            then([Found(value, Version(1, 1)) for _ in some])
+
+        PiecewiseRead(named, read_all, size_of, RESPONSE_BYTES, done).begin(16, 256)
 
     told: list[MapResponse] = []
     pages = tuple((partition, b"") for partition in range(PARTITIONS))
@@ -53,6 +50,6 @@ def test_each_response_is_limited_and_all_together_have_everything(
     for response in scan(cells_each, bytes(size)):
         count = sum(len(page.encoded_keys) for page in response.pages)
         assert count <= KEYS_MAX
-        assert count * size < BYTES_MAX + LARGEST_READ * size
+        assert count * size < 2 * RESPONSE_BYTES + size
         encoded_keys += count
     assert encoded_keys == PARTITIONS * cells_each

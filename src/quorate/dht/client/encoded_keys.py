@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from quorate.dht.client.listing import drop_map
@@ -162,9 +162,12 @@ class PlainKeyClient(EncodedKeyClient):
     ) -> None:
         def done(answer: MapResponse | QuorateError) -> None:
             if isinstance(answer, KeysFound):
-                _answer(futures, answer.found)
+                count = len(answer.found)
+                _answer(futures[:count], answer.found)
+                if not all(each.done() for each in futures[count:]):
+                    self._flush_gets(level, encoded_keys[count:], futures[count:])
             elif isinstance(answer, LimitExceeded) and len(encoded_keys) > 1:
-                # The values are too large for one answer: ask for half of them at a time.
+                # The values are too large for an older node's answer: ask for half of them.
                 half = len(encoded_keys) // 2
                 self._flush_gets(level, encoded_keys[:half], futures[:half])
                 self._flush_gets(level, encoded_keys[half:], futures[half:])
@@ -175,7 +178,9 @@ class PlainKeyClient(EncodedKeyClient):
             else:
                 _answer(futures, answer)
 
-        self.router.submit(lambda number: GetKeys(number, level, encoded_keys), done)
+        self.router.submit(
+            lambda number: GetKeys(number, level, encoded_keys, takes_part=True), done
+        )
 
 
 class _KeyQueue:
@@ -369,6 +374,16 @@ def _answer(
     for future, result in zip(futures, results, strict=True):
         if not future.done():
             future.set_result(result)
+
+
+def in_batches(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
+    """Split writes into parts to send one after the other: all at once, none would end in time."""
+    first = size = 0
+    for end, (encoded_key, value, _, _) in enumerate(writes, 1):
+        size += len(encoded_key) + len(value or b"")
+        if size > BATCH_BYTES or end == len(writes):
+            yield writes[first:end]
+            first, size = end, 0
 
 
 async def pages_of(

@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.dht.client.changes import ChangesMissed, MapChange, changes
 from quorate.dht.client.codecs import Codec, decodes_to, form_of, is_canonical, shape_for
-from quorate.dht.client.encoded_keys import EncodedKeyClient, Write, pages_of
+from quorate.dht.client.encoded_keys import EncodedKeyClient, Write, in_batches, pages_of
 from quorate.dht.functions import encode_arguments, path_of
 from quorate.dht.keys import SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, encoded_key_of, map_prefix
 from quorate.dht.requests import NEVER, FindKeys, Found, KeysScanned, Version
@@ -270,7 +270,8 @@ class Map(Generic[KeyT, Value]):
         if not hasattr(items, "items"):
             raise InvalidRequest(f"put_many(): items must be a dict, not a {type(items).__name__}")
         writes = [self._write(key, value, ttl, max_idle) for key, value in items.items()]
-        await _all([self._encoded_keys.put(write, consistency) for write in writes])
+        for batch in in_batches(writes):
+            await _all([self._encoded_keys.put(write, consistency) for write in batch])
 
     async def items(
         self, *, consistency: MapConsistency | None = None

@@ -8,7 +8,9 @@ time before the caller gets its answer.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 from quorate.dht.keys import KeyPlacement
@@ -18,6 +20,7 @@ from quorate.dht.server.conflicts import merged
 from quorate.dht.server.drops import DroppingStorage
 from quorate.dht.server.hybrid_clock import HybridClock
 from quorate.dht.server.peer_requests import PeerRequests
+from quorate.dht.server.pieces import PIECE_BYTES, PiecewiseRead
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol import leaderless
 from quorate.protocol.leaderless import (
@@ -105,20 +108,38 @@ class Coordinator:
         keys: Sequence[bytes],
         level: MapConsistency,
         done: Callable[[Sequence[bytes | None] | Refusal], None],
+        enough: int = sys.maxsize,
     ) -> None:
-        """Read keys; `done` gets each key's newest record (None if there never was one)."""
-        placement = self.placement()
+        """Read keys; `done` gets each key's newest record (None if there never was one).
+
+        It gets none after the one with which they have `enough` bytes.
+        """
+        epoch = self.placement().epoch
 
         def read(outcome: Sequence[bytes | None] | Refusal) -> None:
             # Callers store what they have read, so it must not be from before a drop.
-            drops, epoch = self.drops, placement.epoch
+            drops = self.drops
             if drops.last_drop > epoch and any(drops.dropped_since(key, epoch) for key in keys):
-                self.read(keys, level, done)
+                self.read(keys, level, done, enough)
             else:
                 done(outcome)
 
+        if len(keys) == 1:
+            self.read_piece(level, keys, read)
+        else:
+            pieces = PiecewiseRead(keys, partial(self.read_piece, level), _size_of, enough, read)
+            pieces.begin(len(keys), len(keys))
+
+    def read_piece(
+        self,
+        level: MapConsistency,
+        keys: Sequence[bytes],
+        done: Callable[[Sequence[bytes | None] | Refusal], None],
+    ) -> None:
+        """Read the first of some keys: as many as one answer of each owner has."""
+        placement = self.placement()
         if level is MapConsistency.ONE and placement.owns_all(self.operations.node):
-            self.operations.read_own(keys, read)
+            self.operations.read_own(keys, done)
             return
         groups: dict[Owners, list[int]] = {}
         for place, key in enumerate(keys):
@@ -127,7 +148,7 @@ class Coordinator:
             done(refusal)
             return
         records: list[bytes | None] = [None] * len(keys)
-        parts = _Parts(len(groups), lambda refusal: read(refusal or records))
+        parts = _Parts(len(groups), lambda refusal: done(refusal or records))
         for places in groups.values():
             _Read(self, [keys[place] for place in places], level, parts, places, records).begin()
 
@@ -207,6 +228,10 @@ class Coordinator:
                     f"{len(there)} that can be reached: nothing was done",
                 )
         return None
+
+
+def _size_of(record: bytes | None) -> int:
+    return len(record) if record else 0
 
 
 class _Parts:
@@ -427,7 +452,10 @@ def _in_doubt(refusal: Refusal) -> Refusal:
 
 
 class _Read(_Operation):
-    """Reads keys. `places` has for each key the index in `records` where its record goes."""
+    """Reads keys. `places` has for each key the index in `records` where its record goes.
+
+    If the owners answer only the first keys, it cuts `records` off before the next one.
+    """
 
     def __init__(
         self,
@@ -454,12 +482,17 @@ class _Read(_Operation):
             level=self.level,
             preference=self.operations.preference(owners),
             merge=merged,
+            max_bytes=PIECE_BYTES,
         )
 
     def done(self, ending: Ending) -> None:
         """Store the records in the result of the call."""
-        for place, record in zip(self._places, ending.records, strict=True):
-            self._records[place] = record
+        records, count = self._records, len(ending.records)
+        if count < len(self._places):
+            del records[self._places[count] :]
+        for place, record in zip(self._places, ending.records, strict=False):
+            if place < len(records):
+                records[place] = record
         self.parts.end(None)
 
     def redo(self) -> None:
@@ -471,7 +504,7 @@ class _Read(_Operation):
             else:
                 self.done(Ending(Result.DONE, tuple(outcome)))
 
-        self.coordinator.read(self._keys, self.level, done)
+        self.coordinator.read_piece(self.level, self._keys, done)
 
 
 class _List(_Operation):

@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 
 from quorate.dht.server.conflicts import decode_register, is_serial
+from quorate.dht.server.pieces import pairs_under
 from quorate.protocol.leaderless import decode_record
 from quorate.runtime.storage import PREFIX_BYTES, Storage
 
-PAGE: Final = 1_000
 SUM_MASK: Final = (1 << 64) - 1
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -90,7 +90,4 @@ def _ends(key: bytes, record: bytes) -> bool:
 
 def rows(storage: Storage, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the records of a partition, without its purge horizon."""
-    after = after or prefix
-    while page := storage.scan(prefix, after, PAGE):
-        yield from page
-        after = page[-1][0]
+    return pairs_under(storage, prefix, after or prefix)

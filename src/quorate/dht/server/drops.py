@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.dht.keys import map_of, past
+from quorate.dht.server.pieces import pairs_under
 from quorate.runtime.storage import LOCAL, PREFIX_BYTES, SLICE, Change, Storage
 from quorate.runtime.tasks import end_of
 
@@ -22,7 +23,6 @@ APPLIED: Final = LOCAL + b"last-drop"
 PENDING: Final = LOCAL + b"drop"
 """Key prefix: the maps whose old records are not all deleted. A partition's number after a map
 says that the records there are new ones."""
-PAGE: Final = 256
 REMEMBERED_MAX: Final = 10_000
 """How many drops are remembered for operations that began before them, which end in seconds."""
 
@@ -162,10 +162,7 @@ class DroppingStorage:
 
 def keys_under(storage: Storage, prefix: bytes) -> Iterator[bytes]:
     """Iterate over the keys with a prefix."""
-    after = b""
-    while page := storage.scan(prefix, after, PAGE):
-        yield from (key for key, _ in page)
-        after = page[-1][0]
+    return (key for key, _ in pairs_under(storage, prefix, b""))
 
 
 def _nothing() -> None:

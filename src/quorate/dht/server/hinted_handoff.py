@@ -13,6 +13,7 @@ from quorate.dht.messages import Reply, StoreHint
 from quorate.dht.server.conflicts import merged
 from quorate.dht.server.drops import keys_under
 from quorate.dht.server.peer_requests import PeerRequests
+from quorate.dht.server.pieces import next_piece
 from quorate.protocol.leaderless import Store, Stored
 from quorate.runtime.storage import LOCAL, PREFIX_BYTES, Storage
 
@@ -68,7 +69,7 @@ class HintedHandoff:
 
     def _next(self, node: int, epoch: int) -> None:
         prefix = _prefix(node)
-        page = self._storage.scan(prefix, b"", PAGE)
+        page, _ = next_piece(self._storage, prefix, b"", PAGE)
         if not page:
             self._end(node)
             self._counts.pop(node, None)

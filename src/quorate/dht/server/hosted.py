@@ -80,7 +80,7 @@ class Maps(Service):
         **dict.fromkeys((ScanKeys, FindKeys), "map_scan"),
     }
     waiting_reads = (AskChanges,)
-    messages = MESSAGES
+    messages = unordered_messages = MESSAGES
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)

@@ -119,7 +119,7 @@ class PeerRequests:
     def read_own(
         self, keys: Sequence[bytes], done: Callable[[Sequence[bytes | None]], None]
     ) -> None:
-        """Read this node's own records, without an operation."""
+        """Read this node's own first records, as far as a piece goes, without an operation."""
         self._replica.read(keys, done)
 
     def list_own(

@@ -30,6 +30,7 @@ from quorate.dht.messages import (
 from quorate.dht.server.conflicts import decode_register, is_merging, is_serial, merged, taken_over
 from quorate.dht.server.digests import PartitionDigests, digest_of, rows
 from quorate.dht.server.hybrid_clock import HybridClock
+from quorate.dht.server.pieces import PIECE_BYTES, next_piece
 from quorate.dht.server.serial_replica import SerialReplica
 from quorate.dht.server.tombstones import PurgeHorizons
 from quorate.errors import TableDamaged
@@ -53,6 +54,8 @@ from quorate.runtime.storage import PREFIX_BYTES, Change, Storage
 DIGESTS_MAX: Final = 1_000
 COPIED_BYTES: Final = 256 * 1024
 SCANNED_MAX: Final = 1_000
+WHOLE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Older nodes and clients need all records in one frame, which can't have more."""
 _NOTHING: Final = Register()
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -109,10 +112,9 @@ class Replica:
             return
 
     def read(self, keys: Sequence[bytes], done: Callable[[Sequence[bytes | None]], None]) -> None:
-        """Read records; `done` is called when they are on disk."""
-        get = self._storage.get
+        """Read the first records, as far as a piece goes; `done` gets them once on disk."""
         try:
-            records = [get(key) for key in keys]
+            records = self._first_records(keys, PIECE_BYTES)
         except TableDamaged:
             return
         self._storage.when_durable(keys, lambda: done(records))
@@ -126,12 +128,12 @@ class Replica:
     ) -> None:
         """List the next keys; `done` gets them once they are on disk, and if more may follow."""
         self._serial.flush()
-        limit = min(limit, SCANNED_MAX)
         try:
-            keys = tuple([key for key, _ in self._storage.scan(prefix, after, limit)])
+            pairs, more = next_piece(self._storage, prefix, after, min(limit, SCANNED_MAX))
         except TableDamaged:
             return
-        self._storage.when_durable(keys, lambda: done(keys, len(keys) == limit))
+        keys = tuple([key for key, _ in pairs])
+        self._storage.when_durable(keys, lambda: done(keys, more))
 
     def note(self, decision: Decision) -> None:
         """Store a decision on a serial key."""
@@ -234,9 +236,18 @@ class Replica:
             self._storage.when_durable(keys, lambda: answer(reply))
 
     def _fetch(self, request: Fetch, answer: Tell) -> None:
-        get = self._storage.get
-        reply = Fetched(request.operation, tuple([get(key) for key in request.keys]))
-        self._storage.when_durable(request.keys, lambda: answer(reply))
+        records = self._first_records(request.keys, request.max_bytes or WHOLE_BYTES_MAX)
+        if request.max_bytes or len(records) == len(request.keys):
+            reply = Fetched(request.operation, tuple(records))
+            self._storage.when_durable(request.keys, lambda: answer(reply))
+
+    def _first_records(self, keys: Sequence[bytes], room: int) -> Sequence[bytes | None]:
+        get, records = self._storage.get, []
+        for key in keys:
+            records.append(record := get(key))
+            if record is not None and (room := room - len(record)) <= 0:
+                break
+        return records
 
     def _scan(self, request: Scan, answer: Tell) -> None:
         def listed(keys: tuple[bytes, ...], more: bool) -> None:  # noqa: FBT001  as `list` calls it

@@ -41,7 +41,7 @@ SILENCE_SECONDS: Final = 600.0
 
 Values: TypeAlias = Callable[[Sequence[Found | None] | Refusal], None]
 Read: TypeAlias = Callable[[bytes, Sequence[bytes], Values], None]
-"""Reads keys of the map whose encoded keys have this prefix."""
+"""Reads the first keys, as far as a response goes, of the map with this prefix."""
 
 
 def index_values(function: Function, value: bytes, form: ValueEncoding) -> set[bytes]:
@@ -237,6 +237,7 @@ class IndexQueries:
         values = await result_of(partial(self._read, request.prefix, keys))
         if isinstance(values, Refusal):
             return values
+        more, keys = last is not None or len(values) < len(keys), keys[: len(values)]
         found = [value.value if value else None for value in values]
 
         def work(function: Function) -> list[bool]:
@@ -251,7 +252,7 @@ class IndexQueries:
         if isinstance(fits, QuorateError):
             return refusal_of(fits)
         chosen = [value if fit else None for value, fit in zip(values, fits, strict=True)]
-        page = page_of(keys, chosen, more=last is not None)
+        page = page_of(keys, chosen, more=more)
         # `last` needs the whole key here, with its partition.
         return Page(page.encoded_keys, keys[-1], page.more, page.ends)
 

@@ -65,8 +65,9 @@ from quorate.dht.server.merging_coordinator import MergingCoordinator
 from quorate.dht.server.partition_repair import PartitionRepair
 from quorate.dht.server.partition_transfer import PartitionTransfer
 from quorate.dht.server.peer_requests import PeerRequests, ask
+from quorate.dht.server.pieces import FIRST_COUNT, RESPONSE_BYTES, PiecewiseRead
 from quorate.dht.server.replica import Replica
-from quorate.dht.server.scans import Listed, PartitionScan
+from quorate.dht.server.scans import Listed, PartitionScan, size_of
 from quorate.dht.server.secondary_index import IndexQueries
 from quorate.dht.server.serial_coordinator import (
     Decide,
@@ -102,6 +103,9 @@ CONFIRM_SECONDS: Final = (0.002, 0.01, 0.05, 0.1, 0.2, 0.5, 1.0, 1.0)
 """The pauses between the polls whether the owners have applied a drop."""
 
 Tell = Callable[[MapResponse], None]
+SERIAL_READS_MAX: Final = 256
+"""How many keys of a serial map one request reads at a time."""
+
 Values = Callable[[Sequence[Found | None] | Refusal], None]
 
 
@@ -424,24 +428,28 @@ class MapService:
         def done(outcome: Sequence[Found | None] | Refusal) -> None:
             if isinstance(outcome, Refusal):
                 tell(Failed(request.id, outcome))
-            else:
+            elif request.takes_part or len(outcome) == len(keys):
                 tell(KeysFound(request.id, tuple(outcome)))
+            else:
+                message = "the answer is too large, ask for less"
+                tell(Failed(request.id, Refusal(RefusalCode.LIMIT_EXCEEDED, message)))
 
-        self._read_values(
-            [place(encoded_key) for encoded_key in request.encoded_keys], request.level, done
-        )
+        keys = [place(encoded_key) for encoded_key in request.encoded_keys]
+        self._read_values(keys, request.level, done)
 
     def _read_values(self, keys: Sequence[bytes], level: MapConsistency, done: Values) -> None:
+        """Read the first keys, as many as one response has room for."""
+
         def read(records: Sequence[bytes | None] | Refusal) -> None:
             done(records if isinstance(records, Refusal) else self._values(keys, records))
 
-        self._coordinator.read(keys, level, read)
+        self._coordinator.read(keys, level, read, RESPONSE_BYTES)
 
     def _values(self, keys: Sequence[bytes], records: Sequence[bytes | None]) -> list[Found | None]:
         """Decode records, without expired values, and record reads of entries with an idle time."""
         now = self._clock.now_ms
         found: list[Found | None] = []
-        for key, record in zip(keys, records, strict=True):
+        for key, record in zip(keys, records, strict=False):
             if record is None:
                 found.append(None)
                 continue
@@ -474,9 +482,10 @@ class MapService:
         done: Values,
         level: MapConsistency = MapConsistency.QUORUM,
     ) -> None:
-        """Read keys of any kind of map."""
+        """Read the first keys, as many as one response has room for, of any kind of map."""
         if prefix.startswith(SERIAL):
-            self._serial.read_all(keys, done)
+            pieces = PiecewiseRead(keys, self._serial.read_all, size_of, RESPONSE_BYTES, done)
+            pieces.begin(FIRST_COUNT, SERIAL_READS_MAX)
         else:
             self._read_values(keys, level, done)
 

@@ -36,6 +36,8 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=111):
     operation: int
     epoch: int
     keys: tuple[bytes, ...]
+    max_bytes: int = 0
+    """Stop after the record that reaches this size; 0: never. Older nodes ignore it."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=112):
@@ -57,7 +59,7 @@ class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=115):
 
 
 class Fetched(msgspec.Struct, frozen=True, array_like=True, tag=116):
-    """The owner's durable record of each key; None if it has none."""
+    """The owner's durable record of each key, or of the first ones; None if it has none."""
 
     operation: int
     records: tuple[bytes | None, ...]

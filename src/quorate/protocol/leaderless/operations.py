@@ -38,6 +38,8 @@ from quorate.protocol.placement.table import Owners
 MILLISECOND: Final = 1_000_000
 RETRY_NS: Final = 100 * MILLISECOND
 """The time after which a request is sent again to owners that have not answered."""
+BYTE_NS: Final = 200
+"""A large write waits this long for each of its bytes instead, or retries would slow it down."""
 RPC_TIMEOUT_NS: Final = 2_000 * MILLISECOND
 """How long an operation waits for answers before it fails."""
 HEDGE_NS: Final = 20 * MILLISECOND
@@ -80,6 +82,7 @@ class WriteOperation:
         self._answered: dict[int, None] = {}
         self._overtaken: dict[int, int] = {}
         self._ended = False
+        self._retry_ns = RETRY_NS
 
     def step(self, event: Event) -> Output:
         """Take one event; return everything that follows from it."""
@@ -120,11 +123,13 @@ class WriteOperation:
     def _send(self, at: int, output: Output) -> None:
         request = Store(self._operation, self._epoch, self.records)
         output.send += [(node, request) for node in self._nodes if node not in self._answered]
-        output.deadline = min(at + RETRY_NS, self._until)
+        size = sum(len(record) for _, record in self.records)
+        self._retry_ns = min(max(RETRY_NS, size * BYTE_NS), RPC_TIMEOUT_NS // 2)
+        output.deadline = min(at + self._retry_ns, self._until)
 
     def _receive(self, event: Receive, output: Output) -> None:
         reply = event.reply
-        output.deadline = min(event.at + RETRY_NS, self._until)
+        output.deadline = min(event.at + self._retry_ns, self._until)
         if isinstance(reply, OtherView):
             if reply.epoch > self._epoch and not self._ended:
                 output.ending = Ending(Result.MOVED, epoch=reply.epoch)
@@ -246,6 +251,8 @@ class ReadOperation(QuorumRead[Fetched]):
     Invariant: what a quorum read returns, a quorum has stored, so no later read returns anything
     older. If the owners differ, the read sends the newest records to those that lack them before it
     ends (read repair).
+
+    With `max_bytes`, it may return only the first records: as many as all answers have.
     """
 
     def __init__(  # noqa: PLR0913  the keys, the owners and how to merge
@@ -258,8 +265,9 @@ class ReadOperation(QuorumRead[Fetched]):
         level: MapConsistency,
         preference: Sequence[int],
         merge: Merge = newest_record,
+        max_bytes: int = 0,
     ) -> None:
-        request = Fetch(operation, epoch, tuple(keys))
+        request = Fetch(operation, epoch, tuple(keys), max_bytes)
         super().__init__(request, owners=owners, level=level, preference=preference)
         self._fetch = request
         self._merge = merge
@@ -270,7 +278,7 @@ class ReadOperation(QuorumRead[Fetched]):
     def _take(self, sender: int, found: Fetched, output: Output) -> None:
         if self._newest:
             # A late answer: if it has the newest records, it counts for the quorum.
-            if found.records == self._newest:
+            if found.records[: len(self._newest)] == self._newest:
                 self._repaired(sender, output)
         elif self._enough(self._found):
             self._compare(output)
@@ -281,18 +289,18 @@ class ReadOperation(QuorumRead[Fetched]):
             self._end(Ending(Result.DONE, self._newest), output)
 
     def _compare(self, output: Output) -> None:
-        answers = [found.records for found in self._found.values()]
+        count = min(len(found.records) for found in self._found.values())
+        keys = self._fetch.keys[:count]
+        answers = [found.records[:count] for found in self._found.values()]
         first = answers[0]
         if all(answer == first for answer in answers):
             self._end(Ending(Result.DONE, first), output)
             return
-        self._newest = tuple(map(self._newest_of, self._fetch.keys, zip(*answers, strict=True)))
-        for node, found in self._found.items():
+        self._newest = tuple(map(self._newest_of, keys, zip(*answers, strict=True)))
+        for node, records in zip(self._found, answers, strict=True):
             lacking = tuple(
                 (key, wanted)
-                for key, held, wanted in zip(
-                    self._fetch.keys, found.records, self._newest, strict=True
-                )
+                for key, held, wanted in zip(keys, records, self._newest, strict=True)
                 if wanted is not None and held != wanted
             )
             if lacking:

@@ -23,6 +23,8 @@ LASTING_FAILURES = 12
 
 PEER_BOUND = 32 * 1024 * 1024
 """The maximum queue of a Raft link in bytes. Above it, messages are dropped."""
+SMALL_BYTES = 256 * 1024
+"""Frames up to this size may exceed it by so much, so that large ones don't keep heartbeats out."""
 BULK_BOUND = 8 * 1024 * 1024
 """The maximum queue of a bulk link in bytes: a few chunks, since old ones become useless."""
 

@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from quorate.errors import LimitExceeded
 from quorate.runtime.ports import Randomness
 from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.address import split_address
+from quorate.runtime.transport.connection import logger
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import Hello
-from quorate.runtime.transport.link import BulkLink, Link, LinkEvents, PeerLink
+from quorate.runtime.transport.handshake import Hello, Role
+from quorate.runtime.transport.link import SMALL_BYTES, BulkLink, Link, LinkEvents, PeerLink
 
 
 class PeerLinks:
@@ -90,6 +92,16 @@ class PeerLinks:
         links = self._peers.get(node_id), self._bulks.get(node_id)
         return sum(link.queued_bytes for link in links if link is not None)
 
+    def queued_bulk_bytes(self, node_id: int) -> int:
+        """Return the same for the bulk link alone."""
+        link = self._bulks.get(node_id)
+        return 0 if link is None else link.queued_bytes
+
+    def is_backed_up(self, node_id: int) -> bool:
+        """Return whether the Raft link to a member is over its high-water mark."""
+        link = self._peers.get(node_id)
+        return link is not None and link.connection is not None and not link.connection.writable
+
     def is_up(self, node_id: int) -> bool:
         """Return whether the Raft link to a member is open."""
         link = self._peers.get(node_id)
@@ -115,10 +127,17 @@ class PeerLinks:
         if link is None or connection is None or not connection.is_open:
             return False
         # Below its high-water mark, a connection can't be over either bound.
-        if not connection.writable and connection.queued + len(payload) > link.bound:
-            return False
+        if not connection.writable:
+            is_small = link.role is Role.PEER and len(payload) <= SMALL_BYTES
+            if connection.queued + len(payload) > link.bound + is_small * SMALL_BYTES:
+                return False
         # The callers have already collected the messages of this turn of the loop.
-        connection.send_at_once(payload)
+        try:
+            connection.send_at_once(payload)
+        except LimitExceeded as error:
+            # The caller may be in the midst of a read, whose connection an exception would end.
+            logger.warning("a message to node %x was dropped: %s", link.node_id, error)
+            return False
         self.sent_bytes[link.node_id] += len(payload)
         return True
 
