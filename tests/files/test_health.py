@@ -214,3 +214,21 @@ def test_the_chunks_of_a_failed_disk_go_to_another_node_and_it_is_used_again() -
             assert machine.node.status(0).healthy
 
     Cluster(4).run(test)
+
+
+def test_a_table_whose_chunks_no_other_node_has_is_not_called_healed() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.files.write("docs/large", CONTENT)
+            (machine,) = cluster.nodes
+            machine.files.flip("/data/files/table/data", 100)
+            machine.kill()
+            machine.start()
+            await asyncio.sleep(START_SECONDS)
+            assert machine.node.damage.report()
+            assert not machine.node.damage.healed_total
+            await client.files.remove("docs/large")
+            await asyncio.sleep(START_SECONDS)
+            assert not machine.node.damage.report()
+
+    Cluster(1).run(test)

@@ -16,6 +16,7 @@ from quorate import AsyncClient
 from quorate.codecs.kafka import batches
 from quorate.errors import DiskFull, FileDamaged, OutcomeUnknown, SnapshotDamaged
 from quorate.hosting.scrub import START_SECONDS
+from quorate.runtime.real_files import RealFiles
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.disk import VirtualFiles
 from quorate.streams.client.outcomes import inspect_all
@@ -183,6 +184,50 @@ def test_a_move_and_a_backup_lose_only_the_bad_block(monkeypatch) -> None:
             assert reader.lost == {0: 1}
 
     Cluster(3, small=True, snapshot_entries=10, copies=1).run(test)
+
+
+@pytest.mark.parametrize("how", ["gone", "bit", "last bit"])
+@pytest.mark.parametrize("restarts", [True, False])
+def test_the_only_copy_of_a_segment_gets_its_index_back(how: str, restarts) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await send(client, range(50))
+            (node,) = cluster.nodes
+            harm(node, ".index", how)
+            if restarts:
+                node.kill()
+                node.start()
+            found = client.topic("t").consume(wait=False, skip_lost=True)
+            assert [each.offset async for each in found] == list(range(50))
+            assert not node.node.damage.report()
+
+    small(1).run(test)
+
+
+@pytest.mark.parametrize("bit", [7 * 8, 11 * 8, 15 * 8, 16 * 8, 800])
+def test_no_index_is_made_for_a_damaged_batch(bit: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await send(client, range(50))
+            (node,) = cluster.nodes
+            node.files.flip(path := first_segment(node), bit)
+            node.files.remove(path.replace(".log", ".index"))
+            with pytest.raises(FileDamaged, match=r"\.index is damaged, or gone"):
+                await numbers_in(client)
+
+    small(1).run(test)
+
+
+def test_the_files_of_another_segment_get_no_new_index(tmp_path) -> None:
+    files = segments.SegmentFiles(RealFiles(), str(tmp_path))
+    own, other = (
+        files.append(segments.Segment(1, 0, 0), [batches.empty_batch(offset)], 1)
+        for offset in (0, 1)
+    )
+    assert not files.has_only_lost_its_index(own)
+    assert not files.has_only_lost_its_index(other)
+    (tmp_path / "1.index").unlink()
+    assert files.has_only_lost_its_index(other)
 
 
 def test_a_start_notices_a_segment_that_was_cut() -> None:

@@ -468,7 +468,7 @@ class Files(Service):
         self._supervise(self._begin_work, "files-start")
 
     async def _watch_table(self, service: FileService, table: WatchedTable) -> None:
-        """Salvage the table when it is damaged. That is healed once the lost chunks are known."""
+        """Salvage the table when it is damaged. That is healed once the lost chunks are back."""
         while True:
             if table.damage:
                 self.host.damage.found(SERVICE, ALL, TABLE, table.damage)
@@ -476,7 +476,7 @@ class Files(Service):
             if table.gaps:
                 await service.rescan()
                 self._recheck()
-            elif self._repair is not None and self._repair.is_scanned:
+            elif self._repair is not None and self._repair.is_scanned and not self._repair.lost:
                 self.host.damage.healed(SERVICE, ALL, TABLE)
             await asyncio.sleep(TABLE_POLL_SECONDS)
 

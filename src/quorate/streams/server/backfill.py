@@ -46,6 +46,7 @@ class Backfill:
         """The damaged segments that no member which has answered can replace."""
         self.may_take: Callable[[int], bool] = lambda _: True
         """Returns whether the disk has room for so many more bytes of a later state."""
+        self._unindexable: set[int] = set()
         self._storage = storage
         self._shard = storage.shard
         self._donors = donors
@@ -113,10 +114,14 @@ class Backfill:
             await storage.changed(log.stored.segments[-1:], size)
 
     async def repair(self, *, is_alone: bool) -> None:
-        """Replace the damaged segments that another member has. Raises DiskFull."""
+        """Replace the damaged segments that another member has, or that only lack an index.
+
+        Raises DiskFull.
+        """
         async with self.turn:
             with suppress(SnapshotDamaged):
                 await (self._read_again() if is_alone else self._repair())
+                await self._rebuild_indexes()
 
     async def _read_again(self) -> None:
         """Try each damaged segment once more: the error of a disk may pass."""
@@ -159,15 +164,55 @@ class Backfill:
                     return
                 purged = log.stored.purged
                 (new,) = await storage.write([Extension(new, batches, reached)])
-            async with storage.lock:
-                now = log.segment_of(old.base) if self._shard.logs.get(partition) is log else None
-                if now is not None and (now.number, now.end) == (old.number, old.end):
-                    storage.put(log, new)
-                    log.stored.cleaned = min(log.stored.cleaned, old.base)
-                    await storage.changed([new, old], new.size)
+            await self._exchange(partition, log, old, new)
         finally:
-            if new.blocks and all(each.number != new.number for each in log.stored.segments):
-                await storage.discard([new])
+            await self._discard_unused(log, new)
+
+    async def _rebuild_indexes(self) -> None:
+        """Try that once for each segment that no member has."""
+        for partition, segment in self._storage.damaged():
+            number, log = segment.number, self._shard.logs.get(partition)
+            if number in self.lost and number not in self._unindexable and log is not None:
+                self.lost.remove(number)  # until this ends, nobody may be told to skip it
+                with suppress(FileDamaged):
+                    if not segment.is_stale and await self._rebuild(partition, log, segment):
+                        continue
+                self._unindexable.add(number)
+                self.lost.add(number)
+
+    async def _rebuild(self, partition: Partition, log: PartitionLog, old: Segment) -> bool:
+        """Copy a segment whose batches prove to be intact, which gives it a new index."""
+        storage, files = self._storage, self._storage.segments
+        if not await storage.read_files(files.has_only_lost_its_index, old):
+            return False
+        new = storage.new_segment(old.base)
+        try:
+            while new.size < old.size:
+                batches, reached = await storage.read_files(
+                    files.read_without_index, old, new.size, new.end, WRITE_BYTES
+                )
+                (new,) = await storage.write([Extension(new, batches, reached)])
+            if (new.end, new.max_time) != (old.end, old.max_time):
+                return False
+            await self._exchange(partition, log, old, new)
+        finally:
+            await self._discard_unused(log, new)
+        await storage.settle()
+        return True
+
+    async def _exchange(
+        self, partition: Partition, log: PartitionLog, old: Segment, new: Segment
+    ) -> None:
+        async with self._storage.lock:
+            now = log.segment_of(old.base) if self._shard.logs.get(partition) is log else None
+            if now is not None and (now.number, now.end) == (old.number, old.end):
+                self._storage.put(log, new)
+                log.stored.cleaned = min(log.stored.cleaned, old.base)
+                await self._storage.changed([new, old], new.size)
+
+    async def _discard_unused(self, log: PartitionLog, new: Segment) -> None:
+        if new.blocks and all(each.number != new.number for each in log.stored.segments):
+            await self._storage.discard([new])
 
     async def _collect(
         self, partition: Partition, log: PartitionLog, offset: int, end: int

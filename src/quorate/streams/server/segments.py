@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 import msgspec
 
-from quorate.codecs.kafka.batches import place_of
+from quorate.codecs.kafka.batches import HEADER_BYTES, MAGIC, header_of, is_intact, place_of, split
 from quorate.errors import FileDamaged
 from quorate.runtime.disk_errors import disk_errors, raise_if_passing
 from quorate.runtime.ports import Files
@@ -111,8 +111,7 @@ class SegmentFiles:
         entries, size, highest = [], segment.size, segment.max_time
         with disk_errors(log_path), closing(begin(log_path)) as log:
             for data, block_end, max_time in _blocks(batches):
-                checksum = google_crc32c.value(data)
-                entries.append(_ENTRY.pack(block_end, size, len(data), max_time, checksum))
+                entries.append(_ENTRY.pack(*_entry(size, data, block_end, max_time)))
                 log.write(size, data)
                 size, highest = size + len(data), max(highest, max_time)
             with closing(begin(index_path)) as index:
@@ -150,22 +149,79 @@ class SegmentFiles:
 
     def skip_older(self, segment: Segment, offset: int, time: int) -> int:
         """Return an offset up to which all messages are older than `time`. Raises FileDamaged."""
+        for block in self._index(segment, offset):
+            if block.max_time >= time:
+                return offset
+            offset = block.end
+        return segment.end
+
+    def has_only_lost_its_index(self, segment: Segment) -> bool:
+        """Return whether the index is damaged. One that fits the batches is another segment's."""
         try:
-            for block in self._index(segment, offset):
-                if block.max_time >= time:
-                    return offset
-                offset = block.end
+            index = self._read_index(segment)
+            if len(index) < segment.blocks * _ENTRY.size:
+                return True
+            if google_crc32c.value(index) == segment.checksum:
+                return False
+            position = 0
+            with closing(self._files.open(self.paths(segment.number)[0])) as log:
+                for block in map(Block._make, _ENTRY.iter_unpack(index)):
+                    if block.position != position or not 0 < block.size <= segment.size - position:
+                        return True
+                    batches = split(log.read(position, block.size))
+                    if [_entry(position, *each) for each in _blocks(batches)] != [block]:
+                        return True
+                    position += block.size
+        except ValueError:
+            return True
+        except OSError as error:
+            raise_if_passing(error, self._directory)
+        return False
+
+    def read_without_index(
+        self, segment: Segment, position: int, offset: int, max_bytes: int
+    ) -> tuple[list[bytes], int]:
+        """Return batches from one at `position` on, and the offset after them. Raises FileDamaged.
+
+        A batch's own checksum leaves out its offset, so that must follow without a gap.
+        """
+        batches: list[bytes] = []
+        stop = min(position + max_bytes, segment.size)
+        try:
+            with closing(self._files.open(self.paths(segment.number)[0])) as log:
+                while position < stop:
+                    start = log.read(position, HEADER_BYTES)
+                    header, (size, end, _) = header_of(start), place_of(start, 0)
+                    fits = HEADER_BYTES <= size <= segment.size - position
+                    unchecked = header.base_offset, header.leader_epoch, header.magic
+                    batch = log.read(position, size) if fits else b""
+                    if unchecked != (offset, 0, MAGIC) or not is_intact(batch):
+                        raise self._damage(segment, f"it has no intact batch at {offset}")
+                    batches.append(batch)
+                    position, offset = position + size, end
+        except ValueError as error:
+            raise self._damage(segment, error) from error
         except OSError as error:
             raise_if_passing(error, self._directory)
             raise self._damage(segment, error) from error
-        return segment.end
+        return batches, offset
+
+    def _read_index(self, segment: Segment) -> bytes:
+        """Return the entries, or b"" if they can't be read."""
+        path = self.paths(segment.number)[1]
+        try:
+            with closing(self._files.open(path)) as file:
+                return file.read(0, segment.blocks * _ENTRY.size)
+        except OSError as error:
+            raise_if_passing(error, path)
+            return b""
 
     def _index(self, segment: Segment, offset: int) -> Iterator[Block]:
         """Yield the blocks from the one that has `offset`."""
-        with closing(self._files.open(self.paths(segment.number)[1])) as file:
-            index = file.read(0, segment.blocks * _ENTRY.size)
+        index = self._read_index(segment)
         if google_crc32c.value(index) != segment.checksum:
-            raise self._damage(segment, "the checksum of its index is wrong")
+            path = self.paths(segment.number)[1]
+            raise RangeDamaged(f"{path} is damaged, or gone", segment.end)
 
         def block(at: int) -> Block:
             return Block(*_ENTRY.unpack_from(index, at * _ENTRY.size))
@@ -176,6 +232,10 @@ class SegmentFiles:
     def _damage(self, segment: Segment, reason: object, end: int = 0) -> RangeDamaged:
         path = self.paths(segment.number)[0]
         return RangeDamaged(f"{path} is damaged: {reason}", end or segment.end)
+
+
+def _entry(position: int, data: bytes, end: int, max_time: int) -> Block:
+    return Block(end, position, len(data), max_time, google_crc32c.value(data))
 
 
 def _blocks(batches: Sequence[bytes]) -> Iterator[tuple[bytes, int, int]]:

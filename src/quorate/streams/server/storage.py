@@ -259,6 +259,10 @@ class ShardStorage(SegmentReader):
             return offset if segment is None else segment.end
         return await self._use(partition, offset, self.segments.skip_older, time) or offset
 
+    async def read_files(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Call a reading method of `segments` in the thread for reads."""
+        return await self._reader.run(function, *arguments)
+
     async def _use(
         self,
         partition: Partition,
