@@ -169,7 +169,13 @@ def test_the_database_goes_on_when_no_follower_can_apply_a_write(
             for _ in range(20):
                 assert (await database.execute("SELECT sum(number) FROM stock")).scalar() == 1
                 await asyncio.sleep(0.2)
-            assert await kept_rows(cluster, client) == [[("pears", 3)]] * 2
+            await asyncio.sleep(30)
+            health = await cluster.store(client).health()
+            assert ["writes may be lost" in each.text for each in health.problems] == [True]
+            kept = [re.findall(r" as (\S+);", each)[0] for each in health.notes]
+            assert list(map(rows_of, kept)) == [[("pears", 3)]] * 2
+            Path(kept[0]).unlink()  # noqa: ASYNC240  in virtual time
+            await cluster.replicated(client)
             expected = [("apples", 0), ("pears", 0), ("plums", 1)]
             assert list(map(rows_of, copies_of(cluster))) == [expected] * 3
 

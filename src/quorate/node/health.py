@@ -135,6 +135,7 @@ class Health:
         for found in (findings.store, *findings.services):
             summary = _summary(found, findings.reports, cuts)
             own = [*self._problems(found, may_see), *_blocked(found, may_see)]
+            own += _overruled(found, may_see)
             leaderless = found is findings.store and not self._host.store.raft.leader
             if leaderless and not summary.unavailable:
                 summary = ServiceHealth(STORE, found.unit, 1, 1, 0, 0)
@@ -259,6 +260,19 @@ def _blocked(found: Found, may_see: Callable[[str, str], bool]) -> Iterator[Prob
     for name, text in sorted(texts.items()):
         shown, why = (name, text) if may_see(found.name, name) else ("", "writes are blocked")
         yield Problem(found.name, shown, unavailable=False, text=f"{found.title(shown, 1)}: {why}")
+
+
+def _overruled(found: Found, may_see: Callable[[str, str], bool]) -> Iterator[Problem]:
+    """Yield the data of which most copies were replaced, although they may have been right."""
+    kept = Counter(name for each in found.statuses.values() for name in set(each.kept.values()))
+    for each in found.sets:
+        if each.name and each.count and each.name in kept and kept[each.name] >= each.quorum:
+            shown = each.name if may_see(found.name, each.name) else ""
+            text = (
+                f"{found.title(shown, 1)}: most copies differed from the leader's, so writes may "
+                "be lost: compare the kept files with it, load the right one, and delete them"
+            )
+            yield Problem(found.name, shown, unavailable=False, text=text)
 
 
 def _short(found: KeyValue | None) -> str:
