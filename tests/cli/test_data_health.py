@@ -43,7 +43,7 @@ def test_a_database_whose_only_node_is_down_fails_status_until_it_is_dropped(
         assert run("member", "remove", lost.name, "--force").returncode == 0
 
         status, doctor = run("status"), run("doctor")
-        assert (status.returncode, doctor.returncode) == (1, 1)
+        assert (status.returncode, doctor.returncode) == (3, 1)
         assert "UNAVAILABLE: the database 'shop'" in status.stdout
         assert "the database 'shop': unavailable" in doctor.stdout
         report = json.loads(run("status", "--json").stdout)

@@ -350,7 +350,9 @@ def test_a_database_can_not_be_used(tmp_path: Path) -> None:
                 await asyncio.sleep(0.02)
             await node.health.refresh()
             history.add(told_by(node), minutes=30)
-            history.check_alerts("QuorateDatabaseUnusable", "QuorateDataUnavailable")
+            history.check_alerts(
+                "QuorateDatabaseUnusable", "QuorateDataUnavailable", "QuorateDamageFound"
+            )
 
     asyncio.run(main())
 

@@ -74,7 +74,7 @@ def test_without_a_majority_the_status_still_shows_all_nodes(dev: Dev) -> None:
     # The last node may have become the leader while the other one stopped, and leads for a moment.
     status = ("status", "--url", dev.url, "--timeout", "2")
     until(lambda: "there is no leader" in quorate_command(*status).stderr)
-    assert quorate_command(*status).returncode == 1
+    assert quorate_command(*status).returncode == 3
     for name in ("node1", "node2"):
         assert dev.ask("start", name).returncode == 0
 

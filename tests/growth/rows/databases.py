@@ -126,7 +126,8 @@ async def dropping_a_database(run: Run) -> None:
         await asyncio.sleep(SETTLE_SECONDS)
 
 
-@grows(100)
+# A few hundred rows fit into one page, so each commit writes less than it ever does later.
+@grows(2_000)
 async def writing_at_once(run: Run) -> None:
     shop = await table(run, 0)
     with run.measured():

@@ -34,6 +34,7 @@ def test_an_entry_survives_on_the_one_disk_that_still_has_it(seed: int) -> None:
     network.run_until(lambda: network.values(intact) == [b"1"])
     intact.crash()
     lose_entries(damaged, kept=1)
+    network.run(SECOND)  # else the entry may still be on its way to the late node
     late.start()
     network.run(3 * SECOND)
     assert Role.LEADER not in (damaged.raft.role, late.raft.role)
