@@ -110,13 +110,15 @@ class LogCare:
         # Count polls, not the clock: a process that was frozen must not blame its disk.
         seconds, answers = 0.0, journal.answers
         try:
-            while not (await asyncio.wait([checked], timeout=POLL_SECONDS))[0]:
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_SECONDS):
+                        return await asyncio.shield(checked)
                 seconds = seconds + POLL_SECONDS if answers == journal.answers else 0.0
                 answers = journal.answers
                 hanging.pop(self._directory, None)
                 if seconds >= HANGS_AFTER_SECONDS:
                     hanging[self._directory] = seconds
-            checked.result()
         finally:
             checked.cancel()
             hanging.pop(self._directory, None)
