@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -24,6 +25,7 @@ from quorate.simulation.local_disk import LocalDisk
 from quorate.sql.client.database import Database
 from quorate.sql.entry import ENTRY_FORMAT, Chunk, Entry, encode_entry
 from quorate.sql.plain_file import find_damage
+from quorate.sql.server import checksums
 from quorate.sql.server.checked_copy import CopyDamaged, write_checked
 from quorate.sql.server.checksums import (
     SEAL,
@@ -396,3 +398,30 @@ def test_no_crash_makes_a_file_look_as_if_it_had_lost_its_checksums(
         write_copy(file_in(str(tmp_path), 1), read_parts(old), crash)
     assert set(crashes) == {False}
     assert has_checksums(str(max(tmp_path.glob("*.db"))))
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_large_write_that_the_disk_of_the_leader_refuses_is_done_by_another_node(
+    monkeypatch: pytest.MonkeyPatch, *, in_transaction: bool
+) -> None:
+    """SQLite writes it to the file before the commit, since its cache is too small."""
+    large, write = "INSERT INTO account VALUES (-1, randomblob(5000000))", checksums._write_all
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            database = await accounts(client)
+            path = copy_on((await holders(cluster, database))[0]).path
+
+            def write_or_fail(descriptor: int, content: bytes, offset: int) -> None:
+                if str(Path(f"/proc/self/fd/{descriptor}").readlink()).startswith(path):
+                    raise checksums._for_sqlite(OSError(errno.EIO, "Input/output error"))
+                write(descriptor, content, offset)
+
+            monkeypatch.setattr(checksums, "_write_all", write_or_fail)
+            if in_transaction:
+                await database.run(lambda each: each.execute(large))
+            else:
+                await database.execute(large)
+            assert len(await rows_in(database)) == len(ROWS) + 1
+
+    Cluster().run(test)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from contextlib import aclosing
 from random import Random
@@ -625,3 +626,17 @@ def test_a_write_that_takes_long_to_check_delays_only_its_own_topic(monkeypatch)
             assert order == ["light", "heavy", "heavy"]
 
     Cluster(1).run(test)
+
+
+def test_a_leader_that_can_read_no_segment_lets_another_node_serve(monkeypatch) -> None:
+    def fail_reads(operation: str, path: str) -> None:
+        if operation == "read" and path.endswith(".log") and "/wal/" not in path:
+            raise OSError(errno.EIO, "Input/output error")
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await send(client, range(50))
+            monkeypatch.setattr(leader_of(cluster).files, "meet_fault", fail_reads)
+            assert await numbers_in(client) == list(range(50))
+
+    small().run(test)

@@ -520,10 +520,13 @@ class WriteQueue:
             tell(Failed(request, refusal, self._log.leader_address))
 
     def _refusal_of(self, error: BaseException) -> Refusal:
-        """Return the refusal for an error. If the disk is full, another node may do the write."""
+        """Return the refusal for an error. If it is the disk's, another node may do the write."""
         if isinstance(cause := error.__cause__ or error, apsw.CorruptError):
             self.met_damage = True
             return refusal_of_sql(cause)
+        if isinstance(cause, apsw.IOError):
+            self._log.hand_over()
+            return Refusal(RefusalCode.UNAVAILABLE, str(error))
         if not isinstance(error, DiskFull):
             return refusal_of_sql(error)
         self._log.hand_over()

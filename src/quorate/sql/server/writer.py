@@ -227,7 +227,8 @@ class Writer:
             if request.end in (End.COMMIT, End.PREPARE):
                 self._check_foreign_keys()
         except (apsw.Error, QuorateError) as error:
-            if isinstance(error, apsw.FullError | PageDamaged):  # another node may do better
+            # Another node may do better.
+            if isinstance(error, apsw.FullError | apsw.IOError | PageDamaged):
                 raise explained(error, self._replica.path) from error
             return refusal_of_sql(error)
         if request.end is End.ROLL_BACK:

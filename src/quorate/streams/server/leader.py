@@ -238,6 +238,8 @@ class ShardLeader:
             # Only what no member has is reported, since a consumer may then skip it.
             for old, new in zip(before, results, strict=True):
                 if new.code is Code.STORAGE and not (is_known and old.message == new.message):
+                    if is_known:  # a repair has not helped, so the disk itself fails
+                        self._replica.log.step_aside()
                     return Failed(request.id, DAMAGED)
         self.fetched_bytes += sum(len(each.batches) for each in results)
         unknown = Fetched(Code.UNKNOWN_PARTITION, message=UNKNOWN)
