@@ -13,7 +13,7 @@ from typing import Any
 import apsw
 import msgspec
 import pytest
-from tests.conformance.cluster import Cluster
+from tests.conformance.cluster import Cluster, within
 from tests.sql.test_differences import NUMBERS, shrink_limits
 from tests.sql.test_drawn_files import copies_of
 
@@ -315,3 +315,18 @@ def test_a_database_in_memory_is_checked_too() -> None:
             client.database("shop").check()
         client.database("shop").execute("CREATE TABLE t(x)")
         assert [each.is_equal for each in client.database("shop").check()] == [True]
+
+
+def test_a_check_of_a_small_database_does_not_wait_long_for_copies_that_never_vote(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That is how copies behave while they are being replaced."""
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await stock(client)
+            monkeypatch.setattr(comparison.Comparison, "count", lambda *_: None)
+            with within(2 * comparison.PATIENCE_SECONDS_MIN):
+                await database.check()
+
+    Cluster().run(test)

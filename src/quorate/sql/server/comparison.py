@@ -36,8 +36,11 @@ BYTES_PER_SECOND: Final = 100_000
 NAMES_SHOWN: Final = 3
 VOTE_SECONDS: Final = 1.0
 """How often a copy sends its vote, since it may get lost."""
-PATIENCE_SECONDS: Final = 240.0
-"""How long the leader waits for a majority, from its own vote on, while all nodes are up."""
+PATIENCE_SECONDS_MIN: Final = 10.0
+PATIENCE_SECONDS_MAX: Final = 240.0
+"""How long the leader waits for a majority, from its own vote on, while all nodes are up.
+
+It grows with the file. A copy that is being replaced never votes, although its node is up."""
 
 Digests: TypeAlias = dict[str, bytes]
 
@@ -192,7 +195,8 @@ class Comparison:
         if found.count(most) >= quorum_size(len(voters)):
             return Digest(self._index, most, has_majority=True)
         is_awaited = any(node not in votes and self._voters.is_alive(node) for node in voters)
-        if is_awaited and self._loop.time() < self._voted_at + PATIENCE_SECONDS:
+        patience = PATIENCE_SECONDS_MIN + self._replica.disk_bytes / BYTES_PER_SECOND
+        if is_awaited and self._loop.time() < self._voted_at + min(patience, PATIENCE_SECONDS_MAX):
             return None
         differences = (_difference(most, each) for each in found if each != most)
         return Digest(self._index, most, dispute=next(differences, ""))
