@@ -61,7 +61,7 @@ def known_stall(stalls, request):
 
 
 @pytest.fixture(autouse=True)
-def _it_goes_on(known_stall: None, node: LocalNode) -> Iterator[None]:
+def _it_goes_on(known_stall: None, node: LocalNode) -> Iterator[None]:  # noqa: ARG001  it must end after this one
     before = resident_bytes(node)
     yield
     for way in WAYS.values():
