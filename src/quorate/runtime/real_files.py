@@ -160,13 +160,7 @@ class RealFiles:
         Raises BlockingIOError if another process has locked it. The lock ends with the process.
         """
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            os.close(descriptor)
-            raise
-        # Closing the descriptor unlocks the file. A RealFile may be closed twice.
-        return RealFile(descriptor).close
+        return _lock(descriptor, fcntl.LOCK_EX)
 
 
 class ReadingFiles(RealFiles):
@@ -178,13 +172,17 @@ class ReadingFiles(RealFiles):
 
     def lock(self, path: str) -> Callable[[], None]:
         """Lock a file against writers. Raises BlockingIOError if one has locked it."""
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except OSError:
-            os.close(descriptor)
-            raise
-        return RealFile(descriptor).close
+        return _lock(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
+
+
+def _lock(descriptor: int, kind: int) -> Callable[[], None]:
+    try:
+        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        raise
+    # Closing the descriptor unlocks the file. A RealFile may be closed twice.
+    return RealFile(descriptor).close
 
 
 class RealLocalFiles:
