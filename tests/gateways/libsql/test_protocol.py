@@ -25,6 +25,7 @@ from tests.gateways.libsql.hrana import (
     send,
     transaction,
 )
+from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
@@ -452,6 +453,14 @@ def test_pages_of_others_are_refused(cluster: LocalCluster, headers: dict[str, s
     assert send(node, "/db/shop/", Upgrade="websocket", Connection="Upgrade", **headers)[0] == 403
 
 
+def unread_bytes(port: int) -> int:
+    """Return how many bytes wait in the kernel, in either direction, on a port's connections."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    ending = f":{port:04X}"
+    queues = [row[4] for row in rows if row[1].endswith(ending) or row[2].endswith(ending)]
+    return sum(int(size, 16) for both in queues for size in both.split(":"))
+
+
 @pytest.mark.slow
 def test_requests_that_froze_in_their_bodies_leave_room_for_ordinary_ones(
     cluster: LocalCluster,
@@ -471,8 +480,10 @@ def test_requests_that_froze_in_their_bodies_leave_room_for_ordinary_ones(
 
         for _ in range(count):
             freeze(BODIES_BYTES_MAX // count - SMALL_BODY_BYTES)
+        # If the small ones overtook a large one, the node would refuse that, and have room again.
+        until(lambda: not unread_bytes(int(port)))
+        assert HttpStream(node, NAME).run("SELECT 1") == [(1,)]
         for _ in range(4 * count):
             freeze(SMALL_BODY_BYTES)
-        # The node may still be reading them.
-        assert any(HttpStream(node, NAME).ask(large) == (429, "OVERLOADED") for _ in range(1000))
+        until(lambda: HttpStream(node, NAME).ask(large) == (429, "OVERLOADED"))
         assert HttpStream(node, NAME).run("SELECT 1") == [(1,)]

@@ -202,7 +202,8 @@ def test_leaked_connections_leave_the_node_descriptors_for_its_log(tmp_path) -> 
         with pytest.raises(ConnectionError):  # noqa: PT012
             while True:
                 clients.append(stack.enter_context(Connection(nodes.hosts, Session(40_000))))
-        assert len(clients) == 200
+        # Half of the limit, less a share for the node's own clients on its other ports.
+        assert 190 <= len(clients) <= 200
         clients[0].call(Op.CREATE, "/a", b"", OPEN, 0)
         assert not any(
             clients[0].call(Op.SET_DATA, "/a", bytes(MIB // 2), -1).error for _ in range(80)
