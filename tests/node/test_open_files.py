@@ -142,6 +142,7 @@ def test_without_descriptors_reads_wait_and_nothing_is_damaged(tmp_path: Path) -
                 return [each.value async for each in topic.consume(wait=False, skip_lost=True)]
 
             await topic.send(b"message")
+            await client.database("shop").execute("CREATE TABLE orders (id)")
             await client.files.write("d/file", bytes(300_000))
             for replica in node.service(Streams)._open_copies():
                 await replica.storage.flush()

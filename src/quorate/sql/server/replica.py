@@ -22,6 +22,7 @@ from quorate.errors import ConfigurationError, DiskFull, OutcomeUnknown, Quorate
 from quorate.hosting.groups.replica import Base
 from quorate.kv.session_record import SessionRecord
 from quorate.kv.sessions import Session, SessionTable
+from quorate.runtime.disk_errors import OutOfResources, lacks_resources
 from quorate.runtime.ports import NO_SPACE
 from quorate.runtime.private_files import make_private_directory, private_file
 from quorate.sql.entry import (
@@ -307,12 +308,17 @@ class Replica:
         return (*times[len(old) :], (time_ms, index))
 
     def verify_rest(self) -> str:
-        """Return the damage in what the copy has beside its pages, or "". Any thread may ask."""
+        """Return the damage in what the copy has beside its pages, or "". Any thread may ask.
+
+        Raises OSError if the process has no descriptor for it.
+        """
         try:
             if not read_base(self.path).configuration and self.base.configuration:
                 return f"{self.path}{BASE} is gone"
             return "" if self._spool.is_intact() else f"{self.path}{SPOOL} is damaged"
         except (msgspec.DecodeError, OSError) as error:
+            if lacks_resources(error):
+                raise
             return f"{self.path}{BASE} is damaged: {error}"
 
     def mark(self, base: Base) -> None:
@@ -697,6 +703,8 @@ def explained(error: BaseException, path: str) -> BaseException:
     """Return the error to raise for one of SQLite or of the system."""
     if isinstance(error, QuorateError) or not isinstance(error, apsw.Error | OSError):
         return error
+    if lacks_resources(error):
+        return OutOfResources(f"{path} can't be used at the moment: {error}")
     if isinstance(error, apsw.FullError) or (
         isinstance(error, OSError) and error.errno in NO_SPACE
     ):

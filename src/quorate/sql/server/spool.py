@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, Final
 from zlib import crc32
 
+from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.private_files import private_file
 
 SPOOL: Final = "-spool"
@@ -114,11 +115,17 @@ class Spool:
                 yield chunk
 
     def is_intact(self) -> bool:
-        """Return whether the file has all chunks. Any thread may ask."""
+        """Return whether the file has all chunks. Any thread may ask.
+
+        Raises OSError if the process has no descriptor for it.
+        """
         before = self._reached, self.count, self.last_index
-        found = 0
-        with suppress(OSError):
+        try:
             found = sum(1 for _ in self.chunks())
+        except OSError as error:
+            if lacks_resources(error):
+                raise
+            found = 0
         return found >= before[1] or before != (self._reached, self.count, self.last_index)
 
     def end(self, reached: int) -> None:
