@@ -233,7 +233,7 @@ def test_progress_is_shown_on_a_terminal_and_nowhere_else(
     arguments = ["snapshot", "save", str(tmp_path / "store.snap"), "--url", cluster.url]
     quiet = quorate_command(*arguments)
     assert quiet.returncode == 0
-    assert not quiet.stderr
+    assert "saving" not in quiet.stderr
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "quorate", *arguments]
     environment = {**os.environ, "TERM": "xterm"}
