@@ -26,7 +26,7 @@ NO_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 class File(Protocol):
     """An open file. Its methods block, so call them only through `Background`."""
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write all of `data` at `offset`. Raises OSError."""
 
     def read(self, offset: int, size: int) -> bytes:

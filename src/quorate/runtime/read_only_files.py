@@ -75,7 +75,7 @@ class _ReadOnlyFile:
     def close(self) -> None:
         self._file.close()
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes | memoryview) -> None:
         """Do nothing."""
 
     def truncate(self, size: int) -> None:

@@ -28,7 +28,7 @@ class RealFile:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write all of `data` at `offset`. Raises OSError."""
         written = os.pwrite(self._descriptor, data, offset)
         while written < len(data):

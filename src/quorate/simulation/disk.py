@@ -134,22 +134,23 @@ class VirtualFile:
         self._inode = inode
         self._closed = False
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write all of `data` at `offset`; raises OSError."""
+        written = bytes(data)
         try:
             self._use("write")
         except OSError:
             # Write all but the end: the worst that a failed write can leave.
-            self._inode.write(offset, data[:-8])
+            self._inode.write(offset, written[:-8])
             raise
         taken = self._files.space_for(max(0, offset + len(data) - len(self._inode.seen)))
         room = len(self._inode.seen) + taken - offset
         if room < len(data):
             # A full disk writes what still fits, and then fails.
             if room > 0:
-                self._inode.write(offset, data[:room])
+                self._inode.write(offset, written[:room])
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self._inode.path)
-        self._inode.write(offset, data, self._files.take_shift(self._inode.path))
+        self._inode.write(offset, written, self._files.take_shift(self._inode.path))
         # If power is lost during this write, the draw decides about each of its sectors.
         self._files.spend_power()
 

@@ -149,7 +149,7 @@ class ChunkStore(abc.ABC):
         self._table.write([(NOTES + name, value)])
 
     @abc.abstractmethod
-    def write(self, file: bytes, chunk: int, offset: int, data: bytes) -> None:
+    def write(self, file: bytes, chunk: int, offset: int, data: bytes | memoryview) -> None:
         """Write a piece of a chunk that has several. Raises DiskFull and StorageFailed."""
 
     @abc.abstractmethod
@@ -429,7 +429,7 @@ class DiskChunks(ChunkStore):
         if self.is_full:
             raise DiskFull(f"no space left for {path}: remove files, or add a disk")
 
-    def write(self, file: bytes, chunk: int, offset: int, data: bytes) -> None:
+    def write(self, file: bytes, chunk: int, offset: int, data: bytes | memoryview) -> None:
         """Write a piece of a chunk that has several."""
         path, opened = self._open.get((file, chunk)) or self._create(file, chunk)
         self._need_space(path, len(data))
@@ -580,7 +580,7 @@ class MemoryChunks(ChunkStore):
         super().__init__(table)
         self._chunks: dict[tuple[bytes, int], bytearray] = {}
 
-    def write(self, file: bytes, chunk: int, offset: int, data: bytes) -> None:
+    def write(self, file: bytes, chunk: int, offset: int, data: bytes | memoryview) -> None:
         """Write a piece of a chunk that has several."""
         whole = self._chunks.setdefault((file, chunk), bytearray())
         # Pieces may arrive in any order.
