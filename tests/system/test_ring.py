@@ -6,10 +6,10 @@ import asyncio
 import json
 import subprocess
 import sys
-import time
 from typing import Any
 
 import pytest
+from tests.waiting import until
 
 from quorate.cli.local_cluster import LocalCluster
 
@@ -37,15 +37,17 @@ def ring(cluster: LocalCluster) -> dict[str, Any]:
 def test_a_node_stays_drained_though_all_are_killed(cluster: LocalCluster) -> None:
     assert [node["partitions"] for node in ring(cluster)["nodes"]] == [4096, 4096, 4096]
     ask(cluster, "member", "drain", "node2")
-    while (drained := ring(cluster))["moving"]:
-        time.sleep(0.1)
-    assert {node["name"]: node["state"] for node in drained["nodes"]} == {
-        "node1": "holding",
-        "node2": "drained",
-        "node3": "holding",
-    }
+    drained: dict[str, Any] = {}
+
+    def is_drained() -> bool:
+        drained.update(ring(cluster))
+        return [node["state"] for node in drained["nodes"]] == ["holding", "drained", "holding"]
+
+    # `moving` is false before the move begins, too, and tells nothing of other data than maps.
+    until(is_drained)
     for node in cluster.nodes:
         node.kill()
     cluster.start()
     asyncio.run(cluster.ready())
-    assert ring(cluster) == drained
+    # A node that has just started may answer before it has applied all of its log.
+    until(lambda: ring(cluster) == drained)
