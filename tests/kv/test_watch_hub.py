@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,6 +10,7 @@ from tests.examples import share_of
 from quorate.errors import Compacted, InvalidRequest
 from quorate.kv import watch_hub
 from quorate.kv.commands import Command, Compact, Refusal, RefusalCode
+from quorate.kv.key_ranges import RangeMap
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.watch_hub import WatchHub
 from quorate.store import (
@@ -26,6 +25,7 @@ from quorate.store import (
     WatchRequest,
     prefix_end,
 )
+from quorate.store.port import Limits
 
 from . import strategies
 from .cases import LIMITS, copy, one, run
@@ -197,6 +197,31 @@ def test_a_slow_watch_falls_behind_and_catches_up(monkeypatch: pytest.MonkeyPatc
     ] * 2
 
 
+@pytest.mark.parametrize("commits", [1, 200])
+def test_many_watches_on_many_changes_cost_a_write_little(commits: int, monkeypatch) -> None:
+    monkeypatch.setattr(watch_hub, "FAN_OUT_MAX", 1000)
+    machine = KeyValueMachine(Limits())
+    hub = hub_of(machine)
+    matches, holding = [], RangeMap.holding
+
+    def counted(ranges, key):
+        found = list(holding(ranges, key))
+        matches.append(len(found))
+        return iter(found)
+
+    monkeypatch.setattr(RangeMap, "holding", counted)
+    for subscriber in range(1, 101):
+        hub.open(subscriber, 1, WatchRequest(b"k", b"l%d" % subscriber))
+    puts = [Put(b"k%03d" % each, b"") for each in range(200)]
+    run(machine, *(puts if commits > 1 else [Commit(then=tuple(puts))]))
+    assert sum(matches) <= 1200
+    for subscriber in range(1, 101):
+        keys = []
+        while hub.is_ready(subscriber):
+            keys += [each.kv.key for _, batch in batches(hub, subscriber) for each in batch.events]
+        assert keys == [each.key for each in puts]
+
+
 def test_a_restored_state_continues_every_watch() -> None:
     machine = KeyValueMachine(LIMITS)
     hub = hub_of(machine)
@@ -331,10 +356,12 @@ class Play:
             listener.check()
 
 
-@given(st.lists(actions, max_size=60))
-@settings(max_examples=share_of(400))
-def test_watches_deliver_the_events_of_the_model(schedule: list[tuple[Any, ...]]) -> None:
+@given(st.lists(actions, max_size=60), st.sampled_from([0, 3, PLENTY]), st.sampled_from([1, 1024]))
+@settings(max_examples=share_of(600))
+def test_watches_deliver_the_events_of_the_model(schedule, fan_out: int, large: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(watch_hub, "FAN_OUT_MAX", fan_out)
+        patch.setattr(watch_hub, "_LARGE_REVISION", large)
         patch.setattr(watch_hub, "QUEUE_BATCHES", 3)
         patch.setattr(watch_hub, "REPLAY_CHANGES", 2)
         play = Play()

@@ -103,7 +103,9 @@ class RangeMap(Generic[Item]):
             del items[item]
             if not items:
                 del self._others[start, end]
-                self._blocks = None
+                # Not sorted anew each time: removals may alternate with lookups.
+                if self._blocks is not None and 2 * len(self._others) < len(self._blocks):
+                    self._blocks = None
             return
         items = self._prefixes[start]
         del items[item]
@@ -125,7 +127,7 @@ class RangeMap(Generic[Item]):
             if self._blocks is None:
                 self._blocks = _Blocks(sorted(self._others))
             for bounds in self._blocks.holding(key):
-                yield from self._others[bounds]
+                yield from self._others.get(bounds, ())
 
 
 def _is_prefix(start: bytes, end: bytes) -> bool:
@@ -144,6 +146,9 @@ class _Blocks:
         for place in range(0, len(ranges), _BLOCK):
             ends = [end for _, end in ranges[place : place + _BLOCK]]
             self._ends.append(max(ends) if all(ends) else None)
+
+    def __len__(self) -> int:
+        return len(self._ranges)
 
     def holding(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         high = bisect_right(self._starts, key)

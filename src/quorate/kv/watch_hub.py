@@ -3,8 +3,9 @@
 Invariants: a watch gets every matching change once and in order, or a refusal if the changes were
 compacted. Its first revision is fixed when it opens. All changes of one revision are in one batch.
 The queue of a slow watch is limited: if it gets too long, the watch falls behind, and later reads
-the changes from the history, in parts, until it has caught up. A progress mark never overtakes an
-event.
+the changes from the history, in parts, until it has caught up. The same happens if there are too
+many events at once. A watch that is behind is in no index, so it costs a write nothing. A progress
+mark never overtakes an event.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ from quorate.store.types import Event, EventKind, KeyValue, WatchBatch, WatchDet
 QUEUE_BATCHES: Final = 1024
 QUEUE_BYTES: Final = 4 * 1024 * 1024
 """A watch whose queue is longer than one of these limits falls behind."""
+
+FAN_OUT_MAX: Final = 300_000
+"""After so many events without a `take`, the watches that get further ones fall behind."""
 
 REPLAY_CHANGES: Final = 4096
 """About how many changes one `take` reads from the history for watches that are behind."""
@@ -87,6 +91,7 @@ class WatchHub:
         self._keys: dict[bytes, dict[_Watch, None]] = {}
         self._ranges: RangeMap[_Watch] = RangeMap()
         self._range_count = 0
+        self._fan_out = 0
         machine.observe(self)
 
     def open(self, subscriber: int, watch: int, request: WatchRequest) -> int:
@@ -107,13 +112,11 @@ class WatchHub:
             raise Compacted(refusal.message, refusal.detail)
         opened = _Watch(subscriber, watch, request, start)
         self._subscribers.setdefault(subscriber, watches)[watch] = opened
-        if request.end is None:
-            self._keys.setdefault(request.key, {})[opened] = None
-        else:
-            self._ranges.add(request.key, request.end, opened)
-            self._range_count += 1
         if start <= current:
-            self._fall_behind(opened, start)
+            opened.behind = start
+            self._make_ready(opened)
+        else:
+            self._index(opened)
         return start
 
     def close(self, subscriber: int, watch: int) -> None:
@@ -136,7 +139,7 @@ class WatchHub:
             return
         if len(changes) == 1:
             change = changes[0]
-            matched = self._matched(change.key)
+            matched = self._matched(change.key, revision)
             if matched:
                 batches: dict[WatchDetail, _SizedBatch] = {}
                 for watch in matched:
@@ -185,6 +188,7 @@ class WatchHub:
         that the watch has ended. A watch that is behind gets a progress mark for each part of the
         history without a matching change. So the list is empty only if nothing is ready.
         """
+        self._fan_out = 0
         waiting = self._ready.get(subscriber)
         taken: list[tuple[int, WatchBatch | Refusal]] = []
         if waiting is None:
@@ -221,17 +225,23 @@ class WatchHub:
             if not watch.queue and not watch.behind and watch.start <= revision + 1
         ]
 
-    def _matched(self, key: bytes) -> list[_Watch]:
+    def _matched(self, key: bytes, revision: int) -> list[_Watch]:
+        """Return the watches that get a change now. The others that match it fall behind."""
         exact = self._keys.get(key)
         matched = list(exact) if exact is not None else []
         if self._range_count:
             matched.extend(self._ranges.holding(key))
+        if self._fan_out > FAN_OUT_MAX:
+            for watch in matched:
+                self._stop_at(watch, revision)
+            return []
+        self._fan_out += len(matched)
         return matched
 
     def _publish_many(self, revision: int, changes: Sequence[KeyValue]) -> None:
         matched: dict[_Watch, list[int]] = {}
         for place, change in enumerate(changes):
-            for watch in self._matched(change.key):
+            for watch in self._matched(change.key, revision):
                 matched.setdefault(watch, []).append(place)
         batches: dict[tuple[WatchDetail, tuple[int, ...]], _SizedBatch] = {}
         for watch, places in matched.items():
@@ -263,7 +273,11 @@ class WatchHub:
                     continue
                 chosen = (request.detail, low, high)
                 sized = batches.get(chosen)
+                if sized is None and self._fan_out > FAN_OUT_MAX:
+                    self._stop_at(watch, revision)
+                    continue
                 if sized is None:
+                    self._fan_out += high - low
                     wanted = [changes[place] for place in sorted(places[low:high])]
                     sized = batches[chosen] = _SizedBatch(self._batch(wanted, request.detail))
                 self._offer(watch, revision, sized)
@@ -282,7 +296,7 @@ class WatchHub:
         if watch.behind or revision < watch.start:
             return
         if watch.bytes > QUEUE_BYTES:
-            watch.behind = revision
+            self._stop_at(watch, revision)
             return
         watch.queue.append(sized)
         watch.bytes += sized.size
@@ -298,6 +312,14 @@ class WatchHub:
         watch.queue.clear()
         watch.bytes = 0
         if revision <= self.machine.revision:
+            self._unindex(watch)
+            watch.behind = revision
+            self._make_ready(watch)
+
+    def _stop_at(self, watch: _Watch, revision: int) -> None:
+        """Queue no more. After its queue, the watch reads the history from `revision` on."""
+        if revision >= watch.start:
+            self._unindex(watch)
             watch.behind = revision
             self._make_ready(watch)
 
@@ -331,6 +353,8 @@ class WatchHub:
                 reached = sized.batch.revision
                 break
         watch.behind = 0 if reached >= machine.revision else reached + 1
+        if not watch.behind:
+            self._index(watch)
         return len(changes)
 
     def _end(self, watch: _Watch) -> None:
@@ -348,7 +372,17 @@ class WatchHub:
         if not waiting:
             del self._ready[watch.subscriber]
 
+    def _index(self, watch: _Watch) -> None:
+        request = watch.request
+        if request.end is None:
+            self._keys.setdefault(request.key, {})[watch] = None
+        else:
+            self._ranges.add(request.key, request.end, watch)
+            self._range_count += 1
+
     def _unindex(self, watch: _Watch) -> None:
+        if watch.behind:
+            return
         request = watch.request
         if request.end is not None:
             self._ranges.remove(request.key, request.end, watch)
