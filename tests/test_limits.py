@@ -42,7 +42,8 @@ from quorate.gateways.zookeeper.reads import MULTI_READ_BYTES_MAX
 from quorate.hosting.groups import staging
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
-from quorate.node import client_requests
+from quorate.kv.scans import WRITE_VISITS_MAX
+from quorate.node import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
@@ -78,6 +79,9 @@ WRITTEN: Final = {
     "a key": [OURS.key_bytes],
     "a value": [OURS.value_bytes],
     "a commit": [OURS.operations_per_commit, OURS.commit_bytes, OURS.commit_depth],
+    "keys that a commit's range comparisons and its sorted, filtered or older ranges visit, in "
+    "both branches and without the largest of them": [WRITE_VISITS_MAX],
+    "reads, or writes, of one client that wait behind ranges over many keys": [scan_queue.JOBS_MAX],
     "one page of a range": [OURS.page_items, OURS.page_bytes],
     "watches of one connection": [OURS.watches_per_connection],
     "client connections of one node": [MAXIMUM_CONNECTIONS],

@@ -95,7 +95,7 @@ def read_range(
         past = revision < history.newest_revision
     else:
         revision = history.revision
-    filtered = visible is not None or _filtered(query)
+    filtered = visible is not None or is_filtered(query)
     if not past and not filtered and query.end == query.start + b"\0":
         return _single_key(history.live.get(query.start), revision, query.content)
     if not filtered and query.order is RangeOrder.KEY:
@@ -146,7 +146,8 @@ def _page_limits(query: Range, limits: Limits, page_bytes: int) -> tuple[int, in
     return items, page_bytes
 
 
-def _filtered(query: Range) -> bool:
+def is_filtered(query: Range) -> bool:
+    """Return whether a range leaves out keys by their revisions."""
     return (
         query.min_mod_revision > 0
         or query.max_mod_revision > 0

@@ -9,7 +9,7 @@ a callback: callbacks run inside the consensus, and an error there stops the nod
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -55,12 +55,14 @@ from quorate.kv.requests import (
     Written,
     encode,
 )
+from quorate.kv.scans import visits_of_range, visits_of_write
 from quorate.kv.watch_hub import WatchHub
 from quorate.node.auth import AccountRequests
 from quorate.node.auth import Answer as AccountAnswer
 from quorate.node.client_streams import BackupStreams, WatchStreams
 from quorate.node.leadership import Leadership
 from quorate.node.request_metrics import RequestMetrics
+from quorate.node.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
 from quorate.node.wire import decode_request
 from quorate.protocol.raft import Configuration, Role
 from quorate.protocol.raft.membership import encode_configuration
@@ -68,7 +70,7 @@ from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import ProposalFailed, RaftGroup, ReadAnswer
 from quorate.runtime.prometheus import Metric, samples_of
 from quorate.runtime.transport.connection import Connection
-from quorate.store.types import KeyValue, RangeResult, ReadConsistency
+from quorate.store.types import Get, KeyValue, Range, RangeResult, ReadConsistency
 
 CATCH_UP_SECONDS: Final = 0.5
 HAND_OVER_RETRY_SECONDS: Final = 0.01
@@ -78,6 +80,8 @@ GATEWAY_CLIENTS: Final = 5
 """A gateway's connection may have the watches of so many clients."""
 READS_PER_CHECK: Final = 64
 """After so many reads the size of the response is checked."""
+RANGE_VISITS: Final = 10
+"""What even an empty range costs, counted in keys."""
 FULL: Final = Refusal(
     RefusalCode.STORAGE,
     "the disks of too many nodes are full, so nothing is added: delete data, or make room on them",
@@ -132,6 +136,7 @@ class ClientRequests:
         self._lost_received_bytes = self._lost_sent_bytes = 0
         self._watch_streams = WatchStreams(hub, self._fail)
         self._backups = BackupStreams()
+        self._scans = ScanQueue()
         self._handlers: dict[type, Callable[[Connection, Any], None]] = {
             Write: self._write,
             ReadAll: self._read,
@@ -211,6 +216,8 @@ class ClientRequests:
             self._lost_received_bytes += connection.received_bytes
             self._lost_sent_bytes += connection.sent_bytes
         self._backups.end(connection)
+        self._scans.forget((connection, Write))
+        self._scans.forget((connection, ReadAll))
         self._watch_streams.remove(connection)
         self._authenticator.forget(connection)
 
@@ -251,7 +258,8 @@ class ClientRequests:
             self._fail(connection, 0, RefusalCode.NOT_LEADER, "there is a leader")
 
     def close(self) -> None:
-        """Stop the timer."""
+        """Stop the timer, and drop the requests that wait."""
+        self._scans.close()
         self._watch_streams.close()
 
     def writable_again(self, connection: Connection) -> None:
@@ -393,6 +401,11 @@ class ClientRequests:
         if self._refuses_growth() and adds_data(request.body):
             self._refuse(connection, request.id, FULL)
             return
+        try:
+            visits = visits_of_write(request.body, self._machine.history)
+        except CommandRefusedError as refused:
+            self._refuse(connection, request.id, refused.refusal)
+            return
         principal = self._authenticator.principal(connection)
         envelope = Envelope(
             principal.name,
@@ -403,8 +416,25 @@ class ClientRequests:
             request.acked_upto,
             request.body,
         )
+        queue = (connection, Write)
+        if queue in self._scans or (visits > FREE_VISITS and not self._scans.has_room(visits)):
+            job = _later(partial(self._propose, connection, request, envelope, visits))
+            self._enqueue(queue, job, connection, request.id)
+        else:
+            self._propose(connection, request, envelope, visits)
+
+    def _propose(
+        self, connection: Connection, request: Write, envelope: Envelope, visits: int
+    ) -> None:
         answered = self._request_metrics.begin(Write)
+        if visits > FREE_VISITS:
+            answered = partial(_both, answered, self._scans.begin(visits))
         self._group.propose(envelope, partial(self._answer_write, connection, request, answered))
+
+    def _enqueue(self, queue: Hashable, job: Job, connection: Connection, request: int) -> None:
+        if not self._scans.add(queue, job):
+            message = f"{JOBS_MAX} requests of this client wait behind large ranges: send fewer"
+            self._fail(connection, request, RefusalCode.UNAVAILABLE, message)
 
     def _answer_write(
         self,
@@ -451,19 +481,59 @@ class ClientRequests:
     def _answer_read(
         self, connection: Connection, request: ReadAll, answered: Callable[[], None]
     ) -> None:
+        operations = request.operations
+        visits = self._visits(connection, operations) if Range in map(type, operations) else 0
+        if visits > FREE_VISITS:
+            if not self._scans.has_room(visits):
+                job = self._read_steps(connection, request, answered, takes_turns=True)
+                self._enqueue((connection, ReadAll), job, connection, request.id)
+                return
+            self._scans.spend(visits)
+        for _ in self._read_steps(connection, request, answered, takes_turns=False):
+            pass
+
+    def _visits(self, connection: Connection, operations: Sequence[Get | Range]) -> int:
+        """Return about how many keys reads visit. It stops counting once they have to wait."""
         rights = self._authenticator.rights(connection)
+        is_hidden = rights is not None and bool(rights.directories or rights.transactions)
+        history, page = self._machine.history, self._machine.limits.page_items
+        visits = 0
+        for each in operations:
+            if isinstance(each, Range):
+                visits += RANGE_VISITS + visits_of_range(each, history, page, is_hidden=is_hidden)
+                if visits > FREE_VISITS and not self._scans.has_room(visits):
+                    break
+        return visits
+
+    def _read_steps(
+        self,
+        connection: Connection,
+        request: ReadAll,
+        answered: Callable[[], None],
+        *,
+        takes_turns: bool,
+    ) -> Job:
+        """Answer a request. Its reads are separate calls, so each may see a later revision."""
         results: list[ReadResult] = []
-        size = 0
-        for start in range(0, len(request.operations), READS_PER_CHECK):
-            part = self._machine.read(request.operations[start : start + READS_PER_CHECK], rights)
-            results += part
-            size += sum(map(_result_bytes, part))
-            if size > ANSWER_BYTES_MAX:
-                message = f"the results are over {ANSWER_BYTES_MAX} bytes: read less at once"
-                self._fail(connection, request.id, RefusalCode.LIMIT_EXCEEDED, message)
-                break
-        else:
-            self.send(connection, ReadDone(request.id, tuple(results)))
+        size, step = 0, 1 if takes_turns else READS_PER_CHECK
+        try:
+            for start in range(0, len(request.operations), step):
+                operations = request.operations[start : start + step]
+                if takes_turns:
+                    if start:
+                        yield
+                    self._scans.spend(self._visits(connection, operations))
+                part = self._machine.read(operations, self._authenticator.rights(connection))
+                results += part
+                size += sum(map(_result_bytes, part))
+                if size > ANSWER_BYTES_MAX:
+                    message = f"the results are over {ANSWER_BYTES_MAX} bytes: read less at once"
+                    self._fail(connection, request.id, RefusalCode.LIMIT_EXCEEDED, message)
+                    break
+            else:
+                self.send(connection, ReadDone(request.id, tuple(results)))
+        except CommandRefusedError as refused:
+            self._refuse(connection, request.id, refused.refusal)
         answered()
 
     def _keep_alive(self, connection: Connection, request: KeepAlive) -> None:
@@ -601,6 +671,16 @@ class ClientRequests:
             self._backups.begin(connection, request.id, self._machine.capture())
 
         self._confirmed(connection, request.id, begin)
+
+
+def _later(step: Callable[[], None]) -> Job:
+    step()
+    yield from ()
+
+
+def _both(first: Callable[[], None], second: Callable[[], None]) -> None:
+    first()
+    second()
 
 
 def _result_bytes(result: ReadResult) -> int:

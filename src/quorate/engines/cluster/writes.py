@@ -217,6 +217,10 @@ class Writer:
 
     def _fail(self, envelope: Envelope, pending: Pending, failed: Failed | None) -> None:
         self._acknowledge(envelope)
+        is_too_much = failed is not None and failed.refusal.code is RefusalCode.LIMIT_EXCEEDED
+        if is_too_much and pending.sent <= 1 and len(envelope.futures) > 1:
+            self._split(envelope)
+            return
         error: QuorateError
         if failed is not None and (pending.sent <= 1 or failed.refusal.code not in REFUSED_UNSEEN):
             error = error_of(failed.refusal)
@@ -228,6 +232,12 @@ class Writer:
                 f"read the keys to find out ({self._link.explain()})"
             )
         _raise_all(envelope.futures, error)
+
+    def _split(self, envelope: Envelope) -> None:
+        """Send a refused batch in halves: limits are for each write, not for those beside it."""
+        commands, middle = decode_commands(envelope.body), len(envelope.futures) // 2
+        for half in (slice(middle), slice(middle, None)):
+            self._submit(Envelope(encode_commands(commands[half]), envelope.futures[half]))
 
 
 def _valid(
