@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import ctypes
-import gc
 import importlib
 import logging
 import os
@@ -35,6 +34,7 @@ from quorate.node.config import NodeConfig, load_config
 from quorate.node.http import LazyPages
 from quorate.node.node import Node
 from quorate.node.start_errors import address_error
+from quorate.runtime.collector import Collector
 from quorate.runtime.network import open_listener
 from quorate.runtime.transport.address import split_address
 
@@ -53,9 +53,6 @@ STATUS_SECONDS: Final = 1.0
 OPEN_FILES: Final = 65_536
 SORT_WORKER: Final = (sys.executable, "-m", "quorate.cli.sort_worker")
 LARGEST_BLOCK_BYTES: Final = 16 * 1024 * 1024
-NEW_OBJECTS: Final = 10_000
-"""The garbage collector runs after this many new objects. By default it runs much more often, while
-thousands of requests are in progress: that took a tenth of the time of a put."""
 ADDRESS: Final = "HOST:PORT"
 TEXTS: Final = {
     "config": ("FILE", "a TOML file with settings"),
@@ -217,10 +214,7 @@ async def _serve(config: NodeConfig, dev: str, systemd: Notifier) -> int:
             sorts.start()
     except OSError as error:
         raise QuorateError(f"{config.name} can't start: {error.strerror or error}") from error
-    # What was loaded stays: the collector need not scan it again.
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(NEW_OBJECTS)
+    Collector().start()
     # glibc keeps twice as much free memory as the largest block that was freed. Else it would
     # return each piece of a file to the kernel, and new pages cost more than copying the piece.
     bytes(LARGEST_BLOCK_BYTES)
