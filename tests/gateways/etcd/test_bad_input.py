@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import http.client
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any, Final
@@ -22,6 +21,7 @@ from tests.examples import share_of
 from tests.gateways.grpc.places import Wire, message
 from tests.gateways.grpc.test_fuzz import conversations
 from tests.gateways.grpc.test_hostile import BROKEN
+from tests.waiting import until
 
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.codecs.etcd.messages import MESSAGES
@@ -52,18 +52,11 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
         yield cluster.nodes[0]
 
 
-@pytest.fixture
-def known_stall(stalls, request):
-    """A gap in limits.md: the long tests end all their watches at once. Print that, but pass."""
-    yield
-    if request.node.get_closest_marker("soak"):
-        sys.stderr.write(stalls.read())
-
-
 @pytest.fixture(autouse=True)
-def _it_goes_on(known_stall: None, node: LocalNode) -> Iterator[None]:  # noqa: ARG001  it must end after this one
+def _it_goes_on(node: LocalNode) -> Iterator[None]:
     before = resident_bytes(node)
     yield
+    until(lambda: not open_streams(node))
     for way in WAYS.values():
         ask = way(node.etcd).ask
         assert not isinstance(ask("KV/Put", key=b"well", value=b"yes"), tuple)
@@ -72,14 +65,23 @@ def _it_goes_on(known_stall: None, node: LocalNode) -> Iterator[None]:  # noqa: 
     assert '"level": "error"' not in (node.directory / "log.jsonl").read_text()
 
 
-def resident_bytes(node: LocalNode) -> int:
-    """What the node holds of this machine's memory, as it says itself."""
+def total(node: LocalNode, metric: str, label: str = "") -> float:
+    """The sum of a metric's samples, as the node says itself."""
     connection = http.client.HTTPConnection(node.etcd, timeout=PATIENCE)
     connection.request("GET", "/metrics")
     told = connection.getresponse().read().decode()
     connection.close()
-    (line,) = (each for each in told.splitlines() if each.startswith("process_resident_memory"))
-    return int(line.split()[1])
+    lines = (each for each in told.splitlines() if each.startswith(metric) and label in each)
+    return sum(float(each.split()[-1]) for each in lines)
+
+
+def resident_bytes(node: LocalNode) -> float:
+    return total(node, "process_resident_memory")
+
+
+def open_streams(node: LocalNode) -> float:
+    label = 'grpc_method="Watch"'
+    return total(node, "grpc_server_started", label) - total(node, "grpc_server_handled", label)
 
 
 def connected(node: LocalNode) -> socket.socket:
@@ -242,6 +244,7 @@ def test_watches_beyond_the_bound_are_refused_and_the_others_stay(node: LocalNod
 @pytest.mark.timeout(900)
 def test_watches_that_share_are_bounded_too(node: LocalNode) -> None:
     for _ in range(2):
+        until(lambda: not open_streams(node))
         refused = asyncio.run(flood(node, 20, 5500, apart=False))
         assert refused
         assert all(TOO_MANY in why for why in refused)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Hashable, Iterator
+from collections.abc import Coroutine, Hashable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -29,6 +29,7 @@ from quorate.gateways.etcd.txn import PRESENT
 from quorate.gateways.etcd.watch_shares import WatchShares
 from quorate.gateways.etcd.watch_state import EventBatch, Watch, tell
 from quorate.gateways.grpc.methods import RpcError, StreamCall
+from quorate.runtime.pacer import Pacer
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import Content, Event, EventKind, Range, WatchDetail, WatchRequest
 
@@ -63,6 +64,12 @@ class SharedWatches:
         self._scope = TaskScope(_failed)
         self._feeds: dict[WatchRequest, _Feed] = {}
         self.shares = WatchShares()
+        self.pacer = Pacer()
+        """Closes the watches of streams that have ended."""
+
+    async def finish(self, work: Coroutine[Any, Any, None]) -> None:
+        """Do work to its end, also if the caller is cancelled."""
+        await self._scope.wait(self._scope.spawn(work, "the end of a stream of watches"))
 
     async def join(self, asked: WatchRequest, follower: Watch) -> int:
         """Send all new events to `follower`; return the current revision.
@@ -185,17 +192,24 @@ class WatchStream:
 
         Events are sent even after the client has closed its side of the stream.
         """
-        self._scope.spawn(self._receive(), "requests")
+        receiving = self._scope.spawn(self._receive(), "requests")
         try:
             await self._ended
         finally:
-            for watch in self._watches.values():
-                self._feeds.leave(watch.asked, watch)
-            await self._scope.close()
-            for watch in self._watches.values():
-                self._dismiss(watch)
-            for watch in self._watches.values():
-                await watch.close()
+            receiving.cancel()
+            if self._watches:
+                await self._feeds.finish(self._close_all())
+            else:
+                await self._scope.close()
+
+    async def _close_all(self) -> None:
+        while self._watches:
+            _, watch = self._watches.popitem()
+            self._feeds.leave(watch.asked, watch)
+            self._dismiss(watch)
+            await watch.close()
+            await self._feeds.pacer.turn()
+        await self._scope.close()
 
     async def _receive(self) -> None:
         while (request := await self._call.receive()) is not None:
@@ -280,7 +294,7 @@ class WatchStream:
 
     def _serve_alone(self, watch: Watch) -> None:
         """Continue a watch that was shared with its own watch of the cluster."""
-        if watch not in self._counted:
+        if watch not in self._counted or self._ended.done():
             return  # it was cancelled while the shared watch ended
         self._dismiss(watch)
         if not self._admit(watch, watch):
@@ -342,6 +356,8 @@ class WatchStream:
                 await self._report_ended(watch.identifier, cancel_reason=TOO_MANY)
             else:
                 await self._report_ended(watch.identifier, cancel_reason=_reason(rpc_error(error)))
+        finally:
+            await watch.close()
 
     async def _pump(self, watch: Watch, source: ResumableWatch) -> None:
         told = self._loop.time()

@@ -7,6 +7,7 @@ logged for debugging only, because it is not an error of the server. Source: RFC
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final, Protocol, cast
 
 from quorate.gateways.grpc import frames
@@ -30,6 +31,7 @@ from quorate.gateways.grpc.limits import SMALLEST_WINDOW, GrpcLimits
 from quorate.gateways.grpc.methods import Code, MethodTable, Peer
 from quorate.gateways.grpc.streams import FrameBudget, Streams
 from quorate.gateways.grpc.writer import ConnectionWriter
+from quorate.runtime.pacer import Pacer
 from quorate.runtime.transport.address import join_address
 
 CLOSE_SECONDS: Final = 1.0
@@ -42,6 +44,9 @@ _CLOSING: Final = "the server is shutting down"
 
 class ConnectionRegistry(Protocol):
     """The server, which keeps a list of its connections."""
+
+    pacer: Pacer
+    """Ends the calls of lost connections, which may be tens of thousands at once."""
 
     def opened(self, connection: Connection) -> None:
         """Add a connection."""
@@ -134,8 +139,9 @@ class Connection(asyncio.Protocol):
         self._ended = True
         self._timer.cancel()
         self.out.lose()
-        self._streams.reset_all()
-        self._keeper.lost(self)
+        pacer = self._keeper.pacer
+        self._streams.reset_all(pacer)
+        pacer.run(partial(self._keeper.lost, self))
 
     def drain(self) -> None:
         """Ask the client to start no more calls, and close the connection after the last one."""
@@ -293,7 +299,7 @@ class Connection(asyncio.Protocol):
         self._ended = True
         self.out.control(frames.goaway_frame(self._streams.last, code, text))
         self.out.stop()
-        self._streams.reset_all()
+        self._streams.reset_all(self._keeper.pacer)
         self._timer.cancel()
         transport = self._transport
         if transport.is_closing():

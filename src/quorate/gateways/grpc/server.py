@@ -19,6 +19,7 @@ from quorate.gateways.grpc.frames import PREFACE
 from quorate.gateways.grpc.limits import GrpcLimits
 from quorate.gateways.grpc.methods import MethodTable, StreamMethod, UnaryMethod
 from quorate.runtime.network import RealNetwork
+from quorate.runtime.pacer import Pacer
 from quorate.runtime.ports import Listening, Network
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 
@@ -203,6 +204,7 @@ class _ConnectionTable:
         self, methods: MethodTable, limits: GrpcLimits, http: web.AppRunner | None
     ) -> None:
         self.handshake_seconds = limits.handshake_seconds
+        self.pacer = Pacer()
         self._methods = methods
         self._limits = limits
         self._http = http

@@ -26,6 +26,7 @@ from quorate.gateways.grpc.methods import Code, MethodTable, Page, Peer, UnaryMe
 from quorate.gateways.grpc.pages import PageCall
 from quorate.gateways.grpc.request_headers import HeadReader, Refusal, RequestHead
 from quorate.gateways.grpc.writer import ConnectionWriter
+from quorate.runtime.pacer import Pacer
 
 
 class FrameBudget:
@@ -177,10 +178,10 @@ class Streams:
         for stream in list(self._open.values()):
             stream.cut(code, message)
 
-    def reset_all(self) -> None:
+    def reset_all(self, pacer: Pacer) -> None:
         """End all calls without a response, because the connection has ended."""
         for stream in list(self._open.values()):
-            stream.reset()
+            pacer.run(stream.reset)
 
     def forget(self, stream: Stream) -> None:
         """Remove a stream that has ended."""
