@@ -14,9 +14,7 @@ import quorate
 
 WITHOUT_DATA = {
     *("cli", "codecs", "discovery", "doctor", "drivers", "fencing", "monitoring", "testing"),
-    *("gateways/console", "gateways/etcd", "gateways/grpc", "gateways/libsql"),
-    "gateways/zookeeper",
-    *("hosting", "protocol", "runtime", "simulation"),
+    *("gateways/console", "gateways/grpc", "hosting", "protocol", "runtime", "simulation"),
 }
 """Packages that keep no data of their own. They pass calls on to a part, or work below all."""
 
