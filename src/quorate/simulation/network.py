@@ -277,8 +277,13 @@ class Stream(asyncio.Transport):
         self._low = 16 * 1024
 
     def accept(self, protocol: asyncio.Protocol) -> None:
-        """Connect the protocol; called from outside the process."""
-        self._host.loop.enter(self.accept_now, protocol)
+        """Connect the protocol; called from outside the process, which may be paused.
+
+        The kernel accepts for a paused process, and keeps what arrives.
+        """
+        self._protocol = protocol
+        self._host.streams[self] = None
+        self._host.loop.enter(protocol.connection_made, self)
 
     def accept_now(self, protocol: asyncio.Protocol) -> None:
         """Connect the protocol; called inside the process."""
