@@ -62,6 +62,39 @@ def test_calls_go_on_without_a_frozen_node(kind: Kind, frozen: int, first: str) 
 
 @every_kind
 @every_node
+def test_a_frozen_node_delays_only_the_first_calls(kind: Kind, frozen: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await kind.write(client, "shop", b"old")
+        cluster.freeze(cluster.nodes[frozen])
+        for _ in range(3):
+            await kind.write(client, "shop", b"new")
+            await kind.read(client, "shop")
+        for _ in range(10):
+            await asyncio.sleep(2)
+            with within(SLACK_SECONDS):
+                await kind.write(client, "shop", b"newer")
+                await kind.read(client, "shop")
+
+    Cluster().run(test)
+
+
+def test_a_node_that_was_frozen_gets_new_files_again() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await FILES.write(client, "shop", b"before")
+        cluster.freeze(cluster.nodes[0], seconds=5)
+        await FILES.write(client, "shop", b"meanwhile")
+        await asyncio.sleep(10)
+        await FILES.write(client, "shop", b"this finds that it is back")
+        await FILES.write(client, "shop", b"later")
+        assert len((await client.files.locations("shop/file"))[0].nodes) == 3
+
+    Cluster().run(test)
+
+
+@every_kind
+@every_node
 def test_a_client_with_a_short_timeout_leaves_a_frozen_node_too(kind: Kind, frozen: int) -> None:
     async def test(cluster: Cluster) -> None:
         await kind.write(cluster.client(), "shop", b"old")

@@ -161,6 +161,10 @@ class LocalRouter(ChunkRouter):
         """Return True."""
         return bool(node)
 
+    def is_silent(self, node: int) -> bool:
+        """Return False."""
+        return not node
+
     def is_near(self, node: int) -> bool:
         """Return True."""
         return bool(node)

@@ -80,6 +80,8 @@ class NodeLink:
         self._queued: dict[Attempt, None] = {}
         self._waiting: dict[int, Attempt] = {}
         self._last = 0
+        self.is_silent = False
+        """Whether the node was left for its silence, and has answered no new connection since."""
         self.on_members: Callable[[Sequence[str]], None] = lambda _: None
         """Called with the addresses of all members when the node tells them."""
         self.on_down: Callable[[str], None] = lambda _: None
@@ -165,9 +167,11 @@ class NodeLink:
             connection, welcome = await self._dialer.dial(
                 self.address, self._hello, on_frames=self._on_frames, on_lost=self._on_lost
             )
-        except QuorateError:
+        except QuorateError as error:
+            self.is_silent = isinstance(error.__cause__, TimeoutError)
             self.on_down(self.address)
             raise
+        self.is_silent = False
         connection.on_large = self._take
         self._connection = connection
         self._silence = SilenceDetector(
@@ -206,6 +210,7 @@ class NodeLink:
 
     def _leave(self) -> None:
         assert self._connection is not None
+        self.is_silent = True
         self.on_down(self.address)
         reason = f"the node was silent for {SILENCE_TIMEOUT_SECONDS:g} s"
         self._connection.abort(ConnectionLost(reason))

@@ -85,7 +85,7 @@ class NodePool:
         self.timeout: float = timeout
         self.randomness: Randomness = ports.randomness
         self.background: Callable[[str], Background] = ports.background
-        self.nodes: KnownNodes = KnownNodes(seeds, ports.randomness, self._reach)
+        self.nodes: KnownNodes = KnownNodes(seeds, ports.randomness, self._reach, self.is_silent)
         self.scope: TaskScope = TaskScope(log_failure)
         """For background tasks, which end when the pool is closed."""
         self._dialer = dialer
@@ -181,6 +181,11 @@ class NodePool:
     def link_to(self, address: str) -> NodeLink | None:
         """Return the link to a node, if one was ever needed."""
         return self._links.get(address)
+
+    def is_silent(self, address: str) -> bool:
+        """Return True if the node has fallen silent, and try a new connection in the background."""
+        link = self._links.get(address)
+        return link is not None and link.is_silent and not self._reach(address)
 
     async def close(self) -> None:
         """Fail the open calls, and close the connections."""

@@ -22,6 +22,7 @@ class KnownNodes:
 
     `seeds()` returns addresses from elsewhere: from the URL, and from the store's leader.
     `reach(address)` returns whether there is a connection, and otherwise begins to open one.
+    `is_silent(address)` returns whether a call would only wait there.
     """
 
     def __init__(
@@ -29,8 +30,10 @@ class KnownNodes:
         seeds: Callable[[], Sequence[str]],
         randomness: Randomness,
         reach: Callable[[str], bool],
+        is_silent: Callable[[str], bool],
     ) -> None:
         self._reach = reach
+        self._is_silent = is_silent
         self._seeds = seeds
         self._uniform = randomness.uniform
         self._members: Sequence[str] = ()
@@ -74,9 +77,11 @@ class KnownNodes:
         return address in self._members or (self.is_usable(address) and self._reach(address))
 
     def is_usable(self, address: str) -> bool:
-        """Return False if the node failed in the last `AVOID_SECONDS`."""
+        """Return False if the node failed in the last `AVOID_SECONDS`, or is still silent."""
         failed_at = self._failed_at.get(address)
-        return failed_at is None or _now() - failed_at >= AVOID_SECONDS
+        if failed_at is None:
+            return True
+        return _now() - failed_at >= AVOID_SECONDS and not self._is_silent(address)
 
     def claim(self, address: str) -> bool:
         """Return `is_usable`. Only one call tests a node that failed; the others still avoid it."""

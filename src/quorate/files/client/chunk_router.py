@@ -67,6 +67,9 @@ class ChunkRouter(Protocol):
     def is_usable(self, node: int) -> bool:
         """Return False if the node failed a moment ago."""
 
+    def is_silent(self, node: int) -> bool:
+        """Return True if the node neither answers nor refuses, so a request would only wait."""
+
     def is_near(self, node: int) -> bool:
         """Return False if the node is known to be on another machine."""
 
@@ -151,6 +154,10 @@ class NodeRouter(ChunkRouter):
     def is_usable(self, node: int) -> bool:
         """Return False if the node failed a moment ago."""
         return self._pool.nodes.is_usable(self._addresses.get(node, ""))
+
+    def is_silent(self, node: int) -> bool:
+        """Return True if the node neither answers nor refuses, so a request would only wait."""
+        return self._pool.is_silent(self._addresses.get(node, ""))
 
     def is_near(self, node: int) -> bool:
         """Return False if the node is known to be on another machine."""

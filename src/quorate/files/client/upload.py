@@ -263,8 +263,11 @@ class Upload:
     async def _place(self, chunk: _Chunk) -> tuple[int, ...]:
         """Choose the nodes of a chunk. Return those that can stand in for them."""
         nodes, wanted = await self._nodes_for(chunk.number)
-        chunk.holders, chunk.enough = dict.fromkeys(nodes[:wanted]), wanted // 2 + 1
-        return nodes[wanted:]
+        # A silent node would delay every write. It gets its copy later, as a dead one does.
+        silent = tuple(filter(self._router.is_silent, nodes[:wanted]))
+        chunk.holders = {node: None for node in nodes[:wanted] if node not in silent}
+        chunk.enough = wanted // 2 + 1
+        return (*nodes[wanted:], *silent)
 
     async def _nodes_for(self, chunk: int) -> tuple[tuple[int, ...], int]:
         """Return all nodes in the order in which they get a chunk, and how many should."""
