@@ -189,3 +189,31 @@ def test_two_damaged_logs_are_healed_from_the_third(kind: Kind) -> None:
             assert (await cluster.replicated(client)).failures_tolerated == 1
 
     Cluster(small=True).run(test)
+
+
+@every_kind
+@pytest.mark.parametrize("leads", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_node_with_an_older_directory_stops_or_catches_up(kind: Kind, *, leads: bool) -> None:
+    """As after somebody has restored a snapshot of its machine."""
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await kind.write(client, NAME, b"old")
+            await cluster.replicated(client)
+            leader = await cluster.leader_of(kind.service)
+            victim = leader if leads else next(e for e in cluster.nodes if e is not leader)
+            older = victim.files.copy()
+            await kind.write(client, NAME, b"new")
+            await cluster.replicated(client)
+            await asyncio.sleep(1)
+            victim.kill()
+            victim.files, victim.damaged = older, True
+            victim.start()
+            await asyncio.sleep(IDLE_SECONDS)
+            assert await kind.read(client, NAME) == b"new"
+            if victim.refusal is None:
+                await check_without_each_other_node(cluster, kind, client, victim, b"new")
+            else:
+                assert "is an older copy of its data" in str(victim.refusal)
+
+    Cluster().run(test)
