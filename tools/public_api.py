@@ -64,9 +64,10 @@ def functions_of(thing: Any) -> Iterator[Any]:
 
 def is_ours(value: object) -> bool:
     """Return whether a value is a class or a function of the package, and no private one."""
+    if not _module_of(value).startswith("quorate."):
+        return False
     name = getattr(value, "__name__", "")
-    is_private = name.startswith("_") and not name.endswith("__")
-    return _module_of(value).startswith("quorate.") and not is_private
+    return not name.startswith("_") or name.endswith("__")
 
 
 def _module_of(value: object) -> str:
