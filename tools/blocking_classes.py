@@ -142,6 +142,8 @@ MIXINS: Final = {
     "SyncTopic": "TopicBody[Value]",
 }
 """The hand-written bases of blocking classes."""
+FORMER_NAMES: Final = {"KV": "kv", "SyncClaim": "lock"}
+"""What the constructors of these exported classes also call their parameter `wrapped`."""
 ASYNC_ONLY: Final = {
     *("store", "maps", "atlas", "held", "follow", "tree", "reader_of"),
     *("pages", "found_pages", "change_pages", "keys", "values", "batches", "all_pages"),
@@ -246,6 +248,7 @@ def _source(name: str, module: Module) -> str:
             into = for_types if other in LOADED_WHEN_USED and other in lazy else imports
             into[other] = f"from quorate.{home} import {other}"
     body = _with_lazy_names("\n\n".join(classes), (for_types.keys() & lazy.keys()) - own)
+    imports["renamed"] = "from quorate.runtime.renamed import renamed"
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
     used -= module.classes.keys()
@@ -305,6 +308,7 @@ def _blocking_class(source: ast.ClassDef, name: str, wrapped: str) -> str:
     lines = [
         f"class {name}({', '.join(bases)}):",
         _docstring(source, name),
+        f"    @renamed({FORMER_NAMES[name]}='wrapped')" if name in FORMER_NAMES else "",
         f"    def __init__(self, portal: Portal, wrapped: {wrapped}) -> None:",
         "        self._portal = portal",
         f"        self._wrapped: {wrapped} = wrapped",

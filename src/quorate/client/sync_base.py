@@ -36,6 +36,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
+from quorate.runtime.renamed import renamed
 from quorate.store.accounts import AccountList, Accounts, Permission
 from quorate.store.types import (
     CommitResult,
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
 class KV:
     """The key-value store. Keys and values may be text (UTF-8) or bytes; results are bytes."""
 
+    @renamed(kv="wrapped")
     def __init__(self, portal: Portal, wrapped: AsyncKV) -> None:
         self._portal = portal
         self._wrapped: AsyncKV = wrapped

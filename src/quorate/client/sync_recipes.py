@@ -28,6 +28,7 @@ from quorate.recipes.registry import (
     Registration,
     Registry,
 )
+from quorate.runtime.renamed import renamed
 from quorate.store.types import Compare, Put
 
 
@@ -37,6 +38,7 @@ class SyncClaim(ClaimBody):
     A thread can't be cancelled when the lock is lost: look at `held.lost`.
     """
 
+    @renamed(lock="wrapped")
     def __init__(self, portal: Portal, wrapped: Claim | ReentrantLock) -> None:
         self._portal = portal
         self._wrapped: Claim | ReentrantLock = wrapped

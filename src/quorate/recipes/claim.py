@@ -270,7 +270,8 @@ class Claim(abc.ABC):
     """The base class of locks. `async with` cancels its body if the lock is lost.
 
     Any number of tasks and threads may use one object: each acquires the lock for itself. `ttl`
-    (seconds) is how long others wait if the holder dies.
+    (seconds) is how long others wait if the holder dies. Its key has `value`, or else the client's
+    host and process id.
     """
 
     kind: ClassVar[str]
@@ -279,14 +280,20 @@ class Claim(abc.ABC):
     """Where its keys are below the common prefix: they begin with a hexadecimal number."""
 
     def __init__(
-        self, workshop: ClaimContext, name: str, *, ttl: float = DEFAULT_TTL_SECONDS
+        self,
+        workshop: ClaimContext,
+        name: str,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        value: bytes | None = None,
     ) -> None:
         if not name:
             raise InvalidRequest(f"a {self.kind} needs a name")
         if ttl <= 0:
             raise InvalidRequest(f"a ttl is a positive number of seconds, not {ttl}")
         self._context = workshop
-        self._store, self._keeper, self._turns, self._scope, _, self._value = workshop
+        self._store, self._keeper, self._turns, self._scope, _, client = workshop
+        self._value = client if value is None else value
         self._name = name
         self._prefix = name.encode() + b"/"
         self._start, self._end = self._prefix + self.span[0], self._prefix + self.span[1]

@@ -18,7 +18,7 @@ import math
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, overload
 
 from quorate.errors import (
     InvalidRequest,
@@ -72,15 +72,33 @@ _PLACE: Final = re.compile(rb"[0-9a-f]{2}/([0-9a-f]{10,16})")
 class Element(Hold):
     """An element that this client is working on: its value and its fencing token.
 
-    `tries` is how often it was taken, this time included.
+    `tries` is how often it was taken, this time included. Without a `claim`, which is its key, it
+    is held for as long as the lease.
     """
 
+    value: bytes
+    tries: int
+
+    @overload
     def __init__(
         self, value: bytes, claim: bytes, token: int, lease: SharedLease, tries: int
-    ) -> None:
+    ) -> None: ...
+
+    @overload
+    def __init__(self, value: bytes, token: int, lease: SharedLease) -> None: ...
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        is_short = len(arguments) + len(named) == 3
+        (self._hold_by_lease if is_short else self._hold)(*arguments, **named)
+
+    def _hold(self, value: bytes, claim: bytes, token: int, lease: SharedLease, tries: int) -> None:
         super().__init__(claim, token, lease)
         self.value = value
         self.tries = tries
+
+    def _hold_by_lease(self, value: bytes, token: int, lease: SharedLease) -> None:
+        self._hold(value, b"", token, lease, 1)
+        del lease.holds[b""]  # else the client would look for this key, and call it deleted
 
     def check(self) -> None:
         """Raise LockLost unless this client certainly has the element now."""

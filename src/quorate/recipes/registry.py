@@ -27,6 +27,7 @@ from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_pref
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
 from quorate.runtime.changes import Changes, singly
 from quorate.runtime.ports import Clock, Randomness
+from quorate.runtime.renamed import renamed
 from quorate.store.arguments import checked
 
 Check: TypeAlias = Callable[[], Awaitable[bool]]
@@ -122,6 +123,7 @@ class Registry:
 class Registration:
     """This client's registered instance. It ends with the body of `register`."""
 
+    @renamed(seat="kept")
     def __init__(self, kept: KeptRegistration) -> None:
         self.id: str = kept.id
         self._kept = kept

@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.errors import InvalidRequest, ServiceRefused, Unavailable
 from quorate.runtime.ports import Randomness
+from quorate.runtime.renamed import renamed
 from quorate.runtime.user_code import exits_as_errors
 from quorate.store.credentials import without_password
 from quorate.transactions import threads
@@ -52,6 +53,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
             raise InvalidRequest(f"a call is tried once or more, with pauses from 0 on: {self}")
 
+    @renamed(chance="randomness")
     def pauses(self, randomness: Randomness) -> Iterator[float]:
         """Give the pause before each further try."""
         pause = self.pause

@@ -6,9 +6,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from quorate.errors import InvalidRequest, QuorateError, Unavailable
+from quorate.errors import InvalidRequest, QuorateError, Unavailable, UnsupportedByEngine
 from quorate.recipes.claim import ClaimContext
 from quorate.runtime.ports import Randomness
+from quorate.runtime.renamed import renamed
 from quorate.sql.client.database import Database
 from quorate.sql.client.listing import DatabaseInfo
 from quorate.store.arguments import checked
@@ -39,17 +40,26 @@ __all__ = ["PartInfo", "TransactionInfo", "Transactions"]
 
 
 @checked
+async def _no_databases() -> Sequence[DatabaseInfo]:
+    return ()
+
+
+def _no_streams() -> Streams:
+    raise UnsupportedByEngine("these transactions were made without topics")
+
+
 class Transactions:
     """The transactions of one store."""
 
+    @renamed(chance="randomness")
     def __init__(
         self,
         context: ClaimContext,
         randomness: Randomness,
         files: Callable[[], lazy.Files],
         database: Callable[[str], Database],
-        databases: Callable[[], Awaitable[Sequence[DatabaseInfo]]],
-        streams: Callable[[], Streams],
+        databases: Callable[[], Awaitable[Sequence[DatabaseInfo]]] = _no_databases,
+        streams: Callable[[], Streams] = _no_streams,
     ) -> None:
         self._database = database
         self._databases = databases

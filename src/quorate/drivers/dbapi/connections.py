@@ -12,7 +12,7 @@ from importlib import import_module
 from itertools import islice
 from tempfile import TemporaryDirectory
 from types import TracebackType
-from typing import Any, Final, Literal, Self, TypeAlias
+from typing import Any, Final, Literal, Self, TypeAlias, overload
 
 from quorate.drivers.dbapi.batches import Batch
 from quorate.drivers.dbapi.blobs import Blob
@@ -24,6 +24,7 @@ from quorate.drivers.dbapi.urls import parse_url
 from quorate.drivers.dbapi.values import (
     Binder,
     Convert,
+    are_sets,
     converters_of,
     with_escaped_text,
     with_text_as_bytes,
@@ -262,7 +263,28 @@ class Connection:
         cursor: Cursor = self.cursor()
         return cursor.executescript(script)
 
-    def run(self, sql: str, given: Given) -> Rows:
+    @overload
+    def run(self, sql: str, given: Given) -> Rows: ...
+
+    @overload
+    def run(self, sql: str, sets: Sequence[Parameters]) -> Rows: ...
+
+    def run(self, sql: str, *arguments: Any, **named: Any) -> Rows:
+        """Run a statement with the `given` parameters, or once for each of the `sets`.
+
+        It begins a transaction before, if the statement needs one. An argument without a name
+        counts as sets if it has only tuples and dicts that no adapter turns into values.
+        """
+        if "sets" in named or (arguments and are_sets(arguments[0])):
+            return self._run_together(sql, *arguments, **named)
+        return self.run_one(sql, *arguments, **named)
+
+    def _run_together(self, sql: str, sets: Sequence[Parameters]) -> Rows:
+        with self._statement(sql):
+            self._report(sql)
+            return self._request(sql, *sets)
+
+    def run_one(self, sql: str, given: Given) -> Rows:
         """Run a statement. Begin a transaction before, if it needs one. Cursors use this."""
         with self._statement(sql):
             parameters = Binder(sql).bind(given)
@@ -587,7 +609,7 @@ class Cursor:
     def execute(self, sql: str, parameters: Given = (), /) -> Self:
         """Run a statement."""
         connection, sql = self._begin_use(sql)
-        rows = connection.run(sql, parameters)
+        rows = connection.run_one(sql, parameters)
         self.rowcount = rows.changed if starts_with_change(sql) else -1
         self.lastrowid = rows.last_row
         self._columns = rows.columns

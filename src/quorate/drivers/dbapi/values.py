@@ -135,3 +135,15 @@ def _of_bytes(converter: Callable[[bytes], Any]) -> Convert:
         return converter(value if isinstance(value, bytes) else str(value).encode(errors=ESCAPE))
 
     return convert
+
+
+def are_sets(given: object) -> bool:
+    """Return whether this is several sets of parameters, and can't be the values of one."""
+    kinds = [
+        kind for kind in (tuple, dict) if (kind, sqlite3.PrepareProtocol) not in sqlite3.adapters
+    ]
+    return (
+        isinstance(given, list | tuple)
+        and bool(given)
+        and all(type(each) in kinds for each in given)
+    )
