@@ -20,6 +20,10 @@ import griffe
 
 ROOT: Final = Path(__file__).parents[1]
 RELEASES: Final = ("47cb391", "a61d43b", "9dee3d4e")
+NEVER_PUBLIC: Final = {
+    # It led to the layer below maps. No release exported or documented it, or its class.
+    "quorate.AsyncClient.atlas().cells",
+}
 VALUES: Final = {None: (1, 1), "?": (0, 1), "*": (0, math.inf), "...": (0, math.inf)}
 """The least and the most values for an `nargs` of argparse. All others take one or more."""
 
@@ -102,6 +106,8 @@ class _Comparison:
     def _members(self, prefix: str, old: Entry, new: Entry) -> Iterator[str]:
         for name, before in old.items():
             path, after = prefix + name, new.get(name)
+            if path in NEVER_PUBLIC:
+                continue
             for form in _models(before):
                 # It is enough if one of the new forms takes the old calls.
                 found = (list(self._changes(path, form, each)) for each in _models(after))
