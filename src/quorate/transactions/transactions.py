@@ -39,7 +39,6 @@ from quorate.transactions.undoable import UndoableBranches
 __all__ = ["PartInfo", "TransactionInfo", "Transactions"]
 
 
-@checked
 async def _no_databases() -> Sequence[DatabaseInfo]:
     return ()
 
@@ -48,6 +47,7 @@ def _no_streams() -> Streams:
     raise UnsupportedByEngine("these transactions were made without topics")
 
 
+@checked
 class Transactions:
     """The transactions of one store."""
 
