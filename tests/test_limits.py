@@ -67,9 +67,10 @@ from quorate.sql.server import (
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
 from quorate.streams.server import machine as shard
-from quorate.transactions import plans, records, transaction
-from quorate.transactions import results as transaction_results
+from quorate.transactions import plans, transaction
 from quorate.transactions.databases.undo import changes
+from quorate.transactions.ledger import records
+from quorate.transactions.ledger import results as transaction_results
 from quorate.tree.znodes import DATA_BYTES_MAX
 
 PAGE: Final = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()

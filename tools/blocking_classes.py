@@ -98,7 +98,7 @@ MODULES: Final = {
     ),
     "client.sync_transactions": Module(
         "Transactions over services and databases for threads.",
-        ("transactions.caller", "transactions.transaction", "transactions.transactions"),
+        ("transactions.steps.caller", "transactions.transaction", "transactions.transactions"),
         {
             "SyncDistributedTransaction": "DistributedTransaction",
             "SyncTransactions": "Transactions",

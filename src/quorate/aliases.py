@@ -1,4 +1,4 @@
-"""The public paths of the drivers, which are other names for modules of `quorate.drivers`.
+"""Other names for modules: the public paths of the drivers, and the paths that stored data has.
 
 A driver stands on the client, so it can't be in the package of its subject, which is below that.
 Both names give the same module, also for submodules. Type checkers read the `.pyi` files.
@@ -23,6 +23,10 @@ ALIASES: Final = {
     "quorate.files.fsspec_filesystem": "quorate.drivers.fsspec_filesystem",
     "quorate.files.mount": "quorate.drivers.mount",
     "quorate.files.universal_path": "quorate.drivers.universal_path",
+    # Records of transactions and users' pickles name classes and functions by these paths.
+    "quorate.transactions.caller": "quorate.transactions.steps.caller",
+    "quorate.transactions.services": "quorate.transactions.steps.services",
+    "quorate.transactions.values": "quorate.transactions.encoding.values",
 }
 
 

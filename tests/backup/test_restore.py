@@ -24,7 +24,7 @@ from quorate.errors import (
 )
 from quorate.files.entries import VERSIONING
 from quorate.store.port import Limits
-from quorate.transactions.own_databases import DatabaseBranch
+from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 
 def saved(place: Path, seed: int = 0, steps: int = 60) -> dict[str, object]:
@@ -296,7 +296,7 @@ def test_a_transaction_is_in_a_backup_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, holds: bool
 ) -> None:
     if not holds:
-        monkeypatch.setattr("quorate.transactions.ledger.is_held", lambda _: False)
+        monkeypatch.setattr("quorate.transactions.ledger.ledger.is_held", lambda _: False)
     rng, ids = Random(1), []
 
     async def save(cluster: Cluster) -> None:

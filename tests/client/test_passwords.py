@@ -15,7 +15,7 @@ from quorate import AsyncClient, Credentials, QuorateError
 from quorate.cli.main import run
 from quorate.drivers.dbapi.urls import parse_url
 from quorate.sorting.engine import Cluster, parse_engine
-from quorate.transactions.caller import target_of
+from quorate.transactions.steps.caller import target_of
 
 PASSWORDS = [f"Xy7{between}Zq8" for between in ("", *"/@:?#,&= \n", "://", "@a:1/", "?a=")]
 

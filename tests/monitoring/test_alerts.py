@@ -37,7 +37,7 @@ from quorate.runtime.real_ports import real_ports
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth, DiskHealth, NodeHealth, ServiceHealth
-from quorate.transactions.caller import Retry
+from quorate.transactions.steps.caller import Retry
 
 pytestmark = NEEDED
 MEBIBYTE = 1024 * 1024
@@ -429,7 +429,7 @@ async def change_mind(client: quorate.AsyncClient) -> None:
 @pytest.mark.slow
 def test_a_transaction_is_parked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     once = Retry(tries=1, pause=0)
-    monkeypatch.setattr("quorate.transactions.coordinator.COMPLETION_RETRY", once)
+    monkeypatch.setattr("quorate.transactions.ledger.coordinator.COMPLETION_RETRY", once)
 
     async def main() -> None:
         async with (

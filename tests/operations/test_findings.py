@@ -30,8 +30,8 @@ from quorate.sql.server.replica import Replica as DatabaseFile
 from quorate.sql.server.replica import write_base
 from quorate.streams import offsets
 from quorate.streams.server.maintenance import Maintenance
-from quorate.transactions.engines import part_name_in
-from quorate.transactions.records import STORE
+from quorate.transactions.enlisting.engines import part_name_in
+from quorate.transactions.ledger.records import STORE
 
 
 @pytest.fixture

@@ -14,8 +14,9 @@ from quorate.errors import TransactionMissing
 from quorate.kv import transaction_rules
 from quorate.protocol.commit import PartState, Phase
 from quorate.store.types import prefix_range
-from quorate.transactions import Plan, Step, history, records
-from quorate.transactions.records import Part, PartKind, Transaction, encode
+from quorate.transactions import Plan, Step
+from quorate.transactions.ledger import history, records
+from quorate.transactions.ledger.records import Part, PartKind, Transaction, encode
 
 pytestmark = pytest.mark.system
 calls: list[str] = []

@@ -21,8 +21,11 @@ from tests.transactions.working import all_ended, eventually, parked, worker
 
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import LimitExceeded, TransactionLost
-from quorate.transactions import Plan, Retry, caller, functions, records, step, values
-from quorate.transactions.ledger import Ledger
+from quorate.transactions import Plan, Retry, step
+from quorate.transactions.encoding import values
+from quorate.transactions.ledger import records
+from quorate.transactions.ledger.ledger import Ledger
+from quorate.transactions.steps import caller, functions
 
 events: list[Any] = []
 gate = threading.Event()
@@ -113,7 +116,7 @@ def meets() -> None:
 @pytest.fixture(autouse=True)
 def _reset(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(
-        "quorate.transactions.coordinator.COMPLETION_RETRY", Retry(tries=3, pause=0)
+        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", Retry(tries=3, pause=0)
     )
     events.clear()
     gate.clear()

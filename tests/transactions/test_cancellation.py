@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker, create_async
 
 from quorate import AsyncClient
 from quorate.transactions import DistributedTransaction, Plan
-from quorate.transactions.records import LANES, OPEN, PARKED, PARTS, ROWS
+from quorate.transactions.ledger.records import LANES, OPEN, PARKED, PARTS, ROWS
 
 INSERT = text("INSERT INTO cancelled VALUES (:id)")
 effects: set[str] = set()

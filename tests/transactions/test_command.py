@@ -13,7 +13,7 @@ import pytest
 from tests.waiting import until
 
 from quorate import AsyncClient
-from quorate.transactions import caller
+from quorate.transactions.steps import caller
 
 PROGRAM = """
 from pathlib import Path
@@ -33,7 +33,7 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     (tmp_path / "inn.py").write_text(PROGRAM)
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.setattr(
-        "quorate.transactions.coordinator.COMPLETION_RETRY", caller.Retry(tries=2, pause=0)
+        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", caller.Retry(tries=2, pause=0)
     )
     url = f"file:{tmp_path}/store"
 

@@ -11,7 +11,9 @@ import pytest
 
 from quorate import AsyncClient, InvalidRequest
 from quorate.errors import TransactionLost, TransactionUndone, Unavailable
-from quorate.transactions import Plan, Retry, caller, coordinator
+from quorate.transactions import Plan, Retry
+from quorate.transactions.ledger import coordinator
+from quorate.transactions.steps import caller
 
 DONE: list[object] = []
 BEGUN, GO_ON = threading.Event(), threading.Event()

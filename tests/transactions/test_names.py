@@ -15,8 +15,9 @@ from tests.transactions.working import eventually, left_by_the_dead
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import LimitExceeded, TransactionExists, TransactionMissing
 from quorate.protocol.commit import PartState, Phase
-from quorate.transactions import Plan, records
-from quorate.transactions.records import Part, PartKind
+from quorate.transactions import Plan
+from quorate.transactions.ledger import records
+from quorate.transactions.ledger.records import Part, PartKind
 
 KIM = Trip("Kim", 2)
 
@@ -47,7 +48,7 @@ async def never_arrives() -> None:
 def test_a_name_counts_as_committed_while_its_messages_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.coordinator.CLOSE_SECONDS", 0)
+    monkeypatch.setattr("quorate.transactions.ledger.coordinator.CLOSE_SECONDS", 0)
     with Client("memory:") as client:
         with client.transaction("order") as tx:
             tx.send(never_arrives)
@@ -134,7 +135,7 @@ def test_finished_transactions_are_listed_with_their_causes() -> None:
 def test_without_a_worker_nothing_outlasts_its_time(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.coordinator.CLEANING_MS", 0)
+    monkeypatch.setattr("quorate.transactions.ledger.coordinator.CLEANING_MS", 0)
     short, long = f"short {url}", f"long {url}"
 
     async def main() -> None:

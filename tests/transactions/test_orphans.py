@@ -16,13 +16,13 @@ import quorate
 from quorate import AsyncClient, Client, Credentials
 from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import TransactionExists
-from quorate.transactions.records import OWNERS, STORE
+from quorate.transactions.ledger.records import OWNERS, STORE
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 ROOT = Credentials(user="root", password="a password")
 PROGRAM = """
 import signal, sys, quorate
-from quorate.transactions.own_databases import DatabaseBranch
+from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 url, method, calls, name = sys.argv[1:]
 original, seen = getattr(DatabaseBranch, method), []

@@ -21,10 +21,10 @@ from sqlalchemy import Connection, Engine, create_engine, text
 from quorate.errors import ServiceRefused
 from quorate.transactions import Operation, current_call
 from quorate.transactions.call import Call
-from quorate.transactions.caller import entered
 from quorate.transactions.databases.barrier import Barrier
 from quorate.transactions.headers import serving, transaction_auth
 from quorate.transactions.participant import participant
+from quorate.transactions.steps.caller import entered
 
 
 class Booking(BaseModel):

@@ -24,7 +24,6 @@ from quorate import Client
 from quorate.errors import ServiceRefused
 from quorate.transactions import Operation, current_call
 from quorate.transactions.call import Call
-from quorate.transactions.caller import entered
 from quorate.transactions.celery import follow
 from quorate.transactions.grpc import CLIENT, ServerInterceptor
 from quorate.transactions.headers import (
@@ -33,6 +32,7 @@ from quorate.transactions.headers import (
     transaction_auth,
 )
 from quorate.transactions.participant import participant
+from quorate.transactions.steps.caller import entered
 
 CALL = Call("0123", 4, Operation.UNDO)
 

@@ -20,8 +20,8 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.streams.commands import ClientCommand, Written
-from quorate.transactions.functions import function_at
-from quorate.transactions.records import KAFKA_TOPIC, TOPIC
+from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC
+from quorate.transactions.steps.functions import function_at
 
 
 @pytest.fixture(params=["memory", "file"])

@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate import InvalidRequest
-from quorate.transactions import values
+from quorate.transactions.encoding import values
 
 Item = TypeVar("Item")
 

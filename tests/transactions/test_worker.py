@@ -14,8 +14,11 @@ from tests.transactions.working import all_ended, eventually, left_by_the_dead, 
 
 from quorate import AsyncClient, InvalidRequest
 from quorate.protocol.commit import PartState, Phase
-from quorate.transactions import Plan, Retry, functions, records, step, values
-from quorate.transactions.records import Part, PartKind
+from quorate.transactions import Plan, Retry, step
+from quorate.transactions.encoding import values
+from quorate.transactions.ledger import records
+from quorate.transactions.ledger.records import Part, PartKind
+from quorate.transactions.steps import functions
 
 sent: list[object] = []
 NOTE = f"{__name__}:note"
@@ -38,9 +41,9 @@ def message(target: str, what: object) -> Part:
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.transactions.recovery.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("quorate.transactions.takeover.recovery.POLL_SECONDS", 0.02)
     monkeypatch.setattr(
-        "quorate.transactions.coordinator.COMPLETION_RETRY", Retry(tries=2, pause=0)
+        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", Retry(tries=2, pause=0)
     )
     monkeypatch.setattr(functions, "_by_name", {})
     monkeypatch.setattr(functions, "_paths", {})
@@ -151,7 +154,7 @@ async def overlaps() -> None:
 
 
 def test_plans_that_were_left_to_workers_wait_for_a_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.transactions.recovery.PLANS_AT_ONCE", 1)
+    monkeypatch.setattr("quorate.transactions.takeover.recovery.PLANS_AT_ONCE", 1)
 
     async def main() -> None:
         async with AsyncClient("memory:") as client:

@@ -12,7 +12,8 @@ import msgspec
 
 from quorate import AsyncClient
 from quorate.protocol.commit import Phase
-from quorate.transactions import TransactionInfo, records
+from quorate.transactions import TransactionInfo
+from quorate.transactions.ledger import records
 
 
 async def eventually(condition: Callable[[], Any]) -> Any:

@@ -31,7 +31,7 @@ def add_to(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run the command. Raises InvalidRequest if the modules have no engine."""
     engines = [
-        import_module("quorate.transactions.django").engine_of(each)
+        import_module("quorate.transactions.enlisting.django").engine_of(each)
         if isinstance(each, str)
         else each
         for each in load_program(arguments.module)

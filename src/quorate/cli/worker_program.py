@@ -10,7 +10,7 @@ from typing import Any
 
 from quorate.errors import InvalidRequest
 from quorate.transactions import Service
-from quorate.transactions.engines import django_support
+from quorate.transactions.enlisting.engines import django_support
 
 
 def load_program(modules: Sequence[str]) -> list[object]:

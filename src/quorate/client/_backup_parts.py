@@ -17,7 +17,7 @@ from quorate.runtime.ports import Ports
 from quorate.sql.client.backup_part import Databases
 from quorate.streams.client.backup_part import Topics
 from quorate.streams.client.broker import Broker
-from quorate.transactions.backup_part import Transactions
+from quorate.transactions.ledger.backup_part import Transactions
 from quorate.tree.client.backup_part import Tree
 
 if TYPE_CHECKING:  # the client loads this module

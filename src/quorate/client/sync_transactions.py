@@ -14,10 +14,10 @@ from quorate.client.sync_files import SyncFileTransaction
 from quorate.client.transaction_mixins import DistributedTransactionBody
 from quorate.store.types import Compare
 from quorate.streams.client.message import Message
-from quorate.transactions.caller import Retry
-from quorate.transactions.functions import Function
 from quorate.transactions.info import PartInfo, TransactionInfo
 from quorate.transactions.plans import Plan, Step
+from quorate.transactions.steps.caller import Retry
+from quorate.transactions.steps.functions import Function
 from quorate.transactions.transaction import DistributedTransaction
 from quorate.transactions.transactions import Transactions
 

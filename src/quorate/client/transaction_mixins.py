@@ -13,7 +13,7 @@ from quorate.client.sync_database import SyncTransaction
 from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders
-from quorate.transactions.engines import django_support
+from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.transaction import DistributedTransaction, enter
 
 

@@ -31,8 +31,8 @@ from quorate.runtime.wal import Wal
 from quorate.runtime.watchdog import Watchdog
 from quorate.store.health import ClusterHealth, DiskHealth
 from quorate.store.types import prefix_end
-from quorate.transactions.records import OPEN as OPEN_TRANSACTIONS
-from quorate.transactions.records import PARKED as PARKED_TRANSACTIONS
+from quorate.transactions.ledger.records import OPEN as OPEN_TRANSACTIONS
+from quorate.transactions.ledger.records import PARKED as PARKED_TRANSACTIONS
 
 PEERS_MAX: Final = 50
 """So many other nodes have metrics of their own."""

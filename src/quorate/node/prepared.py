@@ -87,6 +87,6 @@ class PreparedTransactions:
         """Call `Orphans.end` as root. Few nodes ever need that code."""
         now_ms = self._host.ports.clock.wall() // MILLISECOND
         async with as_root(self._host) as client:
-            orphans = import_module("quorate.transactions.orphans").Orphans(*client)
+            orphans = import_module("quorate.transactions.takeover.orphans").Orphans(*client)
             reason: str | None = await orphans.end(database, name, now_ms)
         return reason

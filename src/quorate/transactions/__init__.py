@@ -4,11 +4,12 @@ Nothing has to be deployed for them. What is decided is a commit of the store, a
 runs `client.transactions.work()` ends what a dead one has left.
 """
 
+from quorate.aliases import install_aliases
 from quorate.transactions.call import Call, Operation
-from quorate.transactions.caller import Retry, current_call
-from quorate.transactions.functions import step
 from quorate.transactions.plans import Plan, Step
-from quorate.transactions.services import Service
+from quorate.transactions.steps.caller import Retry, current_call
+from quorate.transactions.steps.functions import step
+from quorate.transactions.steps.services import Service
 from quorate.transactions.transaction import DistributedTransaction, current_transaction
 from quorate.transactions.transactions import PartInfo, TransactionInfo, Transactions
 
@@ -27,3 +28,5 @@ __all__ = [
     "current_transaction",
     "step",
 ]
+
+install_aliases()

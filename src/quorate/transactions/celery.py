@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from celery.signals import before_task_publish, task_postrun, task_prerun
 
-from quorate.transactions.attempt import find_attempt
 from quorate.transactions.call import REQUEST
 from quorate.transactions.headers import serving, transaction_headers
+from quorate.transactions.steps.attempt import find_attempt
 
 NAME: Final = "quorate_transaction"
 """The header of a message that has the HTTP headers of its call."""

@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from urllib.parse import urlsplit
 
 from quorate.errors import InvalidRequest, ServiceRefused
-from quorate.transactions.attempt import attempting, find_attempt
 from quorate.transactions.call import (
     IDEMPOTENCY_KEY,
     MESSAGE,
@@ -25,6 +24,7 @@ from quorate.transactions.call import (
     DetailedCall,
     Operation,
 )
+from quorate.transactions.steps.attempt import attempting, find_attempt
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Application: TypeAlias = Callable[[Scope, Any, Any], Awaitable[None]]

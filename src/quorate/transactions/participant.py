@@ -26,14 +26,14 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only
 
 from quorate.errors import InvalidRequest, ServiceRefused
-from quorate.transactions import deduplication
-from quorate.transactions.attempt import Attempt, digest, find_attempt
 from quorate.transactions.call import Operation
 from quorate.transactions.databases.barrier import Barrier
-from quorate.transactions.deduplication import Run
-from quorate.transactions.engines import django_support
-from quorate.transactions.imports import module_name
-from quorate.transactions.json_values import from_json, to_json
+from quorate.transactions.encoding.imports import module_name
+from quorate.transactions.encoding.json_values import from_json, to_json
+from quorate.transactions.enlisting.engines import django_support
+from quorate.transactions.steps import deduplication
+from quorate.transactions.steps.attempt import Attempt, digest, find_attempt
+from quorate.transactions.steps.deduplication import Run
 
 Functions: TypeAlias = Mapping[Operation, Callable[..., Any] | None]
 Function = TypeVar("Function", bound=Callable[..., Any])

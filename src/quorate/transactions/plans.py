@@ -26,23 +26,24 @@ from quorate.protocol.commit import PartState, to_begin
 from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.port import Store
 from quorate.store.types import Put
-from quorate.transactions import history, results, values
-from quorate.transactions.action import Action
 from quorate.transactions.call import Call, Operation
-from quorate.transactions.caller import FIVE_TIMES, Caller, Retry, check_timeout, target_of
-from quorate.transactions.coordinator import STORE_PAUSE_SECONDS, Coordinator
-from quorate.transactions.functions import (
+from quorate.transactions.encoding import values
+from quorate.transactions.ledger import history, results
+from quorate.transactions.ledger.coordinator import STORE_PAUSE_SECONDS, Coordinator
+from quorate.transactions.ledger.ledger import Ledger
+from quorate.transactions.ledger.records import WAKE, Part, PartKind, PlannedCall
+from quorate.transactions.ledger.redaction import described
+from quorate.transactions.ledger.results import Step
+from quorate.transactions.steps.action import Action
+from quorate.transactions.steps.caller import FIVE_TIMES, Caller, Retry, check_timeout, target_of
+from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
     check_calls,
     function_at,
     path_of,
 )
-from quorate.transactions.ledger import Ledger
-from quorate.transactions.records import WAKE, Part, PartKind, PlannedCall
-from quorate.transactions.redaction import described
-from quorate.transactions.results import Step
-from quorate.transactions.services import as_sent, is_url
+from quorate.transactions.steps.services import as_sent, is_url
 from quorate.transactions.transaction import enter
 
 STEPS_MAX: Final = 1_000

@@ -37,12 +37,23 @@ from quorate.store.types import Compare, Delete, Operation, Put
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.message import Message
 from quorate.streams.client.topic import Topic
-from quorate.transactions import lazy, results, values
-from quorate.transactions.action import Action
-from quorate.transactions.branches import Branches
+from quorate.transactions import lazy
 from quorate.transactions.call import Call
 from quorate.transactions.call import Operation as Purpose
-from quorate.transactions.caller import (
+from quorate.transactions.encoding import values
+from quorate.transactions.enlisting.branches import Branches
+from quorate.transactions.enlisting.engines import Engines
+from quorate.transactions.enlisting.enlistments import Enlistments
+from quorate.transactions.enlisting.undoable import UndoableBranches
+from quorate.transactions.ledger import results
+from quorate.transactions.ledger.coordinator import Coordinator
+from quorate.transactions.ledger.records import Part, PartKind, lane_key
+from quorate.transactions.ledger.redaction import described
+from quorate.transactions.messages.consumed import Consumed
+from quorate.transactions.messages.messages import Messages, message_to
+from quorate.transactions.messages.outbox import Outbox
+from quorate.transactions.steps.action import Action
+from quorate.transactions.steps.caller import (
     FIVE_TIMES,
     ONCE,
     Caller,
@@ -51,18 +62,9 @@ from quorate.transactions.caller import (
     find_call,
     target_of,
 )
-from quorate.transactions.consumed import Consumed
-from quorate.transactions.coordinator import Coordinator
-from quorate.transactions.engines import Engines
-from quorate.transactions.enlistments import Enlistments
-from quorate.transactions.functions import Function, check_calls
-from quorate.transactions.messages import Messages, message_to
-from quorate.transactions.outbox import Outbox
-from quorate.transactions.records import Part, PartKind, lane_key
-from quorate.transactions.redaction import described
-from quorate.transactions.services import as_sent
+from quorate.transactions.steps.functions import Function, check_calls
+from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
-from quorate.transactions.undoable import UndoableBranches
 
 PARTS_MAX: Final = 10_000
 COMPLETION_TIMEOUT_SECONDS: Final = 10.0

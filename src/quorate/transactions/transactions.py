@@ -14,27 +14,28 @@ from quorate.sql.client.database import Database
 from quorate.sql.client.listing import DatabaseInfo
 from quorate.store.arguments import checked
 from quorate.streams.client.streams import Streams
-from quorate.transactions import history, lazy
-from quorate.transactions.branches import Branches
-from quorate.transactions.caller import Caller
-from quorate.transactions.coordinator import STORE_PAUSE_SECONDS, Coordinator, EndPart
-from quorate.transactions.engines import Engines
+from quorate.transactions import lazy
+from quorate.transactions.enlisting.branches import Branches
+from quorate.transactions.enlisting.engines import Engines
+from quorate.transactions.enlisting.undoable import UndoableBranches
 from quorate.transactions.info import PartInfo, TransactionInfo
-from quorate.transactions.inspection import Inspection
-from quorate.transactions.messages import Messages
-from quorate.transactions.owner import Owner
+from quorate.transactions.ledger import history
+from quorate.transactions.ledger.coordinator import STORE_PAUSE_SECONDS, Coordinator, EndPart
+from quorate.transactions.ledger.inspection import Inspection
+from quorate.transactions.ledger.owner import Owner
+from quorate.transactions.ledger.records import PartKind
+from quorate.transactions.messages.messages import Messages
+from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.plans import Plan, PlannedTransactions, Step
-from quorate.transactions.records import PartKind
-from quorate.transactions.recovery import Recovery
-from quorate.transactions.repairs import Repairs
-from quorate.transactions.services import Service, Services
-from quorate.transactions.topic_relay import TopicRelay
+from quorate.transactions.steps.caller import Caller
+from quorate.transactions.steps.services import Service, Services
+from quorate.transactions.takeover.recovery import Recovery
+from quorate.transactions.takeover.repairs import Repairs
 from quorate.transactions.transaction import (
     DistributedTransaction,
     TransactionContext,
     current_transaction,
 )
-from quorate.transactions.undoable import UndoableBranches
 
 __all__ = ["PartInfo", "TransactionInfo", "Transactions"]
 

@@ -26,7 +26,7 @@ from quorate.errors import (
 )
 from quorate.protocol.commit import PartState
 from quorate.streams.kafka.broker import without_aborted
-from quorate.transactions.records import KAFKA_TOPIC, TOPIC, Part, PartKind
+from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 
 pytestmark = pytest.mark.system
 

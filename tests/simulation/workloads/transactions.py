@@ -22,7 +22,7 @@ from quorate.simulation.scheduler import MILLISECOND, Scheduler
 from quorate.simulation.workloads import WorkloadContext
 from quorate.store.compare import mod_revision, version
 from quorate.transactions import Plan, Step, current_call
-from quorate.transactions.records import OPEN, OWNERS, decode_transaction
+from quorate.transactions.ledger.records import OPEN, OWNERS, decode_transaction
 
 TOTAL = "transactions/total"
 STEP_SECONDS = 1.0

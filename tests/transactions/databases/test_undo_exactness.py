@@ -22,9 +22,9 @@ from tests.waiting import until
 
 from quorate import Client
 from quorate.errors import InvalidRequest
-from quorate.transactions import undoable
 from quorate.transactions.databases.undo import changes
 from quorate.transactions.databases.undo.driver import driver_proxy
+from quorate.transactions.enlisting import undoable
 
 DRIVERS: Final = {"postgresql": "postgresql+psycopg", "mysql": "mysql+pymysql", "sqlite": ""}
 KEYS: Final = {"postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT", "sqlite": "INTEGER"}

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.drivers.dbapi.links import Link
-from quorate.transactions.own_databases import commit_branch
-from quorate.transactions.records import STORE
+from quorate.transactions.enlisting.own_databases import commit_branch
+from quorate.transactions.ledger.records import STORE
 
 
 class TwoPhase:

@@ -1,0 +1,1 @@
+"""Turns arguments, results and functions into what another process can read."""

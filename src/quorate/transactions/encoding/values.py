@@ -1,0 +1,283 @@
+"""Encodes arguments and results so that any process gets the same values and types back.
+
+Plain data is MessagePack. Any other value is an extension with the import path of its class and its
+state. Only the kinds of classes in `_KINDS` are stored or built: there is no pickle and no code.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import enum
+import ipaddress
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from fractions import Fraction
+from functools import lru_cache
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple, is_typeddict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from quorate.errors import InvalidRequest
+from quorate.transactions.encoding.imports import find, import_path
+
+TYPED: Final = b"\xc1"
+"""Precedes an encoding with extensions. No MessagePack begins with it."""
+_SCALARS: Final = frozenset({type(None), bool, float, str, bytes})
+_INT_RANGE: Final = range(-(1 << 63), 1 << 64)
+_AS_TEXT: Final = (
+    *(Decimal, UUID, Fraction, complex),
+    *(ipaddress.IPv4Address, ipaddress.IPv4Network, ipaddress.IPv4Interface),
+    *(ipaddress.IPv6Address, ipaddress.IPv6Network, ipaddress.IPv6Interface),
+)
+
+
+class _Kind(NamedTuple):
+    """How the instances of some classes are taken apart and built again."""
+
+    has: Callable[[Any], bool]
+    state: Callable[[Any], Any]
+    build: Callable[[Any, Any], Any] = lambda cls, state: cls(state)
+
+
+def encode(value: object, what: str) -> bytes:
+    """Return the encoding of a value. Raises InvalidRequest, which calls it `what`."""
+    extended: list[None] = []
+    try:
+        encoded = _pack(_flat(value, extended))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidRequest(
+            f"{what} can't be stored for another process ({error}): pass ids, plain data, "
+            "dataclasses or pydantic models, and open clients and connections inside the function"
+        ) from None
+    return TYPED + encoded if extended else encoded
+
+
+def decode(encoded: bytes) -> Any:
+    """Return a value. Raises InvalidRequest if this process lacks its class, or has another."""
+    return _unpack(encoded.removeprefix(TYPED))
+
+
+def is_typed(encoded: bytes) -> bool:
+    """Return whether an encoding has more than plain data."""
+    return encoded.startswith(TYPED)
+
+
+def is_never_stored(annotation: object) -> bool:
+    """Return whether an annotation is a class of which no instance can be stored."""
+    if type(annotation) is not type or annotation in _SCALARS | {list, dict}:
+        return False
+    return not (is_typeddict(annotation) or type.__subclasses__(annotation) or _kind(annotation))
+
+
+def _flat(value: Any, extended: list[None]) -> Any:
+    cls: Any = type(value)
+    if cls in _SCALARS or (cls is int and value in _INT_RANGE):
+        return value
+    if cls is list:
+        return [_flat(each, extended) for each in value]
+    if cls is dict and all(type(key) is str for key in value):
+        return {key: _flat(each, extended) for key, each in value.items()}
+    kind = _kind(cls)
+    if kind is None:
+        raise TypeError(f"it has a {cls.__module__}.{cls.__qualname__}")
+    extended.append(None)
+    return msgspec.msgpack.Ext(0, _pack([_class_path(cls), _flat(kind.state(value), extended)]))
+
+
+def _built(_: int, data: memoryview) -> Any:
+    path, state = _unpack(data)
+    cls = _class_at(path)
+    kind = _kind(cls)
+    if kind is None:
+        raise InvalidRequest(f"{path!r} is no class whose values can be stored")
+    try:
+        return kind.build(cls, state)
+    except Exception as error:
+        raise InvalidRequest(
+            f"the class {path!r} does not fit its stored value any more ({error!r})"
+        ) from error
+
+
+_pack: Final = msgspec.msgpack.encode
+
+
+def _unpack(data: bytes | memoryview) -> Any:
+    return msgspec.msgpack.decode(data, ext_hook=_built)
+
+
+def _class_path(cls: Any) -> Any:
+    """Return a class's import path. A generic model such as `Page[Item]` has a list of them."""
+    generic = getattr(cls, "__pydantic_generic_metadata__", None)
+    if generic and generic["origin"]:
+        return [_class_path(each) for each in (generic["origin"], *generic["args"])]
+    path = import_path(cls)
+    if path is None:
+        raise TypeError(f"{cls!r} is not at the top level of a module")
+    return path
+
+
+def _class_at(path: Any) -> Any:
+    if isinstance(path, list):
+        origin, *arguments = map(_class_at, path)
+        return origin[tuple(arguments)]
+    found = find(path, "class")
+    if not isinstance(found, type):
+        raise InvalidRequest(f"{path!r} is no class")
+    return found
+
+
+@lru_cache(maxsize=1024)
+def _kind(cls: type) -> _Kind | None:
+    return next((kind for kind in _KINDS if kind.has(cls)), None)
+
+
+def _one_of(*classes: type) -> Callable[[Any], bool]:
+    return lambda cls: cls in classes
+
+
+def _of_pydantic(*names: str) -> Callable[[Any], bool]:
+    """Match subclasses of pydantic's classes, without importing it for programs that don't."""
+
+    def has(cls: Any) -> bool:
+        bases = (getattr(sys.modules.get("pydantic"), name, None) for name in names)
+        return any(isinstance(base, type) and issubclass(cls, base) for base in bases)
+
+    return has
+
+
+def _clock_state(value: datetime | time) -> list[Any]:
+    zone: tzinfo | None = value.tzinfo
+    if zone is not None and type(zone) not in {timezone, ZoneInfo}:
+        # The parsers of pydantic and of drivers have their own classes for fixed offsets.
+        offset = zone.utcoffset(None)
+        zone = zone if offset is None else timezone(offset)
+    return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
+
+
+def _clock(cls: Any, state: list[Any]) -> Any:
+    return cls.fromisoformat(state[0]).replace(tzinfo=state[1], fold=state[2])
+
+
+def _zone_key(zone: ZoneInfo) -> str:
+    if not zone.key:
+        raise TypeError("it has a time zone without a key")
+    return zone.key
+
+
+def _field_names(cls: Any) -> list[str]:
+    fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else cls.__attrs_attrs__
+    return [field.name for field in fields]
+
+
+def _attributes(value: Any) -> dict[str, Any]:
+    fields = {
+        name: getattr(value, name) for name in _field_names(type(value)) if hasattr(value, name)
+    }
+    return fields | getattr(value, "__dict__", {})
+
+
+def _struct(cls: Any, state: dict[str, Any]) -> Any:
+    """Build a struct, and take back what its `__post_init__` has changed a second time."""
+    value = cls(**copy.deepcopy(state) if hasattr(cls, "__post_init__") else state)
+    for name, each in state.items():
+        msgspec.structs.force_setattr(value, name, each)
+    return value
+
+
+def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
+    """Build an instance without `__init__`, which may change the values a second time."""
+    value = object.__new__(cls)
+    for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
+        # A later release may have added it.
+        if field.name in state or not field.init:
+            continue
+        if field.default_factory is not dataclasses.MISSING:
+            state[field.name] = field.default_factory()
+        elif field.default is not dataclasses.MISSING:
+            state[field.name] = field.default
+        else:
+            raise TypeError(f"the field {field.name} has no default")
+    for attribute in getattr(cls, "__attrs_attrs__", ()):
+        if attribute.name not in state and attribute.init:
+            state[attribute.name] = _default_of(attribute)
+    for name, each in state.items():
+        object.__setattr__(value, name, each)
+    return value
+
+
+def _default_of(attribute: Any) -> object:
+    """Return the default of an attribute of attrs. Raises TypeError if it has none."""
+    default = attribute.default
+    if type(default).__name__ == "_Nothing" or getattr(default, "takes_self", False):
+        raise TypeError(f"the field {attribute.name} has no default")
+    return default.factory() if hasattr(default, "takes_self") else default
+
+
+def _model(cls: Any, state: dict[str, Any]) -> Any:
+    """Build a model of pydantic without its validators, which may change the values again."""
+    for name, field in cls.model_fields.items():
+        if name not in state["__dict__"]:
+            if field.is_required():
+                raise TypeError(f"the field {name} has no default")
+            state["__dict__"][name] = field.get_default(call_default_factory=True)
+    value = cls.__new__(cls)
+    value.__setstate__(state)
+    return value
+
+
+def _pairs(value: Any) -> list[Any]:
+    return [list(pair) for pair in value.items()]
+
+
+def _factory(value: defaultdict[Any, Any]) -> Any:
+    return value.default_factory and _class_path(value.default_factory)
+
+
+_KINDS: Final = (
+    _Kind(lambda cls: issubclass(cls, enum.Enum), lambda value: value.value),
+    _Kind(_one_of(tuple, set, frozenset), list),
+    _Kind(_one_of(dict, OrderedDict, Counter), _pairs, lambda cls, state: cls(dict(state))),
+    _Kind(
+        _one_of(defaultdict),
+        lambda value: [_factory(value), _pairs(value)],
+        lambda cls, state: cls(state[0] and _class_at(state[0]), state[1]),
+    ),
+    _Kind(_one_of(deque), lambda value: [list(value), value.maxlen], lambda cls, its: cls(*its)),
+    _Kind(_one_of(bytearray), bytes),
+    _Kind(_one_of(int), hex, lambda _, state: int(state, 16)),
+    _Kind(lambda cls: cls in _AS_TEXT or issubclass(cls, UUID | PurePath), str),
+    _Kind(_one_of(datetime, time), _clock_state, _clock),
+    _Kind(_one_of(date), date.toordinal, lambda cls, state: cls.fromordinal(state)),
+    _Kind(
+        _one_of(timedelta),
+        lambda value: [value.days, value.seconds, value.microseconds],
+        lambda cls, state: cls(*state),
+    ),
+    _Kind(_one_of(timezone), lambda value: value.utcoffset(None)),
+    _Kind(_one_of(ZoneInfo), _zone_key),
+    _Kind(
+        lambda cls: issubclass(cls, tuple) and hasattr(cls, "_fields"),
+        lambda value: value._asdict(),
+        lambda cls, state: cls(**state),
+    ),
+    _Kind(
+        lambda cls: issubclass(cls, msgspec.Struct),
+        msgspec.structs.asdict,
+        _struct,
+    ),
+    _Kind(
+        lambda cls: dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__"),
+        _attributes,
+        _with_attributes,
+    ),
+    _Kind(_of_pydantic("BaseModel"), lambda value: value.__getstate__(), _model),
+    _Kind(_of_pydantic("AnyUrl"), str),
+    _Kind(_of_pydantic("SecretStr", "SecretBytes"), lambda value: value.get_secret_value()),
+)

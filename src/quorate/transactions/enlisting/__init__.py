@@ -1,0 +1,1 @@
+"""Makes the engines, connections and ORMs of a program parts of its transactions."""

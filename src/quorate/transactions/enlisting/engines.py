@@ -1,0 +1,271 @@
+"""The databases that take part in one client's transactions, by name.
+
+A part has a name in its database, which also says in which store its record is. So what no
+transaction has can be found in a database, and removed.
+
+A database has the name that the program gives it, or else one made of its address and of what it
+says about itself. It also answers to the name made of its URL alone, which older records have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from quorate.errors import InvalidRequest, PermissionDenied
+from quorate.runtime.ports import Randomness
+from quorate.runtime.tasks import TaskScope, ended
+from quorate.sql.client.database import Database
+from quorate.store.compare import version
+from quorate.store.port import Store
+from quorate.store.types import Put
+from quorate.transactions.enlisting.own_databases import PREFIX, is_own
+from quorate.transactions.ledger.records import STORE, transaction_key
+
+if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
+    from sqlalchemy import Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+    AnyEngine: TypeAlias = Engine | AsyncEngine
+
+STORE_ID_BITS: Final = 48
+NAME_OPTION: Final = "quorate_name"
+"""The execution option of an engine that names its database."""
+EQUAL_ENGINES_MAX: Final = 16
+IDENTIFY_SECONDS: Final = 5.0
+"""How long a worker waits for databases to say which they are."""
+
+logger: logging.Logger = logging.getLogger("quorate.transactions")
+
+
+@dataclass
+class _Registration:
+    engine: AnyEngine | Database
+    by_url: str
+    given: str = ""
+    identified: str = ""
+    """Empty until the database was asked."""
+    own: str = ""
+    """Its name among the databases of the transactions' own store, if it is one."""
+    asking: asyncio.Task[None] | None = None
+
+    @property
+    def name(self) -> str:
+        return self.given or self.identified or self.by_url
+
+
+class Engines:
+    """The SQLAlchemy engines that reach the databases."""
+
+    def __init__(
+        self,
+        store: Store,
+        randomness: Randomness,
+        own_database: Callable[[str], Database],
+        scope: TaskScope,
+    ) -> None:
+        self._scope = scope
+        self._store = store
+        self._randomness = randomness
+        self._own_database = own_database
+        self._known: dict[object, _Registration] = {}
+        self._store_id = ""
+
+    def add(self, engine: AnyEngine | Database | str, name: str = "") -> str:
+        """Use an engine for a database, and return the database's name as far as it is known.
+
+        Raises InvalidRequest if it is no engine of SQLAlchemy, no alias of Django, and no database
+        of the client.
+        """
+        return self._add(engine, name).name
+
+    async def identify(self, engine: AnyEngine | Database, *, undo: bool) -> str:
+        """Use an engine for a database, and return the name that records have for it.
+
+        A branch in a database of this store is the same with and without an engine: nodes end it.
+        Raises InvalidRequest if another database has this name, and the errors of the driver.
+        """
+        known = self._add(engine)
+        if not known.identified:
+            await self._identify(known)
+        return known.name if undo else known.own or known.name
+
+    async def identify_all(self) -> None:
+        """Ask the databases that were added, as far as they answer soon. Errors are logged."""
+        unknown = (each for each in self._known.values() if not each.identified)
+        waiting = [each for each in unknown if each.asking is None or each.asking.done()]
+        for known in waiting:
+            known.asking = self._scope.spawn(self._try(known), name="transaction-identify")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(IDENTIFY_SECONDS):
+                for task in filter(None, (each.asking for each in waiting)):
+                    await ended(task)
+
+    def __contains__(self, database: str) -> bool:
+        return is_own(database) or self._find(database) is not None
+
+    def __iter__(self) -> Iterator[tuple[str, AnyEngine | Database]]:
+        return iter({each.name: each.engine for each in self._known.values()}.items())
+
+    def of(self, database: str) -> AnyEngine | Database:
+        """Return the engine for a database. Raises InvalidRequest if there is none."""
+        if is_own(database) and database not in self._known:
+            self.add(self._own_database(database.removeprefix(PREFIX)))
+        found = self._find(database)
+        if found is None:
+            raise InvalidRequest(
+                f"this process has no engine for {database}: `client.transactions.add` it"
+            )
+        return found.engine
+
+    def _add(self, engine: AnyEngine | Database | str, name: str = "") -> _Registration:
+        if isinstance(engine, Database):
+            own = PREFIX + engine.name
+            self._known[own] = _Registration(engine, own, identified=own)
+            return self._known[own]
+        found: Any = django_support().engine_of(engine) if isinstance(engine, str) else engine
+        if not hasattr(found, "dialect") or not hasattr(found, "url"):
+            raise InvalidRequest(
+                "a database takes part by an engine or a session of SQLAlchemy, by its alias in "
+                f"Django, or as client.database(...), not by a {type(found).__name__}. A map is "
+                "changed by a step with an undo"
+            )
+        blocking = getattr(found, "sync_engine", found)
+        name = name or blocking.get_execution_options().get(NAME_OPTION, "")
+        if is_own(name):
+            raise InvalidRequest(f"the name {name!r} is one for a database of the cluster")
+        # Copies from `execution_options` have the same pool, and may be made for each request.
+        key = getattr(blocking, "_proxied", blocking)
+        while hasattr(key, "_proxied"):
+            key = key._proxied  # noqa: SLF001  the pool itself is replaced by `dispose`
+        known = self._known.pop(key, None) or _Registration(found, _name_of(found))
+        self._known[key] = known  # the last one in use wins among equals
+        known.engine = found
+        if name and name != known.given:
+            known.given, known.identified = name, ""
+        return known
+
+    def _find(self, database: str) -> _Registration | None:
+        if database in self._known:
+            return self._known[database]
+        known = list(reversed(self._known.values()))
+        for each in known:
+            if each.name == database and (each.given or each.identified):
+                return each
+        wanted = _canonical(database)
+        for each in known:
+            if each.identified and _canonical(each.identified) == wanted:
+                return each
+        # By URL alone, or for another schema. What ends a branch checks that it is the right one.
+        near = [
+            each
+            for each in known
+            if wanted.partition("?")[0]
+            in {_canonical(each.by_url), _canonical(each.identified).partition("?")[0]}
+        ]
+        return near[0] if near else None
+
+    async def _try(self, known: _Registration) -> None:
+        try:
+            await self._identify(known)
+        except Exception as error:  # noqa: BLE001  drivers have errors of their own
+            logger.warning("can't use the database %s: %s", known.name, error)
+
+    async def _identify(self, known: _Registration) -> None:
+        identify = import_module("quorate.transactions.databases.identity").identify
+        await self.names_begin()  # so that this store has its id
+        identity = await identify(known.engine, known.by_url)
+        if identity.store_id == self._store_id:
+            known.own = f"{PREFIX}{identity.instance[0]}"
+        name = known.given or identity.name
+        other = self._named(name, but=known)
+        # The other one is asked again, since a restart changes the answer.
+        if other and (await identify(other.engine, other.by_url)).instance != identity.instance:
+            raise InvalidRequest(
+                f"two databases have the name {name}: give each its own, by the engine's "
+                f"execution option {NAME_OPTION}"
+            )
+        known.identified = identity.name
+        self._forget_equals(name)
+
+    def _forget_equals(self, name: str) -> None:
+        """Keep the last few engines of a database. Some programs make one for each request."""
+        equals = [key for key, each in self._known.items() if each.identified and each.name == name]
+        for key in equals[:-EQUAL_ENGINES_MAX]:
+            del self._known[key]
+
+    def _named(self, name: str, *, but: _Registration) -> _Registration | None:
+        others = (each for each in reversed(self._known.values()) if each is not but)
+        return next((each for each in others if each.identified and each.name == name), None)
+
+    async def part_name(self, transaction: str, part: int) -> str:
+        """Return the name of a part in its database."""
+        await self.names_begin()
+        return part_name_in(self._store_id, transaction, part)
+
+    async def names_begin(self) -> str:
+        """Return how the names of all parts begin whose records are in this store."""
+        while not self._store_id:
+            new = f"{self._randomness.bits(STORE_ID_BITS):012x}".encode()
+            await self._store.commit(when=[version(STORE) == 0], then=[Put(STORE, new)])
+            found = await self._store.get(STORE)
+            self._store_id = found.value.decode() if found is not None else ""
+        return f"q-{self._store_id}-"
+
+    async def has_ended(self, part_name: str) -> bool:
+        """Return whether the transaction of a part has ended, or was never recorded."""
+        try:
+            return await self._store.get(transaction_key(transaction_in(part_name))) is None
+        except PermissionDenied:
+            return False  # it is another team's
+
+
+def part_name_in(store_id: str, transaction: str, part: int) -> str:
+    """Return the name in its database of a part whose record is in the store with this id."""
+    return f"q-{store_id}-{transaction}-{part:x}"
+
+
+def transaction_in(part_name: str) -> str:
+    """Return the id of the transaction that a part's name contains."""
+    return part_name.split("-")[2]
+
+
+def is_django_configured() -> bool:
+    """Return whether this process has Django's settings."""
+    conf = sys.modules.get("django.conf")
+    return conf is not None and (
+        conf.settings.configured or conf.ENVIRONMENT_VARIABLE in os.environ
+    )
+
+
+def django_support() -> Any:
+    """Return the module for Django. Raises InvalidRequest if this is no program of Django."""
+    if not is_django_configured():
+        raise InvalidRequest(
+            "a text stands for a database only as an alias of Django, whose settings are not "
+            "loaded: use an engine of SQLAlchemy, from create_engine or create_async_engine"
+        )
+    return import_module("quorate.transactions.enlisting.django")
+
+
+def _canonical(name: str) -> str:
+    """Return the same text for all spellings of an address."""
+    name = re.sub(r"^mariadb:", "mysql:", name)
+    name = re.sub(r"^(\w+://)(?:localhost|::1)(?=[:/])", r"\g<1>127.0.0.1", name)
+    return re.sub(r"^(postgresql://[^/]*):5432(?=/)|^(mysql://[^/]*):3306(?=/)", r"\1\2", name)
+
+
+def _name_of(engine: AnyEngine) -> str:
+    """Return the name that an engine's URL alone gives to its database."""
+    url = engine.url
+    host = url.host or url.query.get("host") or url.query.get("unix_socket") or ""
+    port = f":{url.port}" if url.port else ""
+    return f"{url.get_backend_name()}://{host}{port}/{url.database or ''}"

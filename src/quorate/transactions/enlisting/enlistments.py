@@ -1,0 +1,257 @@
+"""The databases of one transaction's body: their connections, and the ORMs that use these.
+
+Code that enlists a database again gets the same connection. On a second one it would not see its
+own changes, and would wait for its own locks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from dataclasses import dataclass, field, replace
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.errors import InvalidRequest
+from quorate.runtime.tasks import TaskScope, current_owner
+from quorate.sql.client.database import Database
+from quorate.transactions.enlisting.engines import Engines, django_support
+from quorate.transactions.steps.caller import find_call
+
+if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
+    from quorate.transactions.databases.sessions import Sessions
+
+Open = Callable[[Any, str, bool], Awaitable[Any]]
+"""Opens a branch for an engine, its database's name and `undo`, and returns its connection."""
+DEADLOCK_SECONDS: Final = 1.0
+"""How often a body with several connections to one PostgreSQL is checked for a deadlock."""
+
+logger: logging.Logger = logging.getLogger("quorate.transactions")
+
+
+@dataclass
+class _Enlisted:
+    database: str
+    engine: Any
+    undo: bool
+    owner: object
+    """The task or thread that has enlisted it. Others may run at the same time."""
+    connection: Any
+    sessions: Sessions | None = None
+    by_target: dict[object, object] = field(default_factory=dict)
+    """The sessions that were returned for sessions and for their factories."""
+    django: Any = None
+    """The `LentConnection`, whose module imports transactions."""
+
+    def flush(self, _: object = None) -> None:
+        """Write what the ORMs still hold. Raises what keeps them from committing."""
+        if self.sessions:
+            self.sessions.flush()
+        if self.django is not None:
+            self.django.check()
+
+    def detach(self) -> None:
+        """Take the connection from the ORMs, since the body has ended."""
+        if self.sessions:
+            self.sessions.detach()
+        if self.django is not None:
+            self.django.detach()
+
+    def conclude(self, *, is_committed: bool) -> None:
+        """Tell the sessions the outcome."""
+        if self.sessions:
+            self.sessions.conclude(is_committed=is_committed)
+
+    def without_orms(self) -> _Enlisted:
+        """Forget the ORMs, and return a copy that has them."""
+        taken = replace(self)
+        self.sessions = self.django = None
+        return taken
+
+
+class Enlistments:
+    """What the body of one transaction has enlisted."""
+
+    def __init__(
+        self, engines: Engines, scope: TaskScope, open_branch: Open, share: Callable[[object], bool]
+    ) -> None:
+        self._share = share
+        """Says whether a further caller may use a connection with undo."""
+        self._engines = engines
+        self._scope = scope
+        self._open_branch = open_branch
+        self._all: list[_Enlisted] = []
+        self._aliases: dict[tuple[str, object], _Enlisted] = {}
+        """Django's databases, by their alias and the step that has enlisted them, if any."""
+        self._watchers: dict[str, asyncio.Task[None]] = {}
+
+    async def enlist(self, target: Any, *, undo: bool) -> Any:
+        """Return what the program works with: a connection, a session, or Django's connection."""
+        if isinstance(target, Database):
+            return await self._own_database(target, undo=undo)
+        if isinstance(target, str):
+            return await self._django(target, undo=undo)
+        for each in self._all if isinstance(target, Hashable) else ():
+            if target in each.by_target and each.undo == undo:
+                session: Any = each.by_target[target]
+                if each.owner is current_owner() or session is target:
+                    return session
+        if not any(each.__module__.startswith("sqlalchemy") for each in type(target).__mro__):
+            self._engines.add(target)  # it says what can be enlisted
+        sessions = _module("sessions")
+        found = sessions.session_of(target)
+        if found is None:
+            return (await self._connect(target, undo=undo)).connection
+        session, is_new = found
+        if session is not target and not is_new:  # that of a scoped_session
+            return await self.enlist(session, undo=undo)
+        enlisted = await self._connect(sessions.engine_of(session), undo=undo, is_shared=not undo)
+        assert enlisted.sessions is not None
+        enlisted.sessions.bind(session, is_made_here=is_new)
+        enlisted.by_target.update({target: session, session: session})
+        return session
+
+    def django_connection(self, alias: str) -> Any:
+        """Return the connection on which Django's queries run, or None if it is not enlisted.
+
+        A step has its own undo, so its queries are not part of the body's branch.
+        """
+        found = self._aliases.get((alias, find_call()))
+        return None if found is None or found.django is None else found.django.wrapper
+
+    async def leave(self, error: BaseException | None, end: Callable[..., Awaitable[None]]) -> None:
+        """Flush the ORMs, `end` the transaction as `__aexit__` does, and tell them the outcome.
+
+        Raises what a flush, `end` or a commit hook raises.
+        """
+        is_committed, failure = False, None
+        try:
+            for each in list(self._all) if error is None else ():
+                if each.sessions or each.django:
+                    await _module("connections").run(each.connection, each.flush)
+        except BaseException as raised:  # noqa: BLE001  raised again after the undo
+            error = failure = raised
+        self._stop_watching()
+        try:
+            for each in reversed(self._all):
+                each.detach()
+            await end(None if error is None else type(error), error, None)
+            is_committed = error is None
+        finally:
+            for each in self._all:
+                each.conclude(is_committed=is_committed)
+        if failure is not None:
+            raise failure
+        for each in self._all if is_committed else ():
+            if each.django is not None:
+                await django_support().sync_to_async(each.django.run_commit_hooks)()
+
+    def leave_blocking(self, error: BaseException | None, end: Callable[..., None]) -> None:
+        """Do what `leave` does, with the program's listeners and hooks in the body's thread."""
+        is_committed, failure = False, None
+        try:
+            for each in list(self._all) if error is None else ():
+                each.flush()
+        except BaseException as raised:  # noqa: BLE001  raised again after the undo
+            error = failure = raised
+        orms = [each.without_orms() for each in self._all]
+        try:
+            for each in orms:
+                each.detach()
+            end(None if error is None else type(error), error, None)
+            is_committed = error is None
+        finally:
+            for each in orms:
+                each.conclude(is_committed=is_committed)
+        if failure is not None:
+            raise failure
+        for each in orms if is_committed else ():
+            if each.django is not None:
+                each.django.run_commit_hooks()
+
+    def _stop_watching(self) -> None:
+        for watcher in self._watchers.values():
+            watcher.cancel()
+
+    async def interrupt(self) -> None:
+        """Cancel the statements that the body's threads wait for. Errors are logged."""
+        for each in list(self._all):
+            if not isinstance(each.engine, Database) and not each.connection.dialect.is_async:
+                try:
+                    await _module("interrupts").cancel_statement(each.connection)
+                except Exception as error:  # noqa: BLE001  drivers have errors of their own
+                    logger.warning("can't cancel a statement in %s: %s", each.database, error)
+
+    async def _own_database(self, database: Database, *, undo: bool) -> Any:
+        name = await self._engines.identify(database, undo=undo)
+        for each in self._all:
+            if each.database == name and each.undo == undo:
+                return each.connection
+        connection = await self._open_branch(database, name, undo)
+        self._all.append(_Enlisted(name, database, undo, None, connection))
+        return connection
+
+    async def _django(self, alias: str, *, undo: bool) -> Any:
+        enlisted = self._aliases.get((alias, find_call()))
+        if enlisted is None:
+            django = django_support()
+            if isinstance(current_owner(), asyncio.Task):
+                await django.check_not_atomic_async(alias)
+            enlisted = await self._connect(django.engine_of(alias), undo=undo, is_shared=False)
+            enlisted.django = django.LentConnection(alias, enlisted.connection, undo=undo)
+            self._aliases[alias, find_call()] = enlisted
+            if isinstance(current_owner(), asyncio.Task):
+                enlisted.django.use_own_thread()
+        elif enlisted.undo != undo:
+            raise InvalidRequest(
+                f"Django's database {alias!r} is enlisted with undo={enlisted.undo} already"
+            )
+        return self.django_connection(alias)
+
+    async def _connect(self, engine: Any, *, undo: bool, is_shared: bool = True) -> _Enlisted:
+        database, owner = await self._engines.identify(engine, undo=undo), current_owner()
+        for each in self._all if is_shared else ():
+            is_same = each.engine is engine and each.owner is owner and each.undo == undo
+            # With undo the program ends local transactions itself, so these can't be shared.
+            if is_same and not (undo and (each.sessions or not self._share(each.connection))):
+                return each
+        connection = await self._open_branch(engine, database, undo)
+        sessions = _module("sessions").Sessions(connection, is_two_phase=not undo)
+        enlisted = _Enlisted(database, engine, undo, owner, connection, sessions)
+        self._all.append(enlisted)
+        server = database.partition("?")[0]
+        is_watched = server in self._watchers or engine.dialect.name != "postgresql"
+        if not is_watched and len(list(self._in(server))) > 1:
+            watching = self._break_deadlocks(server)
+            self._watchers[server] = self._scope.spawn(watching, name="transaction-deadlocks")
+        return enlisted
+
+    def _in(self, database: str) -> Iterator[_Enlisted]:
+        return (each for each in self._all if each.database.partition("?")[0] == database)
+
+    async def _break_deadlocks(self, database: str) -> None:
+        """Cancel statements that wait for a lock that this transaction holds until its end.
+
+        PostgreSQL sees no deadlock in that, and has no lock timeout by default.
+        """
+        interrupts = _module("interrupts")
+        while True:
+            await asyncio.sleep(DEADLOCK_SECONDS)
+            found = list(self._in(database))
+            try:
+                pairs = await interrupts.waiting_pairs([each.connection for each in found])
+                for waiter, holder in ((found[one], found[other]) for one, other in pairs):
+                    if not holder.undo or holder.owner is waiter.owner:
+                        logger.error(
+                            "deadlock in %s: a transaction waits for a lock of its own other "
+                            "connection, so its statement is cancelled. Use one connection",
+                            database,
+                        )
+                        await interrupts.cancel_statement(waiter.connection)
+            except Exception as error:  # noqa: BLE001  drivers have errors of their own
+                logger.warning("can't look for deadlocks in %s: %s", database, error)
+
+
+def _module(name: str) -> Any:
+    return import_module(f"quorate.transactions.databases.{name}")

@@ -1,0 +1,1 @@
+"""What the store keeps about transactions, and the coordinator that decides by these records."""

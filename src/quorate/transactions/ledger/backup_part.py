@@ -1,0 +1,209 @@
+"""Open transactions in a backup, and the moment at which none is half committed.
+
+A decision is one commit of the store, with the keys and files of its transaction. The cluster's
+databases commit or undo their parts at other times. So a backup holds back the records of such
+transactions, commits the branches that are decided, and only then fixes databases and store.
+Transactions with messages for topics are held too, until the ends of the topics are known.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.backup.keys import put_all
+from quorate.backup.manifest import Item
+from quorate.backup.part import FULL, MomentLostError, Part, Restoring, Saving, run_all
+from quorate.backup.records import RecordWriter
+from quorate.errors import Compacted, QuorateError
+from quorate.protocol.commit import PartState, Phase
+from quorate.recipes.changes import read_key, read_range, wait_for_change
+from quorate.recipes.leases import LeaseKeeper
+from quorate.sql.client.backup_part import Databases
+from quorate.store.compare import create_revision, version
+from quorate.store.port import Store
+from quorate.store.types import (
+    Content,
+    Delete,
+    Event,
+    EventKind,
+    Put,
+    Range,
+    WatchRequest,
+    prefix_end,
+)
+from quorate.transactions.enlisting.engines import part_name_in
+from quorate.transactions.enlisting.own_databases import PREFIX, is_held, is_own_branch
+from quorate.transactions.ledger import records
+from quorate.transactions.ledger.records import HOLD, OPEN, OWNERS, PARTS, ROOT, STORE, PartKind
+
+TTL_SECONDS: Final = 3.0
+"""How long decisions wait for a backup that has died."""
+AT_ONCE: Final = 32
+WATCH_SECONDS: Final = 60.0
+
+_decode: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+
+
+class Transactions(Part):
+    """The records of transactions. After a restore they have no owners, so `work()` ends them."""
+
+    name = "transactions"
+    prefixes = (ROOT,)
+
+    def __init__(self, store: Store, keeper: LeaseKeeper, databases: Databases) -> None:
+        self._store = store
+        self._keeper = keeper
+        self._databases = databases
+        self._committed: set[bytes] = set()
+        """The keys of the decided branches that their databases have."""
+
+    @asynccontextmanager
+    async def fixing(self, saving: Saving) -> AsyncIterator[None]:
+        """Hold back the transactions in the cluster's databases, and complete the decided ones."""
+        try:
+            since = await self._hold()
+        except FULL:
+            # A store that takes no keys takes no decisions either, unless room is made meanwhile.
+            _, since = await read_key(self._store, HOLD)
+            await self._commit_decided(saving, since)
+            yield
+            if (await read_key(self._store, HOLD))[1] != since:
+                raise MomentLostError("the store is full, and changes all the time") from None
+            return
+        release = partial(
+            self._store.commit, when=[create_revision(HOLD) == since], then=[Delete(HOLD)]
+        )
+        try:
+            await self._commit_decided(saving, since)
+            yield
+        except BaseException:
+            with suppress(QuorateError):
+                await release()
+            raise
+        if not (await release()).succeeded:
+            raise MomentLostError("the cluster heard nothing of this backup for too long")
+        await self._check_held(since)
+
+    async def save(self, saving: Saving) -> list[Item]:
+        """Save the records. The item's note names the databases with changes to undo."""
+        decided = {x.key.removeprefix(OPEN): _is_decided(x.value) for x in saving.state.below(OPEN)}
+        writer, undoable = RecordWriter(saving.blocks), set()
+        for each in saving.state.below(ROOT):
+            value = each.value
+            if each.key.startswith(PARTS):
+                part = records.decode_part(value)
+                if each.key in self._committed:
+                    value = records.encode(msgspec.structs.replace(part, state=PartState.ENDED))
+                elif part.kind is PartKind.UNDOABLE and not decided.get(each.key.split(b"/")[2]):
+                    undoable.add(part.action)
+            if not each.key.startswith((OPEN, OWNERS)):
+                await writer.add((each.key, value))
+        # Last, so that a worker finds no transaction before its parts.
+        for each in saving.state.below(OPEN):
+            await writer.add((each.key, each.value))
+        item = await writer.finish(b"", msgspec.msgpack.encode(sorted(undoable)))
+        return [msgspec.structs.replace(item, count=len(decided))]
+
+    def warn_about(self, restoring: Restoring, part: str, name: bytes) -> None:
+        """Warn if a database may have changes of a transaction that had not committed."""
+        for item in restoring.items if part == Databases.name else ():
+            for engine in msgspec.msgpack.decode(item.note or b"\x90", type=list[str]):
+                if "://" not in engine or engine.encode().endswith(b"/" + name):
+                    restoring.warnings.append(
+                        f"a transaction with undo=True was open in {engine}: if that is this "
+                        "database, it has the changes until then, and nothing undoes them"
+                    )
+
+    async def existing(self) -> str:
+        """Name an open transaction."""
+        page = await self._store.range(Range(OPEN, prefix_end(OPEN), content=Content.COUNT))
+        return "an open transaction" if page.count else ""
+
+    async def restore(self, restoring: Restoring) -> None:
+        """Write the records."""
+        for item in restoring.items:
+            async for block in restoring.blocks.content(item):
+                await put_all(restoring.fence, [Put(*record) for record in _decode(block)])
+            if item.count:
+                restoring.warnings.append(
+                    f"{item.count} transactions were open: a process that runs "
+                    "transactions.work() ends them"
+                )
+
+    async def _hold(self) -> int:
+        """Create the key for which decisions wait, after other backups. Return its revision."""
+        while True:
+            lease = await self._keeper.lease(TTL_SECONDS)
+            held = await self._store.commit(
+                when=[version(HOLD) == 0], then=[Put(HOLD, b"", lease.id)]
+            )
+            if held.succeeded:
+                return held.revision
+            found = await self._store.get(HOLD)
+            if found is not None and found.lease == lease.id:
+                # An earlier try of this client has left it.
+                await self._store.delete(HOLD)
+            elif found is not None:
+                await wait_for_change(self._store, HOLD, None, held.revision)
+
+    async def _commit_decided(self, saving: Saving, revision: int) -> None:
+        """Commit the branches that were decided at a revision."""
+        found, _ = await read_range(self._store, Range(OPEN, prefix_end(OPEN), revision=revision))
+        store_id = await self._store.get(STORE)
+
+        async def commit(key: bytes) -> None:
+            transaction = key.removeprefix(OPEN).decode()
+            for number, part in (await self._parts(key, revision)).items():
+                if store_id is not None and is_own_branch(part):
+                    name = part_name_in(store_id.value.decode(), transaction, number)
+                    database = part.action.removeprefix(PREFIX)
+                    if await self._databases.commit_branch(saving, database, name):
+                        self._committed.add(records.part_key(transaction, number))
+
+        await run_all(commit, [each.key for each in found if _is_decided(each.value)], AT_ONCE)
+
+    async def _check_held(self, since: int) -> None:
+        """Raise MomentLostError if a client of an older release has not waited for the hold."""
+        watch = self._store.watch(WatchRequest(OPEN, prefix_end(OWNERS), since + 1))
+        try:
+            async with asyncio.timeout(WATCH_SECONDS):
+                async for batch in watch:
+                    for event in batch.events:
+                        if event.kv.key == HOLD:
+                            return
+                        if event.kv.key.startswith(OPEN) and await self._matters(event):
+                            raise MomentLostError(
+                                "clients of an older release commit transactions all the time: "
+                                "upgrade them"
+                            )
+        except (TimeoutError, Compacted) as error:
+            raise MomentLostError("the store's latest changes can't be read") from error
+        finally:
+            await watch.close()
+
+    async def _matters(self, event: Event) -> bool:
+        """Return whether an event decides or ends what the saved databases may not have."""
+        key, revision = event.kv.key, event.kv.mod_revision
+        if event.kind is EventKind.DELETE:
+            parts = await self._parts(key, revision - 1)
+            return any(part.kind is PartKind.UNDOABLE for part in parts.values())
+        return _is_decided(event.kv.value) and any(
+            map(is_held, (await self._parts(key, revision)).values())
+        )
+
+    async def _parts(self, key: bytes, revision: int) -> dict[int, records.Part]:
+        """Return the parts of the transaction with a key, by their numbers."""
+        prefix = records.parts_prefix(key.removeprefix(OPEN).decode())
+        query = Range(prefix, prefix_end(prefix), revision=revision)
+        found, _ = await read_range(self._store, query)
+        return {int(each.key[len(prefix) :], 16): records.decode_part(each.value) for each in found}
+
+
+def _is_decided(record: bytes) -> bool:
+    return records.decode_transaction(record).phase is Phase.COMMITTING

@@ -1,0 +1,599 @@
+"""Begins transactions, decides about them, and ends them, by their records in the store.
+
+The end needs no more than these records, so any process can do it. What fails is repeated. If it
+still fails after many tries, or can't ever succeed, the transaction is parked for manual
+resolution.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.errors import (
+    BranchLost,
+    InvalidRequest,
+    OutcomeUnknown,
+    QuorateError,
+    QuotaExceeded,
+    RowChanged,
+    TransactionConflict,
+    TransactionLost,
+)
+from quorate.protocol.commit import Duty, PartProgress, PartState, Phase, duties
+from quorate.runtime.ports import Clock, Randomness
+from quorate.runtime.tasks import TaskScope, ended
+from quorate.store.compare import version
+from quorate.store.port import Store
+from quorate.store.types import Compare, Delete, Put
+from quorate.store.types import Operation as Change
+from quorate.transactions.call import Call, Operation
+from quorate.transactions.encoding import values
+from quorate.transactions.ledger import history
+from quorate.transactions.ledger.ledger import Ledger
+from quorate.transactions.ledger.names import holder_of
+from quorate.transactions.ledger.owner import Owner
+from quorate.transactions.ledger.records import (
+    OWNERS,
+    Named,
+    Part,
+    PartKind,
+    Transaction,
+    encode,
+    is_batch,
+    name_key,
+    parked_key,
+)
+from quorate.transactions.ledger.redaction import described, redacted
+from quorate.transactions.steps.action import Action
+from quorate.transactions.steps.caller import COMPLETION_RETRY
+
+MILLISECOND: Final = 1_000_000
+ID_BITS: Final = 56
+STORE_PAUSE_SECONDS: Final = 1.0
+NON_RETRYABLE: Final = (InvalidRequest, BranchLost, RowChanged)
+"""Errors after which only a person can end a part."""
+CLEANING_MS: Final = 5_000
+"""How often a client that ends transactions deletes the expired ones."""
+CLOSE_SECONDS: Final = 5.0
+"""How long `close` waits for the next transaction to end. Then the rest is left to a worker."""
+PROCESS_ENDED: Final = "its process has ended"
+
+logger: logging.Logger = logging.getLogger("quorate.transactions")
+
+EndPart = Callable[..., Awaitable[None]]
+"""Gets a `Call` and a `Part`. That of calls may also get a result that is not on record."""
+Result = TypeVar("Result")
+
+
+class Coordinator:
+    """Coordinates the transactions of one client. `enders` says how each kind of part ends."""
+
+    def __init__(
+        self,
+        store: Store,
+        owner: Owner,
+        scope: TaskScope,
+        clock: Clock,
+        randomness: Randomness,
+        enders: Mapping[PartKind, EndPart],
+    ) -> None:
+        self._store = store
+        self._owner = owner
+        self._scope = scope
+        self._clock = clock
+        self._randomness = randomness
+        self._enders = enders
+        self._cleaned_ms = 0
+        self._cleaning: asyncio.Task[None] | None = None
+        self._ending: dict[asyncio.Task[Any], None] = {}
+        self._awaited: dict[Action, None] = {}
+        """The actions for whose end an undo or a confirm waits."""
+        self._appending: dict[str, asyncio.Event] = {}
+        """By partition: set when the batches that were committed last are appended."""
+        self.keep_ms: dict[bool, int] = {}
+        """How long transactions are remembered, by whether they have a name, unless by default."""
+
+    @property
+    def now_ms(self) -> int:
+        """The time in Unix milliseconds."""
+        return self._clock.wall() // MILLISECOND
+
+    def new(self, name: str, *, planned: bool = False, keep: float | None = None) -> Ledger:
+        """Return the records of a new transaction, which the store does not have yet.
+
+        Raises InvalidRequest.
+        """
+        if name:
+            name_key(name)
+        # The time shows how old something is that a dead process has left in a database.
+        identifier = f"{self.now_ms:012x}{self._randomness.bits(ID_BITS):014x}"
+        transaction = Transaction(Phase.OPEN, name=name, planned=planned)
+        ledger = Ledger(self._store, identifier, transaction)
+        if keep is not None:
+            ledger.summarize(keep_ms=history.keep_ms(keep, may_be_zero=not name))
+        elif bool(name) in self.keep_ms:
+            ledger.summarize(keep_ms=self.keep_ms[bool(name)])
+        return ledger
+
+    def in_background(self, ending: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+        """Start a task that ends a transaction. `close` gives it a moment."""
+        task = self._scope.spawn(ending, name=name)
+        self._ending[task] = None
+        task.add_done_callback(self._ending.pop)
+        return task
+
+    async def close(self) -> None:
+        """Wait for actions that still run in threads, and give transactions a moment to end.
+
+        Once this process has left, a worker would undo such an action before it has ended.
+        """
+        while True:
+            for action in list(self._awaited):
+                await action.stop()
+            with suppress(TimeoutError):
+                while self._ending:
+                    async with asyncio.timeout(CLOSE_SECONDS):
+                        await ended(next(iter(self._ending)))
+                    await asyncio.sleep(0)  # its callbacks run
+            if not any(action.is_running for action in self._awaited):
+                return
+
+    async def record(self, ledger: Ledger) -> None:
+        """Write what was noted in the records, so that other processes know it.
+
+        Raises TransactionExists if another transaction has the name.
+        """
+        # If this is cancelled, a later write takes the parts along, or fences this one off.
+        if ledger.begun:
+            await ledger.flush()
+        else:
+            await self._shielded(ledger, self._record(ledger, (), (), only_parts=True))
+
+    async def record_if(
+        self, ledger: Ledger, when: Sequence[Compare] = (), then: Sequence[Change] = ()
+    ) -> bool:
+        """Write what was noted together with other changes, if their conditions hold.
+
+        Return whether they do. Raises TransactionExists.
+        """
+        return await self._shielded(ledger, self._record(ledger, when, then, only_parts=False))
+
+    async def settle(self, ledger: Ledger) -> None:
+        """Wait for the writes whose callers were cancelled."""
+        for task in list(ledger.pending):
+            await ended(task)
+
+    async def _shielded(self, ledger: Ledger, write: Coroutine[Any, Any, bool | Exception]) -> bool:
+        """Let a write go on if its caller is cancelled, so that the ledger learns its outcome."""
+        task = self._scope.spawn(write, name="transaction-record")
+        ledger.pending[task] = None
+        task.add_done_callback(ledger.pending.pop)
+        written = await self._scope.wait(task)
+        if isinstance(written, Exception):
+            raise written
+        return written
+
+    async def _record(
+        self, ledger: Ledger, when: Sequence[Compare], then: Sequence[Change], *, only_parts: bool
+    ) -> bool | Exception:
+        try:
+            if not ledger.begun:
+                async with ledger.beginning:
+                    if not ledger.begun:
+                        return await self.begin(ledger, when, then)
+            if not only_parts:
+                return await ledger.write(ledger.transaction, when, then)
+            await ledger.flush()
+        except Exception as error:  # noqa: BLE001  the caller raises it
+            return error
+        return True
+
+    async def begin(
+        self,
+        ledger: Ledger,
+        when: Sequence[Compare] = (),
+        then: Sequence[Change] = (),
+        *,
+        owned: bool = True,
+    ) -> bool:
+        """Write the first record, which reserves the name. Return whether the conditions hold.
+
+        Unless it is `owned` by this process, a worker takes it. Raises TransactionExists.
+        """
+        name = ledger.transaction.name
+        if name:
+            when = (version(name_key(name)) == 0, *when)
+            then = (Put(name_key(name), encode(Named(ledger.id))), *then)
+        while True:
+            begun = replace(ledger.transaction, began_ms=self.now_ms)
+            written = False
+            try:
+                if owned:
+                    begun = await self.owned(ledger, begun)
+                written = await ledger.write(begun, when, then)
+            except OutcomeUnknown:
+                self._owner.change()
+                raise
+            finally:
+                if not written:
+                    ledger.release()
+            if written or not name:
+                return written
+            holder = await holder_of(self._store, name, self.now_ms)
+            if holder is not None and (holder.committed or not await self._drop(holder.id)):
+                raise holder
+
+    async def _drop(self, identifier: str) -> bool:
+        """End a dead process's transaction if nothing of it has to be undone. Return whether so.
+
+        So a name that was only reserved is free for a retry, also without a worker.
+        """
+        ledger = await Ledger.read(self._store, identifier)
+        if ledger is None:
+            return False
+        record = ledger.transaction
+        is_needless = record.phase is not Phase.COMMITTING and not left(Phase.UNDOING, ledger)
+        if record.planned or not is_needless:
+            return False
+        if record.owner and await self._store.get(OWNERS + record.owner.encode()) is not None:
+            return False
+        with suppress(TransactionLost):
+            ledger.summarize(error=ledger.summary.error or PROCESS_ENDED)
+            await ledger.take_over(replace(record, phase=Phase.UNDOING))
+            if not left(Phase.UNDOING, ledger):
+                await self.finish(ledger)
+        return True
+
+    async def commit(
+        self, ledger: Ledger, when: Sequence[Compare] = (), then: Sequence[Change] = ()
+    ) -> None:
+        """Decide that a transaction takes effect, and make these changes in the same moment.
+
+        Raises TransactionConflict if a condition does not hold, TransactionLost, and
+        OutcomeUnknown.
+        """
+        if left(Phase.COMMITTING, ledger) or not ledger.ends_at_once:
+            begun = ledger.transaction
+            if not ledger.begun:
+                begun = await self.owned(ledger, replace(begun, began_ms=self.now_ms))
+            decided = await ledger.write(replace(begun, phase=Phase.COMMITTING), when, then)
+        else:
+            decided = await ledger.end(when, [*then, *self._final(ledger, Phase.COMMITTING)])
+        if not decided:
+            raise TransactionConflict(
+                f"the transaction {ledger.shown} was undone: a condition does not hold any more"
+            )
+
+    async def decide(
+        self, ledger: Ledger, commit: Callable[[], Awaitable[None]]
+    ) -> Exception | None:
+        """Commit a transaction, or decide that it is undone if `commit` raises an error.
+
+        Return this error. In both cases, `end` does the rest.
+        """
+        try:
+            await commit()
+        except TransactionLost as error:
+            return error
+        except OutcomeUnknown as error:
+            self._owner.change()
+            ledger.leave()
+            self.in_background(self._find_out(ledger), f"transaction-{ledger.id}")
+            return error
+        except Exception as error:  # noqa: BLE001  the caller raises it
+            await self.refuse(ledger, error)
+            return error
+        return None
+
+    async def refuse(self, ledger: Ledger, cause: BaseException) -> None:
+        """Decide that an open transaction is undone."""
+        undoing = replace(ledger.transaction, phase=Phase.UNDOING)
+        urls = (target for part in ledger.parts.values() for target in part.targets)
+        ledger.summarize(error=described(cause, *urls))
+        if ledger.begun and undoing.planned:
+            with suppress(TransactionLost):
+                await self._stubbornly(partial(ledger.write, undoing))
+        # Any other process that finds it open undoes it as well.
+        ledger.transaction = undoing
+
+    async def end(self, ledger: Ledger, *, messages: bool = True) -> None:
+        """Commit or undo what is left, as it was decided, and delete the records.
+
+        Returns early if the transaction was parked, if another process has taken it over, and
+        before it sends `messages` if these are not wanted yet.
+        """
+        if not ledger.is_over:
+            try:
+                await self._end_all(ledger, messages=messages)
+            except TransactionLost as error:
+                logger.warning("%s", error)
+        if ledger.was_lost_open:
+            ledger.was_lost_open = False
+            await self._after_loss(ledger)
+
+    async def finish(self, ledger: Ledger) -> None:
+        """Delete the records of a decided transaction, and leave its outcome."""
+        changes = self._final(ledger, ledger.transaction.phase)
+        try:
+            await ledger.end(then=changes)
+        except QuotaExceeded:
+            if ledger.transaction.name and ledger.transaction.phase is Phase.COMMITTING:
+                raise
+            await ledger.end(then=[each for each in changes if isinstance(each, Delete)])
+
+    async def park(self, ledger: Ledger, reason: str) -> None:
+        """Leave a transaction to a person. Raises TransactionLost."""
+        parked = replace(ledger.transaction, parked=redacted(reason), owner="")
+        mark = [Put(parked_key(ledger.id), b"")]
+        await self._stubbornly(partial(ledger.write, parked, then=mark))
+        ledger.leave()
+        logger.error("transaction %s needs manual resolution: %s", ledger.shown, parked.parked)
+
+    async def owned(self, ledger: Ledger, transaction: Transaction) -> Transaction:
+        """Return the transaction with this process as its owner."""
+        ledger.owner = await self._owner.presence()
+        ledger.owner.transactions.add(ledger.id)
+        return replace(transaction, owner=ledger.owner.name)
+
+    def clean_soon(self) -> None:
+        """Begin to delete expired transactions, unless that was done a moment ago."""
+        now = self.now_ms
+        is_idle = self._cleaning is None or self._cleaning.done()
+        if is_idle and abs(now - self._cleaned_ms) >= CLEANING_MS:
+            self._cleaned_ms = now
+            cleaning = history.delete_expired(self._store, now)
+            self._cleaning = self.in_background(cleaning, "transaction-history")
+
+    def _final(self, ledger: Ledger, phase: Phase) -> list[Change]:
+        changes = history.final_changes(self._store, ledger, phase, self.now_ms)
+        if changes:
+            self.clean_soon()
+        return changes
+
+    async def _end_all(self, ledger: Ledger, *, messages: bool) -> None:
+        groups = left(ledger.transaction.phase, ledger)
+        for place, group in enumerate(groups, 1):
+            if not messages and ledger.parts[group[0].part].kind is PartKind.MESSAGE:
+                return
+            if reason := await self._end_group(ledger, group):
+                remedy = "Remove the cause and `retry`, or end the part by hand and `skip` it"
+                await self.park(ledger, f"{reason[:800]}. {remedy}")
+                return
+            if place < len(groups) and ledger.begun:
+                await self._stubbornly(ledger.flush)
+        if ledger.begun:
+            await self._stubbornly(partial(self.finish, ledger))
+        ledger.leave()
+
+    async def _end_group(self, ledger: Ledger, group: Sequence[Duty]) -> str:
+        """End parts at the same time. Return why that is impossible, or an empty text."""
+
+        async def end_in_order(sequence: list[Duty]) -> str:
+            for duty in sequence:
+                if reason := await self._end(ledger, duty):
+                    return reason  # the later messages would wait for this one
+            return ""
+
+        async def end_in_turn(sequence: list[Duty]) -> str:
+            parts = [ledger.parts[duty.part] for duty in sequence]
+            # Lanes have turns of their own, which could contradict these.
+            if not all(is_batch(part) and not part.order for part in parts):
+                return await end_in_order(sequence)
+            async with self._turn_at(parts[0].confirm):
+                return await end_in_order(sequence)
+
+        reasons = await asyncio.gather(*map(end_in_turn, _sequences(ledger, group)))
+        return "; ".join(filter(None, reasons))
+
+    @asynccontextmanager
+    async def _turn_at(self, partition: str) -> AsyncIterator[None]:
+        """Keep the order of this client's transactions in a partition, also through retries."""
+        earlier = self._appending.get(partition)
+        own = self._appending[partition] = asyncio.Event()
+        try:
+            if earlier is not None:
+                await earlier.wait()
+            yield
+        finally:
+            own.set()
+            if self._appending.get(partition) is own:
+                del self._appending[partition]
+
+    async def _find_out(self, unsure: Ledger) -> None:
+        """End a transaction after the store did not tell whether it was committed.
+
+        If this process does not own it any more, another one ends it.
+        """
+        ledger: Ledger | None = None
+
+        async def read() -> None:
+            nonlocal ledger
+            ledger = await Ledger.read(self._store, unsure.id)
+            if ledger is not None and ledger.transaction.owner not in unsure.owners:
+                ledger = None
+            if ledger is not None and ledger.transaction.phase is Phase.OPEN:
+                # Afterwards, the commit that got no answer can't succeed any more.
+                await ledger.take_over(replace(ledger.transaction, phase=Phase.UNDOING))
+
+        with suppress(TransactionLost):
+            await self._stubbornly(read)
+        if ledger is not None:
+            ledger.actions = unsure.actions
+            await self.end(ledger)
+
+    async def _after_loss(self, lost: Ledger) -> None:
+        """Undo what this process has done for a transaction that another one decided to undo.
+
+        That was an operator, or a worker while this process was stopped. A worker can't know when
+        an action has ended, and its undo may have come too early. So this one runs again.
+        """
+        for number, action in lost.actions.items():
+            await self._await_action(lost, number, action)
+        unsure = {
+            number: part
+            for number, part in lost.parts.items()
+            if number in lost.actions
+            and part.state is not PartState.ENDED
+            and not lost.is_recorded(number)
+        }
+        rest = Ledger(self._store, lost.id, replace(lost.transaction, phase=Phase.UNDOING))
+
+        async def read() -> None:
+            found = await Ledger.read(self._store, lost.id)
+            if found is None:
+                outcome = await history.read_outcome(self._store, lost.transaction.name, lost.id)
+                is_undone = not lost.had_no_answer if outcome is None else not outcome.committed
+                # Another process may have gone on with a plan.
+                if is_undone and (outcome is not None or not lost.transaction.planned):
+                    rest.parts = unsure
+                return
+            record = found.transaction
+            if record.phase is Phase.OPEN and not record.planned and record.owner in lost.owners:
+                # It was a write of this process, whose answer nobody had waited for.
+                found.transaction = replace(record, phase=Phase.UNDOING)
+            if found.transaction.phase is Phase.UNDOING:
+                rest.parts = unsure
+                if not found.transaction.parked and found.transaction.owner in {"", *lost.owners}:
+                    await self._adopt(found, lost, unsure)
+                    rest.parts = {}
+
+        with suppress(TransactionLost):
+            await self._stubbornly(read)
+        rest.actions = lost.actions
+        for number in sorted(rest.parts, reverse=True):
+            if rest.parts[number].undo and (reason := await self._end(rest, Duty(number, True))):  # noqa: FBT003  its `undo`
+                logger.error("transaction %s: a late action may stay: %s", lost.shown, reason)
+
+    async def _adopt(self, found: Ledger, lost: Ledger, unsure: Mapping[int, Part]) -> None:
+        try:
+            await found.take_over(await self.owned(found, found.transaction))
+        except QuorateError:
+            self._owner.change()  # the write may have happened
+            found.release()
+            raise
+        found.actions = lost.actions
+        for number, part in unsure.items():
+            found.note(number, part)
+        await self.end(found)
+
+    async def _await_action(self, ledger: Ledger, number: int, action: Action) -> None:
+        """Wait until an action of this process has ended, and note a result that came late."""
+        if action.is_running:
+            logger.warning(
+                "transaction %s: part %d is ended once its action has returned",
+                *(ledger.shown, number),
+            )
+        self._awaited[action] = None
+        try:
+            await action.stop()
+        finally:
+            self._awaited.pop(action, None)
+        part = ledger.parts[number]
+        if action.unrecorded and not part.result:
+            with suppress(InvalidRequest):  # only this process can pass it on
+                encoded = values.encode(action.unrecorded[0], "a result")
+                ledger.note(number, ledger.checked(replace(part, result=encoded)))
+
+    async def _end(self, ledger: Ledger, duty: Duty) -> str:
+        """Commit or undo one part. Return why it is impossible, or an empty text."""
+        number, undo = duty
+        action = ledger.actions.get(number)
+        if action is not None:
+            await self._await_action(ledger, number, action)
+        part = ledger.parts[number]
+        if part.state is PartState.ENDED:  # it never began
+            return ""
+        unrecorded = action.unrecorded if action is not None and not part.result else ()
+        call = Call(ledger.id, number, Operation.UNDO if undo else Operation.CONFIRM)
+        pauses = COMPLETION_RETRY.pauses(self._randomness)
+        while True:
+            try:
+                await self._enders[part.kind](call, part, *unrecorded)
+            except Exception as error:  # noqa: BLE001  users' functions raise what they like
+                target = (part.undo if undo else part.confirm) or part.action
+                reason = f"part {number} ({target}): {type(error).__name__}: {error}"
+                reason = redacted(reason, *part.targets)
+                pause = None if isinstance(error, NON_RETRYABLE) else next(pauses, None)
+                if pause is None:
+                    ledger.note(number, replace(part, error=reason))
+                    return reason
+                logger.warning(
+                    "transaction %s: the %s failed and is repeated: %s",
+                    *(ledger.shown, call.operation, reason),
+                )
+                await self._show_failure(ledger, number, reason)
+                await asyncio.sleep(pause)
+            else:
+                ledger.note(number, replace(part, state=PartState.ENDED))
+                return ""
+
+    async def _show_failure(self, ledger: Ledger, number: int, reason: str) -> None:
+        """Let operators see why a part is still tried."""
+        if ledger.begun and not ledger.is_over and ledger.parts[number].error != reason:
+            ledger.note(number, replace(ledger.parts[number], error=reason))
+            with suppress(QuorateError):  # a later write reports it
+                await ledger.write(ledger.transaction)
+
+    async def _stubbornly(self, write: Callable[[], Awaitable[object]]) -> None:
+        """Repeat a write until the store has answered."""
+        while True:
+            try:
+                await write()
+            except (TransactionLost, InvalidRequest):
+                raise
+            except QuorateError as error:
+                logger.warning("the store does not answer: %s", error)
+                await asyncio.sleep(STORE_PAUSE_SECONDS)
+            else:
+                return
+
+
+def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
+    """Return what is left to do in a phase. Many parts need nothing at the end."""
+    progress = {
+        number: part.progress
+        if _acts(part, undo=phase is Phase.UNDOING or part.state is PartState.FAILED)
+        else PartProgress(PartState.ENDED, part.after)
+        for number, part in ledger.parts.items()
+    }
+    groups = duties(phase, progress)
+    if phase is Phase.COMMITTING and groups:
+        # Nobody waits for messages, which may take long.
+        sent = [duty for duty in groups[0] if ledger.parts[duty.part].kind is PartKind.MESSAGE]
+        acted = [duty for duty in groups[0] if ledger.parts[duty.part].kind is not PartKind.MESSAGE]
+        return [group for group in (acted, sent) if group]
+    return groups
+
+
+def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
+    """Split duties into sequences. Messages with the same order or partition share one."""
+    joined: dict[object, object] = {}
+
+    def root(link: object) -> object:
+        while joined.setdefault(link, link) != link:
+            link = joined[link]
+        return link
+
+    for duty in group:
+        part = ledger.parts[duty.part]
+        for link in filter(None, (part.order, is_batch(part) and (part.confirm,))):
+            joined[root(duty.part)] = root(link)
+    sequences: dict[object, list[Duty]] = {}
+    for duty in sorted(group) if joined else group:
+        sequences.setdefault(root(duty.part), []).append(duty)
+    return list(sequences.values())
+
+
+def _acts(part: Part, *, undo: bool) -> bool:
+    if part.kind is PartKind.MESSAGE:
+        return not undo
+    if part.kind in {PartKind.UNDOABLE, PartKind.ROWS}:
+        return undo and part.kind is PartKind.UNDOABLE
+    return part.kind is not PartKind.CALL or bool(part.undo if undo else part.confirm)

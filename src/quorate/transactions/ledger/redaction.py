@@ -1,0 +1,27 @@
+"""Makes texts about transactions fit for records, logs and screens: short, without passwords."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from quorate.transactions.steps.services import is_url, shown_url
+
+CHARACTERS_MAX: Final = 1000
+_LOGIN: Final = re.compile(r"(://[^\s:/@]*):\S*@")
+_PARAMETER: Final = re.compile(r"(?i)([?&;][\w-]*(?:password|pwd|secret|token|key)=)[^\s&'\")]+")
+
+
+def redacted(text: str, *urls: str) -> str:
+    """Return a text without the passwords of URLs. Those of `urls` may have any character."""
+    for url in urls:
+        if is_url(url):
+            text = text.replace(url, shown_url(url))
+    text = _PARAMETER.sub(r"\1...", _LOGIN.sub(r"\1@", text))
+    text = text.encode(errors="backslashreplace").decode()
+    return text if len(text) <= CHARACTERS_MAX else f"{text[:CHARACTERS_MAX]}..."
+
+
+def described(error: BaseException, *urls: str) -> str:
+    """Return an error's type and text, redacted."""
+    return redacted(f"{type(error).__name__}: {error}".removesuffix(": "), *urls)

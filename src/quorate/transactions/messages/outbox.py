@@ -1,0 +1,119 @@
+"""The messages that one transaction sends to topics. Before the decision they become parts.
+
+A part is one batch for one partition. It names its topic by name, since a restore changes the id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from quorate.codecs.kafka.batches import BatchBuilder
+from quorate.errors import InvalidRequest, LimitExceeded
+from quorate.protocol.commit import PartState
+from quorate.store.port import Store
+from quorate.streams.client.destination import Destination, GivenHeaders, misfit
+from quorate.streams.client.partitioner import partition_of
+from quorate.streams.client.sender import BATCH_BYTES, Outgoing
+from quorate.streams.topics import TopicRecord
+from quorate.transactions.ledger.ledger import PART_RESERVE_BYTES
+from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
+
+ID_HEADER: Final = "quorate-id"
+"""Kafka may get a message twice. Both times this header has the same value."""
+
+
+class _Pending(NamedTuple):
+    number: int
+    destination: Destination
+    message: Outgoing
+    order: str
+    run: int
+    """Counts how often the receiver has changed within the order. Only one run shares batches."""
+
+
+class _Batch(NamedTuple):
+    first: _Pending
+    target: str
+    builder: BatchBuilder
+
+
+class Outbox:
+    """Collects the messages of the transaction `identifier`."""
+
+    def __init__(self, store: Store, identifier: str) -> None:
+        self._store = store
+        self._id = identifier
+        self._pending: list[_Pending] = []
+        self._runs: dict[str, tuple[int, str]] = {}
+
+    def add(
+        self,
+        number: int,
+        destination: Destination,
+        arguments: tuple[object, ...],
+        fields: tuple[bytes | str | None, GivenHeaders | None],
+        order: str,
+    ) -> None:
+        """Encode a message with its key and headers. Raises InvalidRequest."""
+        if len(arguments) != 1:
+            raise InvalidRequest("a topic takes one value; name the others: key=..., headers=...")
+        if destination.context.store is not self._store:
+            raise InvalidRequest("a transaction sends only to the topics of its own client")
+        message = destination.encode(arguments[0], *fields, None, None)
+        if destination.context.kafka:
+            headers = [*message[2], (ID_HEADER, f"{self._id}-{number}")]
+            message = destination.encode(arguments[0], fields[0], headers, None, None)
+        if message[5] > (limit := self._store.limits_value_bytes - 2 * PART_RESERVE_BYTES):
+            raise LimitExceeded(f"bytes of a message: {message[5]}, a transaction takes {limit}")
+        run = self.note_receiver(order, destination.name)
+        self._pending.append(_Pending(number, destination, message, order, run))
+
+    def note_receiver(self, order: str, topic: str = "") -> int:
+        """Note who gets the next message of an order, and return the number of its run."""
+        run, last = self._runs.get(order, (0, topic))
+        run += bool(order) and last != topic
+        self._runs[order] = run, topic
+        return run
+
+    async def parts(self) -> dict[int, Part]:
+        """Return the parts by their numbers. Missing topics are created. Raises QuorateError."""
+        topics: dict[str, TopicRecord] = {}
+        for each in self._pending:
+            if each.destination.name not in topics:
+                # Not from the cache: after the decision, it is too late for a refusal.
+                topics[each.destination.name], _ = await each.destination.create()
+            if (error := misfit(topics[each.destination.name], each.message)) is not None:
+                raise error
+        return {
+            first.number: Part(
+                PartKind.MESSAGE,
+                PartState.DONE,
+                confirm=target,
+                arguments=builder.build(),
+                order=first.order,
+                exact=True,
+            )
+            for first, target, builder in self._batches(topics)
+        }
+
+    def _batches(self, topics: dict[str, TopicRecord]) -> Iterable[_Batch]:
+        batches: list[_Batch] = []
+        last: dict[str, _Batch] = {}
+        room = min(BATCH_BYTES, self._store.limits_value_bytes - 2 * PART_RESERVE_BYTES)
+        for each in self._pending:
+            key, value, headers, time, _, size = each.message
+            topic = topics[each.destination.name]
+            index = partition_of(self._id.encode() if key is None else key, len(topic.shards))
+            kind = KAFKA_TOPIC if each.destination.context.kafka else TOPIC
+            target = f"{kind}{topic.name}/{index}"
+            batch = last.get(target)
+            if (
+                batch is None
+                or (batch.first.order, batch.first.run) != (each.order, each.run)
+                or batch.builder.size + size > min(room, topic.settings.batch_bytes)
+            ):
+                batch = last[target] = _Batch(each, target, BatchBuilder())
+                batches.append(batch)
+            batch.builder.add(key, value, headers, time)
+        return batches

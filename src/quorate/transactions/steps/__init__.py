@@ -1,0 +1,1 @@
+"""Calls the functions and services of transactions: tries, timeouts, and repeated requests."""

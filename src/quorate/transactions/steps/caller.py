@@ -1,0 +1,283 @@
+"""Runs a transaction's steps, with timeouts and retries."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
+from contextvars import copy_context
+from typing import Any, Final
+
+import msgspec
+
+from quorate.errors import InvalidRequest, ServiceRefused, Unavailable
+from quorate.runtime.ports import Randomness
+from quorate.runtime.renamed import renamed
+from quorate.runtime.user_code import exits_as_errors
+from quorate.store.credentials import without_password
+from quorate.transactions.call import Call, Operation
+from quorate.transactions.ledger.records import Part, PartKind
+from quorate.transactions.ledger.redaction import redacted
+from quorate.transactions.steps import threads
+from quorate.transactions.steps.action import Action
+from quorate.transactions.steps.attempt import attempting, find_attempt
+from quorate.transactions.steps.functions import (
+    Function,
+    arguments_for,
+    error_at,
+    function_at,
+    path_of,
+    result_of,
+    shown,
+    wants_result,
+)
+from quorate.transactions.steps.services import Services, is_url
+from quorate.transactions.steps.tracing import span
+
+
+class Retry(msgspec.Struct, frozen=True, kw_only=True):
+    """How often a call is tried, and how long the pauses are, in seconds.
+
+    Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
+    worth another try.
+    """
+
+    tries: int = 1
+    pause: float = 0.1
+    longest_pause: float = 30.0
+    never_for: tuple[type[Exception], ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
+            raise InvalidRequest(f"a call is tried once or more, with pauses from 0 on: {self}")
+
+    @renamed(chance="randomness")
+    def pauses(self, randomness: Randomness) -> Iterator[float]:
+        """Give the pause before each further try."""
+        pause = self.pause
+        for _ in range(self.tries - 1):
+            # Callers that failed together don't come back together.
+            yield randomness.uniform(pause / 2, pause)
+            pause = min(2 * pause, self.longest_pause)
+
+
+NON_RETRYABLE: Final = (InvalidRequest, ServiceRefused)
+"""Errors that another try can't avoid."""
+COMPLETION_RETRY: Final = Retry(tries=17)
+"""For calls that commit or undo a part. The pauses take from two to five minutes together."""
+LATE_SECONDS: Final = 5.0
+"""How long a retry, and `close`, wait for the thread of a try that has timed out."""
+LATE_CALLS_MAX: Final = 1_000
+ONCE: Final = Retry()
+FIVE_TIMES: Final = Retry(tries=5)
+"""The default for services and for the steps of plans, which have to recognize a retry."""
+
+
+def current_call() -> Call:
+    """Return the call that runs now. Its `key` lets a service recognize a retry.
+
+    Raises InvalidRequest outside of a function that a transaction calls.
+    """
+    call = find_call()
+    if call is None:
+        raise InvalidRequest("this code was not called by a transaction")
+    return call
+
+
+def find_call() -> Call | None:
+    """Return the call that runs now, or None outside of a function that a transaction calls."""
+    attempt = find_attempt()
+    return None if attempt is None else attempt.call
+
+
+def entered(call: Call) -> AbstractContextManager[None]:
+    """Let `current_call` return a call in the body, which is one attempt of it."""
+    return attempting(call)
+
+
+def target_of(function: Function | str) -> str:
+    """Return what the store keeps of a function or a service's URL. Raises InvalidRequest."""
+    if not isinstance(function, str):
+        return path_of(function)
+    if not is_url(function):
+        text = without_password(function)
+        raise InvalidRequest(f"{text!r} is neither a function nor the http:// URL of a service")
+    return function
+
+
+def check_timeout(seconds: float | None) -> None:
+    """Raise InvalidRequest unless this is a timeout, or None."""
+    if seconds is not None and not seconds > 0:
+        raise InvalidRequest(f"a timeout is a positive number of seconds, not {seconds}")
+
+
+class Caller:
+    """Calls the functions and services of one client's transactions."""
+
+    def __init__(self, services: Services, randomness: Randomness) -> None:
+        self._services = services
+        self._randomness = randomness
+        self._late: dict[str, Action] = {}
+        """The calls with a try that has timed out, by their keys."""
+
+    async def act(
+        self,
+        target: Function | str,
+        arguments: Sequence[object],
+        call: Call,
+        timeout: float | None,  # noqa: ASYNC109  of each try
+        retry: Retry,
+        action: Action,
+    ) -> object:
+        """Call a function or a service until it succeeds, or is not worth another try.
+
+        A function that is not async runs in a thread. `action` runs until that has ended.
+        """
+        pauses = retry.pauses(self._randomness)
+        while True:
+            try:
+                return await self._try(target, arguments, {}, call, timeout, action)
+            except Exception as error:
+                pause = next(pauses, None)
+                if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
+                    raise
+                await asyncio.sleep(pause)
+                if action.is_stopped:
+                    raise
+                with suppress(Unavailable):
+                    if action.check is not None:
+                        await action.check()
+
+    async def act_as_planned(self, call: Call, part: Part, action: Action) -> object:
+        """Do what a planned part says, and return its result."""
+        plan = part.planned
+        assert plan is not None
+        retry = Retry(
+            tries=plan.tries,
+            pause=plan.pause,
+            longest_pause=plan.longest_pause,
+            never_for=tuple(map(error_at, plan.never_for)),
+        )
+        target = part.action if is_url(part.action) else function_at(part.action)
+        with exits_as_errors():
+            arguments = arguments_for(target, part)
+            return await self.act(target, arguments, call, plan.timeout, retry, action)
+
+    async def end(self, call: Call, part: Part, *unrecorded: object) -> None:
+        """Call what confirms or undoes a part, once. `unrecorded` is a result that `part` lacks."""
+        path = part.undo if call.operation is Operation.UNDO else part.confirm
+        target = path if is_url(path) else function_at(path)
+        named = {}
+        if not isinstance(target, str) and part.kind is PartKind.CALL and wants_result(target):
+            named["result"] = unrecorded[0] if unrecorded else result_of(part, target)
+        timeout = part.planned.timeout if part.planned else part.timeout
+        # A try that has timed out may still run. The next one should not overlap with it.
+        tries = self._late.get(call.key) or Action(keeps_result=True)
+        await _wait_briefly(tries)
+        if not tries.unrecorded:
+            with exits_as_errors():
+                await self._try(target, arguments_for(target, part), named, call, timeout, tries)
+        if part.order:
+            await tries.wait()  # or it could take effect after the next message
+        if not tries.is_running:
+            self._late.pop(call.key, None)
+
+    async def close(self) -> None:
+        """Give the threads of calls that have timed out a moment to end."""
+        await asyncio.gather(*map(_wait_briefly, self._late.values()))
+
+    def _note_late(self, call: Call, action: Action) -> None:
+        if len(self._late) >= LATE_CALLS_MAX:
+            self._late = {key: each for key, each in self._late.items() if each.is_running}
+        self._late[call.key] = action
+
+    async def _try(
+        self,
+        target: Function | str,
+        arguments: Sequence[object],
+        named: dict[str, object],
+        call: Call,
+        timeout: float | None,  # noqa: ASYNC109  of this try
+        action: Action,
+    ) -> object:
+        if isinstance(target, str):
+            calling = self._services.post(target, arguments, call, has_timeout=bool(timeout))
+        else:
+            calling = _run(target, arguments, named, call, action)
+        if timeout is None:
+            return await calling
+        try:
+            async with asyncio.timeout(timeout) as limit:
+                return await calling
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            self._note_late(call, action)
+            name = redacted(target, target) if isinstance(target, str) else shown(target)
+            raise TimeoutError(f"{name} took more than {timeout} seconds") from None
+
+
+async def _wait_briefly(action: Action) -> None:
+    if action.is_running:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LATE_SECONDS):
+                await action.wait()
+
+
+async def _run(
+    function: Function,
+    arguments: Sequence[object],
+    named: dict[str, object],
+    call: Call,
+    action: Action | None,
+) -> object:
+    with entered(call), span(call, shown(function)):
+        if inspect.iscoroutinefunction(function):
+            return await function(*arguments, **named)
+        result, error = await _in_thread(lambda: function(*arguments, **named), action)
+        if error is not None:
+            raise error
+        return await result if inspect.isawaitable(result) else result
+
+
+async def _in_thread(
+    function: Callable[[], object], action: Action | None
+) -> tuple[Any, BaseException | None]:
+    """Return a function's result and error. After a cancellation, `action` gets the result."""
+    loop, context = asyncio.get_running_loop(), copy_context()
+    answer: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
+
+    def job() -> Callable[[], None]:
+        result = error = None
+        try:
+            result = context.run(function)
+        except BaseException as raised:  # noqa: BLE001  the caller raises it
+            error = raised
+        if "django.db" in sys.modules:
+            # As after a request: an idle thread must not keep a connection that has broken.
+            with suppress(Exception):
+                sys.modules["django.db"].close_old_connections()
+
+        def report() -> None:
+            with suppress(RuntimeError):  # the loop was closed
+                loop.call_soon_threadsafe(answer.set_result, (result, error))
+
+        return report
+
+    def ended_late(_: object) -> None:
+        assert action is not None
+        result, error = answer.result()
+        if error is None and action.keeps_result and not inspect.isawaitable(result):
+            action.unrecorded[:] = [result]
+        action.end()
+
+    threads.start(job)
+    try:
+        return await asyncio.shield(answer)
+    except asyncio.CancelledError:
+        if action is not None:
+            action.begin()
+            answer.add_done_callback(ended_late)
+        raise

@@ -1,0 +1,198 @@
+"""Calls services over HTTP. They take part in a transaction in any language.
+
+A service gets a POST with one JSON value, and answers with another one. Headers say for which part
+of which transaction it is called, and whether to act, to confirm or to undo. Only a status from 200
+to 299 is success. With one from 400 to 499 it refuses; after others, and without an answer, it may
+have acted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from decimal import Decimal
+from http import HTTPStatus
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from urllib.parse import urljoin, urlsplit
+
+from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
+from quorate.store.credentials import without_password
+from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call, Operation
+from quorate.transactions.encoding.json_values import to_json
+from quorate.transactions.steps.tracing import span, trace_headers
+
+if TYPE_CHECKING:  # most transactions call no service
+    import aiohttp
+
+Headers: TypeAlias = Mapping[str, str]
+TRY_LATER: Final = frozenset(
+    {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS}
+)
+SAME_REQUEST: Final = frozenset({HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT})
+"""The redirects that keep the method and the body. Others turn a POST into a GET."""
+TIMEOUT_SECONDS: Final = 300.0
+REDIRECTS_MAX: Final = 10
+DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+SHOWN: Final = 200
+
+
+class Service:
+    """The headers, such as a token, for all steps and messages whose URLs are below `url`.
+
+    `headers` may be a function, blocking or async. It is called for each request, so it can renew
+    a token. Headers are never stored: `client.transactions.add` the service in workers, too.
+    """
+
+    def __init__(
+        self, url: str, *, headers: Headers | Callable[[], Headers | Awaitable[Headers]]
+    ) -> None:
+        if not is_url(url):
+            raise InvalidRequest(f"{shown_url(url)!r} is not the http:// URL of a service")
+        self.url: str = url.rstrip("/")
+        self._headers = headers
+
+    def __repr__(self) -> str:
+        return f"Service({shown_url(self.url)!r})"
+
+    def __truediv__(self, path: str) -> str:
+        """Return the URL of a path of the service."""
+        return f"{self.url}/{path.lstrip('/')}"
+
+    def covers(self, url: str) -> bool:
+        """Return whether a URL is one of this service."""
+        path = urlsplit(urljoin(url, urlsplit(url).path)).path  # without `..`
+        below = f"{path}/".startswith(f"{urlsplit(self.url).path}/")
+        return below and _origin(url) == _origin(self.url)
+
+    async def headers(self) -> Headers:
+        """Return the headers for a request."""
+        if not callable(self._headers):
+            return self._headers
+        found = await asyncio.to_thread(self._headers)
+        return await found if inspect.isawaitable(found) else found
+
+
+class Services:
+    """The HTTP connections of one client's transactions."""
+
+    def __init__(self) -> None:
+        self._session: aiohttp.ClientSession | None = None
+        self._services: dict[str, Service] = {}
+
+    def add(self, service: Service) -> None:
+        """Send a service's headers from now on."""
+        self._services[service.url] = service
+
+    async def post(
+        self, url: str, arguments: Sequence[object], call: Call, *, has_timeout: bool = False
+    ) -> Any:
+        """Send the argument to a service, and return what it answers.
+
+        It waits five minutes at most, unless the caller `has_timeout` of its own. Raises
+        InvalidRequest, ServiceRefused, and ServiceFailed if it may have acted.
+        """
+        http = import_module("aiohttp")  # most transactions call no service
+        shown, body = shown_url(url), body_for(url, arguments)
+        # The caller limits the number of requests, and their time: none waits in a queue here.
+        self._session = self._session or http.ClientSession(connector=http.TCPConnector(limit=0))
+        limit = http.ClientTimeout(total=None if has_timeout else TIMEOUT_SECONDS)
+        with span(call, shown):
+            try:
+                for _ in range(REDIRECTS_MAX):
+                    headers = await self._headers(url, call)
+                    async with self._session.post(
+                        url, data=body, headers=headers, allow_redirects=False, timeout=limit
+                    ) as response:
+                        if response.status not in SAME_REQUEST:
+                            return await _result(shown, response, call)
+                        url = urljoin(url, response.headers.get("Location", ""))
+            except (http.ClientError, ValueError) as error:
+                # Not the error itself: its representation has the request's headers.
+                cause = f"{type(error).__name__}: {_without_urls(str(error), url)}"
+                raise ServiceFailed(f"{shown} gave no valid answer: {cause}") from None
+        raise ServiceRefused(f"{shown} redirects more than {REDIRECTS_MAX} times")
+
+    async def close(self) -> None:
+        """Close the connections."""
+        if self._session is not None:
+            await self._session.close()
+
+    async def _headers(self, url: str, call: Call) -> dict[str, str]:
+        covering = [each for each in self._services.values() if each.covers(url)]
+        own = await max(covering, key=lambda each: len(each.url)).headers() if covering else {}
+        return {
+            "Content-Type": "application/json",
+            **own,
+            **call.headers,
+            REQUEST: ONLY_REQUEST,
+            **trace_headers(),
+        }
+
+
+def body_for(url: str, arguments: Sequence[object]) -> bytes:
+    """Return the JSON that a service gets. Raises InvalidRequest if there is none."""
+    if len(arguments) > 1:
+        raise InvalidRequest(f"{shown_url(url)} gets one argument as JSON, not {len(arguments)}")
+    return to_json(arguments[0] if arguments else None, f"what {shown_url(url)} gets").encode()
+
+
+def as_sent(targets: Sequence[object], arguments: Sequence[object]) -> Sequence[object]:
+    """Return the arguments to store for some targets: plain JSON if all are URLs.
+
+    Raises InvalidRequest if one is a URL, and they can't be sent to it.
+    """
+    urls = [each for each in targets if isinstance(each, str) and is_url(each)]
+    if not urls:
+        return arguments
+    body = body_for(urls[0], arguments)
+    return [json.loads(body)] if arguments and len(urls) == len(targets) else arguments
+
+
+def shown_url(url: str) -> str:
+    """Return a URL without its password and its query, which may have a token."""
+    address, mark, _ = without_password(url).partition("?")
+    return f"{address}?..." if mark else address
+
+
+def is_url(target: str) -> bool:
+    """Return whether a target is a service, and not the path of a function."""
+    return target.startswith(("http://", "https://"))
+
+
+async def _result(url: str, response: aiohttp.ClientResponse, call: Call) -> Any:
+    """Return what a service has answered. Raises ServiceRefused, ServiceFailed and ValueError."""
+    body, status = await response.read(), response.status
+    if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
+        try:
+            return json.loads(body, parse_float=_number) if body else None
+        except ValueError:
+            # A page in the place of a result may be a proxy's login form.
+            if call.operation is Operation.ACT and response.content_type != "text/plain":
+                raise
+            return body.decode(errors="replace")
+    if status < HTTPStatus.BAD_REQUEST:
+        moved = shown_url(response.headers.get("Location", ""))
+        error = ServiceRefused if status == HTTPStatus.MOVED_PERMANENTLY else ServiceFailed
+        raise error(f"{url} answered {status}, a redirect to {moved!r} that would drop the POST")
+    refused = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in TRY_LATER
+    error = ServiceRefused if refused else ServiceFailed
+    raise error(f"{url} answered {status}: {body[:SHOWN].decode(errors='replace')}")
+
+
+def _number(text: str) -> float | Decimal:
+    """Return a float, or a Decimal if the number has more digits than a float can have."""
+    near, exact = float(text), Decimal(text)
+    return near if exact in {Decimal(repr(near)), Decimal(f"{near:.17g}")} else exact
+
+
+def _origin(url: str) -> tuple[str, str | None, int | None]:
+    parts = urlsplit(url)
+    return parts.scheme, parts.hostname, parts.port or DEFAULT_PORTS.get(parts.scheme)
+
+
+def _without_urls(text: str, url: str) -> str:
+    words = text.replace(url, shown_url(url)).split(" ")
+    return " ".join(shown_url(word) if "://" in word else word for word in words)

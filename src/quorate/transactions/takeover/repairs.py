@@ -1,0 +1,140 @@
+"""What an operator can do to a transaction. No command makes a half of one commit."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from quorate.errors import InvalidRequest, TransactionLost, TransactionMissing
+from quorate.protocol.commit import PartState, Phase
+from quorate.store.port import Store
+from quorate.store.types import Delete, Put
+from quorate.transactions.encoding import values
+from quorate.transactions.ledger import results
+from quorate.transactions.ledger.coordinator import Coordinator, left
+from quorate.transactions.ledger.inspection import Inspection, Outcome
+from quorate.transactions.ledger.ledger import Ledger
+from quorate.transactions.ledger.records import WAKE, Part, PartKind, lane_key, parked_key
+
+
+class Repairs:
+    """Changes transactions that other processes run, or that are parked."""
+
+    def __init__(self, store: Store, coordinator: Coordinator, inspection: Inspection) -> None:
+        self._store = store
+        self._coordinator = coordinator
+        self._inspection = inspection
+
+    async def retry(self, identifier: str) -> None:
+        """Give a parked transaction to the workers."""
+        ledger = await self._parked(identifier)
+        await self._hand_over(ledger, ledger.transaction.phase, "")
+
+    async def skip(self, identifier: str, number: int) -> None:
+        """Treat a part of a parked transaction as ended, or a step of an open plan as done."""
+        ledger = await self._parked(identifier)
+        part = ledger.parts.get(number)
+        if part is None:
+            raise InvalidRequest(f"the transaction {ledger.shown} has no part {number}")
+        if ledger.transaction.phase is Phase.OPEN:
+            ledger.note(number, _done_by_hand(ledger, number, part))
+        else:
+            ledger.note(number, replace(part, state=PartState.ENDED))
+        lane = [Delete(lane_key(part.order, ledger.id, number))] if part.order else []
+        await ledger.write(ledger.transaction, then=lane)
+
+    async def decide(self, identifier: str, *, commit: bool) -> None:
+        """Undo an open transaction, or commit a plan whose steps are all done."""
+        ledger = await self._read(identifier)
+        if ledger.transaction.phase is not Phase.OPEN:
+            raise InvalidRequest(f"the transaction {ledger.shown} is decided already")
+        if not commit:
+            await self._undo(ledger, "an operator rolled it back")
+            return
+        is_done = all(part.state is PartState.DONE for part in ledger.parts.values())
+        if not ledger.transaction.planned or not is_done:
+            why = (
+                "some of its steps are not done: run a worker"
+                if ledger.transaction.planned
+                else "only its process knows the rest of its body, and has its keys and open "
+                "branches: wait for it"
+            )
+            raise InvalidRequest(
+                f"a commit would keep a part of the transaction {ledger.shown}, since {why}, or "
+                "roll it back"
+            )
+        ledger.summarize(result=results.encode_steps(ledger.parts))
+        await self._hand_over(ledger, Phase.COMMITTING, "")
+
+    async def cancel(self, transaction: str) -> bool:
+        """Let a transaction be undone. Return False if it has committed."""
+        while True:
+            found = await self._inspection.find(transaction)
+            if isinstance(found, Outcome):
+                return not found.finished.committed
+            if found.transaction.phase is not Phase.OPEN:
+                return found.transaction.phase is Phase.UNDOING
+            transaction = found.id
+            with suppress(TransactionLost):  # it has changed meanwhile
+                await self._undo(found, "it was cancelled")
+                return True
+
+    async def forget(self, identifier: str) -> None:
+        """Delete the records of a parked transaction."""
+        ledger = await self._parked(identifier)
+        phase = ledger.transaction.phase
+        for number, undo in (duty for group in left(phase, ledger) for duty in group):
+            if ledger.parts[number].kind is PartKind.TWO_PHASE and not undo:
+                raise InvalidRequest(
+                    f"the transaction {ledger.shown} is committed, and without its records a "
+                    f"worker would roll back part {number}: `retry`, or commit that branch in its "
+                    "database and `skip` it"
+                )
+        cause = f"{ledger.summary.error}; " if ledger.summary.error else ""
+        ledger.summarize(error=f"{cause}an operator has forgotten it, with its parts as they were")
+        # First the decision, since its end may take several commits.
+        decided = Phase.UNDOING if phase is Phase.OPEN else phase
+        await ledger.write(replace(ledger.transaction, phase=decided))
+        await self._coordinator.finish(ledger)
+
+    async def _undo(self, ledger: Ledger, reason: str) -> None:
+        ledger.summarize(error=reason)
+        # A plan's process notices it when a step has ended, and is the one that knows when that is.
+        # A body may hang for ever, so a worker does not wait for it.
+        owner = ledger.transaction.owner if ledger.transaction.planned else ""
+        await self._hand_over(ledger, Phase.UNDOING, owner)
+        if not owner and not left(Phase.UNDOING, ledger):
+            with suppress(TransactionLost):  # a worker was quicker
+                await ledger.take_over(ledger.transaction)
+                if not left(Phase.UNDOING, ledger):
+                    await self._coordinator.finish(ledger)
+
+    async def _hand_over(self, ledger: Ledger, phase: Phase, owner: str) -> None:
+        changed = replace(ledger.transaction, phase=phase, owner=owner, parked="")
+        await ledger.write(changed, then=[Delete(parked_key(ledger.id)), Put(WAKE, b"")])
+
+    async def _read(self, identifier: str) -> Ledger:
+        found = await self._inspection.find(identifier)
+        if isinstance(found, Outcome):
+            raise TransactionMissing(f"the transaction {identifier!r} has finished")
+        return found
+
+    async def _parked(self, identifier: str) -> Ledger:
+        ledger = await self._read(identifier)
+        if not ledger.transaction.parked:
+            raise InvalidRequest(f"the transaction {ledger.shown} is not parked")
+        return ledger
+
+
+def _done_by_hand(ledger: Ledger, number: int, part: Part) -> Part:
+    """Return a step of an open plan as done. Raises InvalidRequest if others need its result."""
+    for other, each in ledger.parts.items():
+        needs = each.planned.results if each.planned and each.state is PartState.PLANNED else ()
+        if part.state is not PartState.DONE and any(needed == number for _, needed in needs):
+            raise InvalidRequest(
+                f"step {other} needs the result of step {number}: start a worker that can run "
+                "both, or roll the plan back"
+            )
+    result = part.result or values.encode(None, "nothing")
+    return replace(part, state=PartState.DONE, action="", result=result, exact=True)
