@@ -48,7 +48,7 @@ from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
-from quorate.sorting import header
+from quorate.sorting.guessing import header
 from quorate.sql import entry, local
 from quorate.sql import names as database_names
 from quorate.sql.requests import ROW_BYTES_MAX

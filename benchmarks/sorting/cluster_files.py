@@ -21,7 +21,7 @@ from tests.system.namespaces import HUB, Network, cluster_in, inside, run, unava
 import quorate
 from quorate.cli.local_cluster import LocalCluster
 from quorate.sorting import Records, generate_records
-from quorate.sorting.cluster_files import SortedFiles
+from quorate.sorting.files.cluster_files import SortedFiles
 
 CALLER: Final = 4
 """The number of the caller's machine, after those of the nodes."""

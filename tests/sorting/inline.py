@@ -9,16 +9,16 @@ import pytest
 
 from quorate.sorting.columns import shuffle, spill, worker
 from quorate.sorting.driver import SortDriver
+from quorate.sorting.files.workspace import Workspace
 from quorate.sorting.formats import Columns, Format
-from quorate.sorting.header import output_heading
+from quorate.sorting.guessing.header import output_heading
+from quorate.sorting.guessing.schema import detect_schema
 from quorate.sorting.job import run_tasks_of, surveyed
 from quorate.sorting.plan import Plan
 from quorate.sorting.report import SortReport
-from quorate.sorting.schema import detect_schema
 from quorate.sorting.splits import input_of
-from quorate.sorting.tasks import Answer, Task
-from quorate.sorting.worker import InlineWorkers
-from quorate.sorting.workspace import Workspace
+from quorate.sorting.workers.tasks import Answer, Task
+from quorate.sorting.workers.worker import InlineWorkers
 
 FRAME_BYTES = 1024
 """So small that even a few rows take several frames."""

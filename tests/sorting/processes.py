@@ -25,7 +25,7 @@ def workers() -> list[int]:
     found = []
     for process in descendants(os.getpid()):
         with suppress(OSError):
-            if b"quorate.sorting.worker" in Path(f"/proc/{process}/cmdline").read_bytes():
+            if b"quorate.sorting.workers.worker" in Path(f"/proc/{process}/cmdline").read_bytes():
                 found.append(process)
     return found
 

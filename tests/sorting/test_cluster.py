@@ -33,7 +33,7 @@ from quorate.sorting.cluster.executor import check_task
 from quorate.sorting.cluster.host import SortHost
 from quorate.sorting.cluster.messages import Job
 from quorate.sorting.splits import Piece, Run
-from quorate.sorting.tasks import SortRun
+from quorate.sorting.workers.tasks import SortRun
 
 from . import engine_cases
 from .inline import left_beside

@@ -15,7 +15,7 @@ from quorate.sorting import Records
 from quorate.sorting.cluster.executor import ExecutorJob, SortExecutor
 from quorate.sorting.cluster.messages import Job, Ticket, queue_name, task_name
 from quorate.sorting.splits import Piece, Run
-from quorate.sorting.tasks import SortRun
+from quorate.sorting.workers.tasks import SortRun
 
 MIB = 1 << 20
 NAME = "0" * 16

@@ -21,7 +21,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 import quorate
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
 from quorate.sorting import Csv
-from quorate.sorting.sources import expand
+from quorate.sorting.files.sources import expand
 
 from .inline import left_beside
 

@@ -21,8 +21,8 @@ from typing import Final, NamedTuple, TypeAlias
 from quorate.cli.csv_numbers import Affinity, Loss, may_be_rounded, stored
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.sorting.formats import Kind
-from quorate.sorting.recognition import Content, content_of, refuse_binary
-from quorate.sorting.sniffer import (
+from quorate.sorting.guessing.recognition import Content, content_of, refuse_binary
+from quorate.sorting.guessing.sniffer import (
     BYTE_ORDER_MARK,
     DECLARATION,
     TITLE_ROWS_MAX,
@@ -32,7 +32,7 @@ from quorate.sorting.sniffer import (
     is_empty,
     is_value,
 )
-from quorate.sorting.spellings import DIGITS, NOTHING, SAME
+from quorate.sorting.guessing.spellings import DIGITS, NOTHING, SAME
 from quorate.sql.requests import ROW_BYTES_MAX
 
 Fields: TypeAlias = list[str | None]
@@ -382,4 +382,6 @@ def _content_of(path: str) -> Content:
 def _open(path: str, codec: str | None) -> io.BufferedReader:
     if codec is None:
         return Path(path).open("rb")
-    return io.BufferedReader(import_module("quorate.sorting.decompression").open_plain(path, codec))
+    return io.BufferedReader(
+        import_module("quorate.sorting.files.decompression").open_plain(path, codec)
+    )

@@ -45,10 +45,10 @@ from quorate.sorting import (
     sort,
 )
 from quorate.sorting.engine import LOCAL, Cluster, Engine, parse_engine
+from quorate.sorting.files.open_files import is_standard_output
 from quorate.sorting.formats import Format
-from quorate.sorting.line_keys import parse_line_key
-from quorate.sorting.open_files import is_standard_output
 from quorate.sorting.report import OnProgress, SortReport
+from quorate.sorting.rows.line_keys import parse_line_key
 
 FORMATS: Final = ("lines", "records", "csv", "jsonl", "parquet", "arrow")
 BY_COLUMNS: Final[dict[str, type[JsonLines | Parquet | Arrow]]] = {

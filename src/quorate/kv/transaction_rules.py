@@ -1,7 +1,7 @@
 """What a user with rights on transactions by a prefix may do with their keys.
 
 The key of a transaction has its id, and the value its name. Its parts, row locks and messages
-belong to whoever may write that key. The formats are those of `quorate.transactions.ledger.records`, which
+belong to whoever may write that key. The formats are those of `transactions.ledger.records`, which
 lies above the machine. Unknown fields are refused: skipping one could fail or not by the depth of
 the stack.
 """

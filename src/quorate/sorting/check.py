@@ -14,10 +14,10 @@ import numpy as np
 import numpy.typing as npt
 
 from quorate.errors import InvalidRequest
-from quorate.sorting.column_names import resolved_keys
 from quorate.sorting.columns.reader import read_rows
 from quorate.sorting.columns.tables import ColumnTable
 from quorate.sorting.columns.worker import column_names, survey
+from quorate.sorting.files.workspace import manifest_of
 from quorate.sorting.formats import (
     Auto,
     Columns,
@@ -28,18 +28,18 @@ from quorate.sorting.formats import (
     RowFault,
     TextColumns,
 )
+from quorate.sorting.guessing.column_names import resolved_keys
+from quorate.sorting.guessing.recognition import content_of, format_of_files
 from quorate.sorting.plan import Input
-from quorate.sorting.recognition import content_of, format_of_files
-from quorate.sorting.records import RecordTable
 from quorate.sorting.report import CheckReport, Manifest, OnProgress, format_checksum
-from quorate.sorting.row_hashes import BLOCK_BYTES, Bytes
-from quorate.sorting.row_order import equal_neighbours, first_disorder
-from quorate.sorting.row_places import place_of
+from quorate.sorting.rows.records import RecordTable
+from quorate.sorting.rows.row_hashes import BLOCK_BYTES, Bytes
+from quorate.sorting.rows.row_order import equal_neighbours, first_disorder
+from quorate.sorting.rows.row_places import place_of
+from quorate.sorting.rows.tables import UNLIMITED, CheckableRows, tables_of
+from quorate.sorting.rows.text_columns import end_of_rows, text_rows
 from quorate.sorting.splits import NEWLINE
-from quorate.sorting.tables import UNLIMITED, CheckableRows, tables_of
-from quorate.sorting.tasks import Tally
-from quorate.sorting.text_columns import end_of_rows, text_rows
-from quorate.sorting.workspace import manifest_of
+from quorate.sorting.workers.tasks import Tally
 
 READ_BYTES: Final = 4 << 20
 CRC_BYTES: Final = 1 << 18

@@ -17,11 +17,12 @@ from quorate.errors import SortFailed
 from quorate.sorting.engine import (
     Workers,
 )
+from quorate.sorting.files.workspace import Entry, Workspace
 from quorate.sorting.formats import Columns, Keyed
 from quorate.sorting.plan import Plan, cost
 from quorate.sorting.report import Manifest, OnProgress, Part, SortReport, format_checksum
 from quorate.sorting.splits import SortedRun, choose_bounds, search_for
-from quorate.sorting.tasks import (
+from quorate.sorting.workers.tasks import (
     Answer,
     BoundsChosen,
     BucketSorted,
@@ -40,7 +41,6 @@ from quorate.sorting.tasks import (
     Tally,
     Task,
 )
-from quorate.sorting.workspace import Entry, Workspace
 
 BUCKETS_A_RUN: Final = 3
 """For speed alone, there are at most this many buckets for each run."""

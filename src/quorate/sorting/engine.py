@@ -13,10 +13,10 @@ import msgspec
 
 from quorate.errors import ConfigurationError
 from quorate.runtime.transport.tls import TlsConfig
+from quorate.sorting.files.workspace import Workspace
 from quorate.sorting.plan import Plan
-from quorate.sorting.pool import Pool
-from quorate.sorting.tasks import Answer, SortRun, Task
-from quorate.sorting.workspace import Workspace
+from quorate.sorting.workers.pool import Pool
+from quorate.sorting.workers.tasks import Answer, SortRun, Task
 from quorate.store.credentials import Credentials, without_password
 
 LOCAL: Final = "local"

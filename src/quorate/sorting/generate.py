@@ -16,7 +16,7 @@ import numpy.typing as npt
 
 from quorate.sorting.formats import Records
 from quorate.sorting.report import OnProgress
-from quorate.sorting.row_hashes import Bytes
+from quorate.sorting.rows.row_hashes import Bytes
 
 Integers = npt.NDArray[np.uint64]
 FACTOR: Final = 0x2360ED051FC65DA44385DF649FCCF645

@@ -14,14 +14,6 @@ from typing import Final, cast
 import msgspec
 
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, QuorateError
-from quorate.sorting.cluster_files import SortedFiles
-from quorate.sorting.column_names import resolved_keys
-from quorate.sorting.delivery import (
-    SortTo,
-    deliver_to_address,
-    deliver_to_stream,
-    goes_to_stream,
-)
 from quorate.sorting.driver import SortDriver
 from quorate.sorting.engine import (
     LOCAL,
@@ -33,17 +25,25 @@ from quorate.sorting.engine import (
     parse_engine,
     require_libraries,
 )
-from quorate.sorting.file_systems import address_input, is_address
+from quorate.sorting.files.cluster_files import SortedFiles
+from quorate.sorting.files.delivery import (
+    SortTo,
+    deliver_to_address,
+    deliver_to_stream,
+    goes_to_stream,
+)
+from quorate.sorting.files.file_systems import address_input, is_address
+from quorate.sorting.files.sources import expand, is_stream, open_sources
+from quorate.sorting.files.workspace import Workspace, storage_error
 from quorate.sorting.formats import BYTES, Auto, Columns, Format
-from quorate.sorting.header import output_heading
+from quorate.sorting.guessing.column_names import resolved_keys
+from quorate.sorting.guessing.header import output_heading
+from quorate.sorting.guessing.schema import detect_schema
 from quorate.sorting.plan import MIB, Input, Plan, make_plan, workers_for
-from quorate.sorting.pool import Pool, StoppedError
 from quorate.sorting.report import OnProgress, SortReport
-from quorate.sorting.schema import detect_schema
-from quorate.sorting.sources import expand, is_stream, open_sources
 from quorate.sorting.splits import input_of, runs_of
-from quorate.sorting.tasks import SortRun, Survey, Surveyed
-from quorate.sorting.workspace import Workspace, storage_error
+from quorate.sorting.workers.pool import Pool, StoppedError
+from quorate.sorting.workers.tasks import SortRun, Survey, Surveyed
 from quorate.store.credentials import without_password
 
 INLINE_BYTES: Final = 4 << 20
@@ -198,7 +198,7 @@ def open_workers(engine: Engine, work: Work) -> AbstractContextManager[Workers]:
     if engine == LOCAL:
         # A small file of columns can be large in memory.
         if plan.size < INLINE_BYTES and not isinstance(plan.format, Columns):
-            inline = importlib.import_module("quorate.sorting.worker")
+            inline = importlib.import_module("quorate.sorting.workers.worker")
             return nullcontext(cast("Workers", inline.InlineWorkers(plan.budget)))
         pool.prepare(plan.workers, plan.budget)
         return nullcontext(pool)

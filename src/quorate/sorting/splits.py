@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.sorting.files.open_files import REMOTE, open_input, size_of_input
 from quorate.sorting.formats import Columns, Csv, Format, Keyed, Lines, OrderedLines, Records, Text
-from quorate.sorting.header import heading_of
-from quorate.sorting.open_files import REMOTE, open_input, size_of_input
+from quorate.sorting.guessing.header import heading_of
 from quorate.sorting.plan import Input, Plan, cost
 
 BLOCK_BYTES: Final = 64 << 10

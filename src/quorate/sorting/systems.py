@@ -25,8 +25,8 @@ import msgspec
 
 from quorate.errors import ConfigurationError, QuorateError, SortFailed
 from quorate.sorting.engine import Work
-from quorate.sorting.pool import Inbox, TaskProcess, task_error
-from quorate.sorting.tasks import Answer, Reason, Task, TaskFailed
+from quorate.sorting.workers.pool import Inbox, TaskProcess, task_error
+from quorate.sorting.workers.tasks import Answer, Reason, Task, TaskFailed
 
 Call: TypeAlias = Callable[[bytes], bytes]
 """Calls `run_task` on a worker of the system, and returns the result."""

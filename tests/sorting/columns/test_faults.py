@@ -21,7 +21,7 @@ from tests.system import small_disks
 import quorate
 from quorate.errors import DiskFull, SortFailed
 from quorate.sorting import Csv, Parquet, check_sorted, job
-from quorate.sorting.workspace import Workspace
+from quorate.sorting.files.workspace import Workspace
 
 pytestmark = pytest.mark.system
 MIB = 1 << 20

@@ -14,8 +14,8 @@ from tests.sorting.reading import as_read
 from quorate.sorting.columns.packed_rows import LayoutMismatchError, Packer, joined, unpacked
 from quorate.sorting.columns.tables import ColumnTable
 from quorate.sorting.formats import Parquet
-from quorate.sorting.row_order import stable_order
-from quorate.sorting.tasks import Tally
+from quorate.sorting.rows.row_order import stable_order
+from quorate.sorting.workers.tasks import Tally
 
 SHORT = st.text("ab\0", max_size=15)
 COLUMNS: dict[pa.DataType, st.SearchStrategy[Any]] = {

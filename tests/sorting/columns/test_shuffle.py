@@ -21,7 +21,7 @@ from quorate.sorting.columns.shuffle import ShuffleWriter, choose_bounds, sample
 from quorate.sorting.columns.worker import sort_groups
 from quorate.sorting.formats import Columns
 from quorate.sorting.splits import Piece, Run
-from quorate.sorting.tasks import ChooseBounds, RunSampled, RunSorted, SampleRun, SortRun
+from quorate.sorting.workers.tasks import ChooseBounds, RunSampled, RunSorted, SampleRun, SortRun
 
 KIND = Parquet.by("a", "b:desc")
 ROWS = st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["x", "xy", "z" * 9])), min_size=1)

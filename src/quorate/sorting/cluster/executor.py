@@ -37,12 +37,12 @@ from quorate.sorting.cluster.messages import (
     queue_name,
     task_name,
 )
-from quorate.sorting.cluster_files import BucketFiles, ClusterFiles
 from quorate.sorting.engine import cpu_count
-from quorate.sorting.open_files import REMOTE
+from quorate.sorting.files.cluster_files import BucketFiles, ClusterFiles
+from quorate.sorting.files.open_files import REMOTE
 from quorate.sorting.plan import MIB
-from quorate.sorting.pool import StoppedError, TaskProcess
-from quorate.sorting.tasks import Reason, SearchRun, SortBucket, SortRun, TaskFailed
+from quorate.sorting.workers.pool import StoppedError, TaskProcess
+from quorate.sorting.workers.tasks import Reason, SearchRun, SortBucket, SortRun, TaskFailed
 
 FIRST_PAUSE_SECONDS: Final = 0.2
 CLUSTER_FILE: Final = "cluster/"

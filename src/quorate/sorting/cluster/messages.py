@@ -12,7 +12,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from quorate.recipes.groups import members_prefix
-from quorate.sorting.tasks import Answer, SearchRun, SortBucket, SortRun
+from quorate.sorting.workers.tasks import Answer, SearchRun, SortBucket, SortRun
 
 Positive: TypeAlias = Annotated[int, msgspec.Meta(gt=0)]
 JOBS: Final = "quorate.sort/jobs"

@@ -41,12 +41,20 @@ from quorate.sorting.cluster.messages import (
     runs_prefix,
 )
 from quorate.sorting.engine import Cluster, Work
+from quorate.sorting.files.open_files import REMOTE
+from quorate.sorting.files.workspace import storage_error
 from quorate.sorting.formats import Arrow, Keyed
-from quorate.sorting.open_files import REMOTE
 from quorate.sorting.plan import MIB, worker_bytes
-from quorate.sorting.pool import Inbox, Pool, StoppedError, task_error
-from quorate.sorting.tasks import Answer, Reason, SearchRun, SortBucket, SortRun, Task, TaskFailed
-from quorate.sorting.workspace import storage_error
+from quorate.sorting.workers.pool import Inbox, Pool, StoppedError, task_error
+from quorate.sorting.workers.tasks import (
+    Answer,
+    Reason,
+    SearchRun,
+    SortBucket,
+    SortRun,
+    Task,
+    TaskFailed,
+)
 
 LEASE_SECONDS: Final = 15.0
 """If the caller dies, the nodes delete its sort after this time."""

@@ -20,9 +20,9 @@ from quorate.runtime.blocks.client import SCHEME, begin_sync, copy_range, write_
 from quorate.sorting.columns.spill import create_arrow_file, open_arrow_file
 from quorate.sorting.columns.string_views import VIEWS
 from quorate.sorting.formats import Columns, Parquet
-from quorate.sorting.key_encoding import is_text
 from quorate.sorting.plan import KEY_BYTES_MAX
-from quorate.sorting.row_order import Places
+from quorate.sorting.rows.key_encoding import is_text
+from quorate.sorting.rows.row_order import Places
 
 READ_ROWS: Final = 1 << 15
 """How many rows are read at once, unless they are long."""

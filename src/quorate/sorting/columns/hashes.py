@@ -13,10 +13,10 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from quorate.sorting.key_encoding import is_text, plain
-from quorate.sorting.row_hashes import BLOCK_BYTES, STEP, Bytes, factors, mixed, sums_of_texts
-from quorate.sorting.row_order import Integers, Places
-from quorate.sorting.strings import LARGE
+from quorate.sorting.rows.key_encoding import is_text, plain
+from quorate.sorting.rows.row_hashes import BLOCK_BYTES, STEP, Bytes, factors, mixed, sums_of_texts
+from quorate.sorting.rows.row_order import Integers, Places
+from quorate.sorting.rows.strings import LARGE
 
 NULL: Final = np.uint64(0xD1B54A32D192ED03)
 WORD_BYTES: Final = 8

@@ -31,10 +31,10 @@ from quorate.sorting.columns.string_views import (
     write_views,
     write_words,
 )
-from quorate.sorting.key_encoding import is_text
-from quorate.sorting.row_hashes import STEP, byte_masks, factors, mixed
-from quorate.sorting.row_order import WORD_BITS, WORD_BYTES, Integers
-from quorate.sorting.tasks import Tally
+from quorate.sorting.rows.key_encoding import is_text
+from quorate.sorting.rows.row_hashes import STEP, byte_masks, factors, mixed
+from quorate.sorting.rows.row_order import WORD_BITS, WORD_BYTES, Integers
+from quorate.sorting.workers.tasks import Tally
 
 Rows = npt.NDArray[np.uint64]
 """Words, with the same number in each row."""

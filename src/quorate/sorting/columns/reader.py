@@ -14,8 +14,8 @@ import pyarrow.compute as pc
 from quorate.sorting.columns.files import files_of
 from quorate.sorting.columns.string_views import VIEWS, lengths_of, short
 from quorate.sorting.formats import Columns, FileFault, Format
-from quorate.sorting.key_encoding import is_text
 from quorate.sorting.plan import cost, worker_bytes
+from quorate.sorting.rows.key_encoding import is_text
 from quorate.sorting.splits import Piece
 
 PART_BYTES: Final = 8 << 20

@@ -30,10 +30,10 @@ from quorate.sorting.columns.string_views import taken
 from quorate.sorting.columns.tables import ColumnKeys, gather, row_sizes, size_of
 from quorate.sorting.formats import Columns, Key
 from quorate.sorting.plan import KEY_BYTES_MAX, cost
-from quorate.sorting.row_order import Places, coarse_order, stable_order
+from quorate.sorting.rows.row_order import Places, coarse_order, stable_order
+from quorate.sorting.rows.tables import peak_memory
 from quorate.sorting.splits import SortedRun
-from quorate.sorting.tables import peak_memory
-from quorate.sorting.tasks import (
+from quorate.sorting.workers.tasks import (
     BoundsChosen,
     ChooseBounds,
     RunSampled,

@@ -16,8 +16,8 @@ import pyarrow as pa
 from pyarrow import ipc
 
 from quorate.runtime.blocks.client import SCHEME, RemoteFile, RemoteOutput
-from quorate.sorting.key_encoding import is_text
-from quorate.sorting.row_order import Places
+from quorate.sorting.rows.key_encoding import is_text
+from quorate.sorting.rows.row_order import Places
 
 FRAME_BYTES: Final = 1 << 20
 """The largest size of a frame. A single longer row counts as several frames."""

@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from quorate.sorting.row_order import WORD_BITS, Integers, Places
+from quorate.sorting.rows.row_order import WORD_BITS, Integers, Places
 
 INLINE_BYTES: Final = 12
 """Texts up to this length are short: their view contains them."""

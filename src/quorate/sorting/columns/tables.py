@@ -21,7 +21,7 @@ from quorate.sorting.columns.packed_rows import (
     unpack_with_hashes,
 )
 from quorate.sorting.formats import Columns, Key, Keyed
-from quorate.sorting.key_encoding import (
+from quorate.sorting.rows.key_encoding import (
     Unsigned,
     encode,
     is_text,
@@ -30,10 +30,10 @@ from quorate.sorting.key_encoding import (
     octets,
     plain,
 )
-from quorate.sorting.row_hashes import BLOCK_BYTES, mixed
-from quorate.sorting.row_order import WORD_BYTES, Integers, Keys, Places, stable_order
-from quorate.sorting.strings import LARGE, Strings, strings_of
-from quorate.sorting.tasks import Tally
+from quorate.sorting.rows.row_hashes import BLOCK_BYTES, mixed
+from quorate.sorting.rows.row_order import WORD_BYTES, Integers, Keys, Places, stable_order
+from quorate.sorting.rows.strings import LARGE, Strings, strings_of
+from quorate.sorting.workers.tasks import Tally
 
 GATHERED_BYTES: Final = 8 << 20
 """Gathering smaller parts takes longer."""

@@ -14,7 +14,6 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from quorate.sorting.column_names import resolved_keys
 from quorate.sorting.columns.files import Writer, files_of
 from quorate.sorting.columns.hashes import hashes_of_rows
 from quorate.sorting.columns.old_times import needs_microseconds
@@ -25,18 +24,20 @@ from quorate.sorting.columns.shuffle import choose_bounds, sample_run, shuffle_g
 from quorate.sorting.columns.spill import FRAME_BYTES, Frames, FrameWriter, address_of, row_at
 from quorate.sorting.columns.tables import ColumnTable, sorted_tables
 from quorate.sorting.formats import Columns, FileFault, Keyed, TextColumns
-from quorate.sorting.key_encoding import UnsortableError, encode
+from quorate.sorting.guessing.column_names import resolved_keys
 from quorate.sorting.plan import KEY_BYTES_MAX
-from quorate.sorting.splits import FILE_BITS, Sample, Search, SortedRun
-from quorate.sorting.strings import strings_of
-from quorate.sorting.tables import (
+from quorate.sorting.rows.key_encoding import UnsortableError, encode
+from quorate.sorting.rows.strings import strings_of
+from quorate.sorting.rows.tables import (
     Deduplicator,
     OutputCheck,
     bucket_sorted,
     peak_memory,
     position_of,
 )
-from quorate.sorting.tasks import (
+from quorate.sorting.rows.text_columns import SCHEMA, TextWriter
+from quorate.sorting.splits import FILE_BITS, Sample, Search, SortedRun
+from quorate.sorting.workers.tasks import (
     Answer,
     ChooseBounds,
     Join,
@@ -54,7 +55,6 @@ from quorate.sorting.tasks import (
     Tally,
     TaskFailed,
 )
-from quorate.sorting.text_columns import SCHEMA, TextWriter
 
 GROUP_BYTES: Final = 32 << 20
 """The size of the row groups in an output, in memory."""

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import InvalidRequest
-from quorate.sorting.cluster_files import SortedFiles
-from quorate.sorting.file_systems import address_input, expand_address, is_address
+from quorate.sorting.files.cluster_files import SortedFiles
+from quorate.sorting.files.file_systems import address_input, expand_address, is_address
+from quorate.sorting.files.open_files import REMOTE, open_file
+from quorate.sorting.files.workspace import MANIFEST, Workspace
 from quorate.sorting.formats import (
     BYTES,
     Arrow,
@@ -29,20 +31,18 @@ from quorate.sorting.formats import (
     Records,
     Text,
 )
-from quorate.sorting.open_files import REMOTE, open_file
-from quorate.sorting.plan import Input
-from quorate.sorting.pool import Pool
-from quorate.sorting.recognition import (
+from quorate.sorting.guessing.recognition import (
     Content,
     content_of,
     format_of_files,
     marked_encoding,
     refuse_binary,
 )
+from quorate.sorting.plan import Input
 from quorate.sorting.report import OnProgress
 from quorate.sorting.splits import input_of
-from quorate.sorting.tasks import Answer, Task, Unpack
-from quorate.sorting.workspace import MANIFEST, Workspace
+from quorate.sorting.workers.pool import Pool
+from quorate.sorting.workers.tasks import Answer, Task, Unpack
 from quorate.store.credentials import without_password
 
 LOG: Final = logging.getLogger(__name__)

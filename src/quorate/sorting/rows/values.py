@@ -15,9 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from quorate.sorting.formats import Key, Kind
-from quorate.sorting.key_encoding import encode
-from quorate.sorting.row_order import Places
-from quorate.sorting.spellings import (
+from quorate.sorting.guessing.spellings import (
     CLOCK,
     MINUS,
     MISSING,
@@ -29,7 +27,9 @@ from quorate.sorting.spellings import (
     decoded,
     number_pattern,
 )
-from quorate.sorting.strings import LARGE, binary_array
+from quorate.sorting.rows.key_encoding import encode
+from quorate.sorting.rows.row_order import Places
+from quorate.sorting.rows.strings import LARGE, binary_array
 
 TYPES: Final = {
     Kind.INTEGER: pa.int64(),

@@ -22,7 +22,7 @@ from typing import Final, Generic, Self, TypeVar
 import msgspec
 
 from quorate.errors import DiskFull, InvalidRequest, QuorateError, SortFailed
-from quorate.sorting.tasks import Answer, Assignment, Reason, Task, TaskFailed
+from quorate.sorting.workers.tasks import Answer, Assignment, Reason, Task, TaskFailed
 
 ATTEMPTS: Final = 3
 """The sort fails if this many workers die of the same task."""
@@ -47,7 +47,7 @@ class NoPandas:
         if name == "pandas":
             raise ModuleNotFoundError(name)
 sys.meta_path.insert(0, NoPandas)
-from quorate.sorting.worker import main
+from quorate.sorting.workers.worker import main
 main()
 """
 """Starts a worker with only the imports that it needs.
@@ -55,7 +55,7 @@ main()
 The `__init__` modules of the packages would import whole clients, and Arrow would import pandas.
 This would take half a second for each worker.
 """
-PACKAGES: Final = (str(Path(__file__).parents[1]), str(Path(__file__).parent))
+PACKAGES: Final = (str(Path(__file__).parents[2]), str(Path(__file__).parents[1]))
 
 
 class StoppedError(Exception):

@@ -13,9 +13,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorate.sorting.column_names import column_named
 from quorate.sorting.formats import Csv, Kind
-from quorate.sorting.spellings import NUMBER, UnclearError, decoded, kind_of
+from quorate.sorting.guessing.column_names import column_named
+from quorate.sorting.guessing.spellings import NUMBER, UnclearError, decoded, kind_of
 
 BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 TITLE_ROWS_MAX: Final = 30

@@ -17,8 +17,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from quorate.sorting.formats import Key
-from quorate.sorting.row_hashes import Bytes
-from quorate.sorting.strings import LARGE, binary_array, data_of, offsets_of, span_of
+from quorate.sorting.rows.row_hashes import Bytes
+from quorate.sorting.rows.strings import LARGE, binary_array, data_of, offsets_of, span_of
 
 Unsigned = npt.NDArray[np.unsignedinteger[Any]]
 KEY: Final = pa.field("key", LARGE)

@@ -12,9 +12,9 @@ import pyarrow.compute as pc
 
 from quorate.sorting.formats import Lines
 from quorate.sorting.plan import ROW_BYTES
-from quorate.sorting.row_hashes import BLOCK_BYTES, Bytes, mixed, sums_of_texts, words_from
-from quorate.sorting.row_order import WORD_BITS, WORD_BYTES, Integers, Places, stable_order
-from quorate.sorting.tasks import Tally
+from quorate.sorting.rows.row_hashes import BLOCK_BYTES, Bytes, mixed, sums_of_texts, words_from
+from quorate.sorting.rows.row_order import WORD_BITS, WORD_BYTES, Integers, Places, stable_order
+from quorate.sorting.workers.tasks import Tally
 
 LARGE: Final = pa.large_binary()
 STEP: Final = 1 << 15

@@ -20,11 +20,11 @@ from typing import Final
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
-from quorate.sorting.file_systems import remove, upload
-from quorate.sorting.open_files import is_open_file, is_standard_output, open_file
-from quorate.sorting.pool import StoppedError
+from quorate.sorting.files.file_systems import remove, upload
+from quorate.sorting.files.open_files import is_open_file, is_standard_output, open_file
+from quorate.sorting.files.workspace import MANIFEST, manifest_of
 from quorate.sorting.report import OnProgress, SortReport
-from quorate.sorting.workspace import MANIFEST, manifest_of
+from quorate.sorting.workers.pool import StoppedError
 from quorate.store.credentials import without_password
 
 BLOCK_BYTES: Final = 1 << 20

@@ -10,10 +10,10 @@ from typing import Final
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest
-from quorate.sorting.column_names import column_named, resolved_keys
+from quorate.sorting.files.open_files import open_input
 from quorate.sorting.formats import Csv, Format, Lines, Text
-from quorate.sorting.open_files import open_input
-from quorate.sorting.sniffer import (
+from quorate.sorting.guessing.column_names import column_named, resolved_keys
+from quorate.sorting.guessing.sniffer import (
     BYTE_ORDER_MARK,
     DELIMITERS,
     Header,
@@ -24,7 +24,7 @@ from quorate.sorting.sniffer import (
     has_plain_quotes,
     is_value,
 )
-from quorate.sorting.spellings import decoded
+from quorate.sorting.guessing.spellings import decoded
 
 LOG: Final = logging.getLogger(__name__)
 BLOCK_BYTES: Final = 64 << 10

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from quorate.sorting.file_systems import is_address, open_address
-from quorate.sorting.tasks import Reason, TaskFailed, Unpack, Unpacked
+from quorate.sorting.files.file_systems import is_address, open_address
+from quorate.sorting.workers.tasks import Reason, TaskFailed, Unpack, Unpacked
 
 BLOCK_BYTES: Final = 1 << 20
 

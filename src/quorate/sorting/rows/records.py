@@ -8,9 +8,9 @@ from typing import Final
 import numpy as np
 
 from quorate.sorting.formats import Records
-from quorate.sorting.row_hashes import Bytes, sum_of_hashes
-from quorate.sorting.row_order import WORD_BYTES, Integers, Places, stable_order
-from quorate.sorting.tasks import Tally
+from quorate.sorting.rows.row_hashes import Bytes, sum_of_hashes
+from quorate.sorting.rows.row_order import WORD_BYTES, Integers, Places, stable_order
+from quorate.sorting.workers.tasks import Tally
 
 GATHERED_BYTES: Final = 1 << 20
 """How many bytes are gathered at once: enough for a write, and few enough for the cache."""

@@ -16,12 +16,12 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from quorate.errors import ConfigurationError
-from quorate.sorting.column_names import column_named
+from quorate.sorting.files.open_files import open_input, size_of_input
 from quorate.sorting.formats import Csv, Format, JsonLines, Key, Kind
-from quorate.sorting.header import heading_of, with_columns
-from quorate.sorting.open_files import open_input, size_of_input
-from quorate.sorting.sniffer import end_of_row, fields_of
-from quorate.sorting.spellings import NOTHING, UnclearError, decoded, kind_of
+from quorate.sorting.guessing.column_names import column_named
+from quorate.sorting.guessing.header import heading_of, with_columns
+from quorate.sorting.guessing.sniffer import end_of_row, fields_of
+from quorate.sorting.guessing.spellings import NOTHING, UnclearError, decoded, kind_of
 
 LOG: Final = logging.getLogger(__name__)
 BLOCK_BYTES: Final = 32 << 10

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, Self
 
 from quorate.errors import FileChanged, QuorateError
 from quorate.sorting.engine import Cluster
-from quorate.sorting.file_systems import make_directory, path_and_version, remove_directory
-from quorate.sorting.open_files import REMOTE, remote_inputs
-from quorate.sorting.workspace import MANIFEST, Destination
+from quorate.sorting.files.file_systems import make_directory, path_and_version, remove_directory
+from quorate.sorting.files.open_files import REMOTE, remote_inputs
+from quorate.sorting.files.workspace import MANIFEST, Destination
 
 if TYPE_CHECKING:
     from quorate.client import Client

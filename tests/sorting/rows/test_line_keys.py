@@ -14,7 +14,7 @@ from tests.examples import share_of
 import quorate
 from quorate.errors import ConfigurationError
 from quorate.sorting import OrderedLines
-from quorate.sorting.line_keys import line_encoder, parse_line_key
+from quorate.sorting.rows.line_keys import line_encoder, parse_line_key
 
 WORDS = [
     "a",

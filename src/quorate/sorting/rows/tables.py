@@ -13,10 +13,10 @@ import numpy as np
 
 from quorate.sorting.formats import Format, Lines, Records
 from quorate.sorting.plan import KEY_BYTES_MAX, ROW_BYTES, cost
-from quorate.sorting.row_hashes import Bytes
-from quorate.sorting.row_order import Keys, Places, equal_to_previous, first_disorder
+from quorate.sorting.rows.row_hashes import Bytes
+from quorate.sorting.rows.row_order import Keys, Places, equal_to_previous, first_disorder
 from quorate.sorting.splits import Sample, Search
-from quorate.sorting.tasks import BucketSorted, Tally
+from quorate.sorting.workers.tasks import BucketSorted, Tally
 
 UNLIMITED: Final = 1 << 62
 """A memory budget that keeps all rows in one table."""
@@ -74,7 +74,7 @@ def tables_of(kind: Format, padded: Bytes, size: int, budget: int) -> Iterator[T
     `padded` has at least BLOCK_BYTES more, with any content.
     """
     # Import only the module of this format: the one for lines needs a large library.
-    module = importlib.import_module(f"quorate.sorting.{MODULES[type(kind)]}")
+    module = importlib.import_module(f"quorate.sorting.rows.{MODULES[type(kind)]}")
     tables: Iterator[Table] = module.tables_of(kind, padded, size, budget)
     return tables
 

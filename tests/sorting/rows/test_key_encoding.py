@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from quorate.sorting.columns.tables import ColumnKeys
 from quorate.sorting.formats import Key
-from quorate.sorting.key_encoding import UnsortableError, encode
-from quorate.sorting.row_order import Integers, Places, first_disorder, stable_order
-from quorate.sorting.strings import strings_of
+from quorate.sorting.rows.key_encoding import UnsortableError, encode
+from quorate.sorting.rows.row_order import Integers, Places, first_disorder, stable_order
+from quorate.sorting.rows.strings import strings_of
 
 ZONES = st.integers(-23, 23).map(lambda hours: timezone(timedelta(hours=hours)))
 MOMENTS = st.datetimes(datetime(2, 1, 1), datetime(9998, 1, 1), timezones=ZONES)  # noqa: DTZ001  zones are drawn

@@ -34,7 +34,7 @@ from quorate.sorting.formats import (
     Records,
 )
 from quorate.sorting.plan import Input, Plan
-from quorate.sorting.tasks import BoundsChosen, BucketSorted, Division, RunSorted, Segment
+from quorate.sorting.workers.tasks import BoundsChosen, BucketSorted, Division, RunSorted, Segment
 
 FILE_MODE: Final = 0o666
 """The caller's umask is applied to this."""

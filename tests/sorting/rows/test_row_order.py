@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.sorting.formats import Records
-from quorate.sorting.records import RecordTable
-from quorate.sorting.row_hashes import sum_of_hashes
-from quorate.sorting.row_order import equal_neighbours, first_disorder, stable_order
+from quorate.sorting.rows.records import RecordTable
+from quorate.sorting.rows.row_hashes import sum_of_hashes
+from quorate.sorting.rows.row_order import equal_neighbours, first_disorder, stable_order
 
 
 def table(keys: list[bytes]) -> RecordTable:

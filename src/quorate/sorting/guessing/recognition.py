@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest
-from quorate.sorting.file_systems import is_address, open_address
+from quorate.sorting.files.file_systems import is_address, open_address
 from quorate.sorting.formats import Arrow, Auto, Csv, Format, JsonLines, Lines, Parquet
-from quorate.sorting.sniffer import BYTE_ORDER_MARK, has_header
+from quorate.sorting.guessing.sniffer import BYTE_ORDER_MARK, has_header
 
 LOG: Final = logging.getLogger(__name__)
 BEGIN_BYTES: Final = 64 << 10
@@ -90,7 +90,7 @@ def content_of(path: str) -> Content:
     codec = next((codec for magic, codec in CODECS.items() if re.match(magic, begin)), None)
     if codec is not None:
         # Only this needs a large library.
-        unpacking = importlib.import_module("quorate.sorting.decompression")
+        unpacking = importlib.import_module("quorate.sorting.files.decompression")
         try:
             with unpacking.open_plain(path, codec) as plain:
                 begin = plain.read(BEGIN_BYTES)

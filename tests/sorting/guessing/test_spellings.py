@@ -9,11 +9,10 @@ from decimal import Decimal
 from pathlib import Path
 
 import pytest
+from tests.sorting.inline import sort_inline
 
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.sorting import Csv, JsonLines
-
-from .inline import sort_inline
 
 
 def sorted_column(

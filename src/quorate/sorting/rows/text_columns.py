@@ -18,13 +18,13 @@ from pyarrow import json
 
 from quorate.runtime.blocks.client import create_output, write_all
 from quorate.sorting.formats import Csv, JsonLines, Key, Kind, OrderedLines, RowFault, TextColumns
-from quorate.sorting.key_encoding import KEY, encode
-from quorate.sorting.line_keys import line_encoder
 from quorate.sorting.plan import ROW_BYTES
-from quorate.sorting.row_hashes import Bytes
-from quorate.sorting.row_order import Places
-from quorate.sorting.strings import LARGE, binary_array, data_of, ends_of, span_of
-from quorate.sorting.values import TIMES, TYPES, ValueFault, encode_values, is_shortest, parsed
+from quorate.sorting.rows.key_encoding import KEY, encode
+from quorate.sorting.rows.line_keys import line_encoder
+from quorate.sorting.rows.row_hashes import Bytes
+from quorate.sorting.rows.row_order import Places
+from quorate.sorting.rows.strings import LARGE, binary_array, data_of, ends_of, span_of
+from quorate.sorting.rows.values import TIMES, TYPES, ValueFault, encode_values, is_shortest, parsed
 
 SCHEMA: Final = pa.schema([pa.field("row", LARGE), KEY])
 Reader = Callable[..., tuple[Places, list[pa.LargeBinaryArray]]]

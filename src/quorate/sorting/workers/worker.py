@@ -30,11 +30,9 @@ from quorate.runtime.blocks.client import (
 )
 from quorate.sorting.formats import Columns, FileFault, RowFault, TextColumns
 from quorate.sorting.plan import cost
-from quorate.sorting.pool import task_error
-from quorate.sorting.row_hashes import BLOCK_BYTES, Bytes
-from quorate.sorting.row_places import place_of
-from quorate.sorting.splits import Piece, SortedRun
-from quorate.sorting.tables import (
+from quorate.sorting.rows.row_hashes import BLOCK_BYTES, Bytes
+from quorate.sorting.rows.row_places import place_of
+from quorate.sorting.rows.tables import (
     UNLIMITED,
     Deduplicator,
     OutputCheck,
@@ -44,7 +42,9 @@ from quorate.sorting.tables import (
     position_of,
     tables_of,
 )
-from quorate.sorting.tasks import (
+from quorate.sorting.splits import Piece, SortedRun
+from quorate.sorting.workers.pool import task_error
+from quorate.sorting.workers.tasks import (
     Answer,
     Assignment,
     BucketSorted,
@@ -100,7 +100,7 @@ class Worker:
     def _dispatch(self, task: Task) -> Answer:
         answer: Answer
         if isinstance(task, Unpack):
-            answer = _module("decompression").unpack(task)
+            answer = _module("files.decompression").unpack(task)
         elif isinstance(task, Survey | SampleRun | ChooseBounds) or isinstance(
             task.format, Columns
         ):
@@ -121,7 +121,7 @@ class Worker:
     def _sort_text(self, kind: TextColumns, task: SortRun | SearchRun | SortBucket) -> Answer:
         answer: Answer
         if isinstance(task, SortRun):
-            reading = _module("text_columns")
+            reading = _module("rows.text_columns")
             size = self._read(task.run.pieces)
             batches = reading.text_rows(kind, self._buffer, size, self.budget)
             answer = _module("columns.worker").sort_text(kind, task, batches)

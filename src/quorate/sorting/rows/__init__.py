@@ -1,0 +1,1 @@
+"""Rows in memory: reads them, and encodes, hashes and orders their keys."""
