@@ -47,8 +47,8 @@ async def main(url: str, ttl: float) -> None:
 
 def classic(hosts: str, ttl: float) -> None:
     """Hold the lock as an ephemeral node, by kazoo. Nothing stops the work if the session ends."""
-    from kazoo.client import KazooClient  # noqa: PLC0415  only this way needs it
-    from kazoo.exceptions import NodeExistsError  # noqa: PLC0415
+    from kazoo.client import KazooClient  # only this way needs it
+    from kazoo.exceptions import NodeExistsError
 
     client, changed = KazooClient(hosts, timeout=ttl), threading.Event()
     client.start()

@@ -252,8 +252,6 @@ def _source(name: str, module: Module) -> str:
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
     used -= module.classes.keys()
-    if "import_module" in used:
-        imports["import_module"] = "from importlib import import_module"
     docstring = f"{module.docstring}\n\nMade from the async classes by `{COMMAND}`: edit those."
     lines = [f'"""{docstring}\n"""', "from __future__ import annotations"]
     lines += [imports[each] for each in sorted(used & imports.keys() - for_types.keys())]
@@ -350,9 +348,9 @@ def _method(method: Function, owner: str) -> Iterator[str]:
     kind = re.split(r"\W", returns)[0]
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"
-        yield f"        module = import_module('quorate.{HOMES[kind]}')"
-        yield f"        made: {returns} = module.{kind}(self._portal, {made})"
-        yield "        return made"
+        module = HOMES[kind].removeprefix("client.")
+        yield f"        from quorate.client import {module}"
+        yield f"        return {module}.{kind}(self._portal, {made})"
     elif "property" in decorators:
         yield f"        return {_wrap(target, returns)}"
     elif "asynccontextmanager" in decorators:

@@ -1,10 +1,9 @@
 """Measures one table once, with Quorate alone, and prints its rows as JSON.
 
 This file is run by its path in the tree of either commit, and imports the benchmarks of that tree:
-those of today use modules that an earlier Quorate does not have.
+those of today use modules that an earlier Quorate does not have. It imports them late, since an
+earlier tree lacks some benchmarks.
 """
-
-# ruff: noqa: PLC0415  an earlier tree lacks some benchmarks
 
 from __future__ import annotations
 

@@ -22,7 +22,8 @@ def __getattr__(name: str) -> Any:
         return importlib.import_module("importlib.metadata").version("quorate")
     if name.startswith("__") and name != "__all__":
         raise AttributeError(name)
-    public = importlib.import_module("quorate.public")
+    import quorate.public as public  # noqa: PLR0402  `from` would come back here
+
     if name != "__all__" and name not in public.__all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     found = globals()[name] = getattr(public, name)

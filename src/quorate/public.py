@@ -3,7 +3,6 @@
 The names for maps and sorting are loaded when they are used themselves: most programs have neither.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.client import AsyncClient, Client
@@ -36,6 +35,7 @@ from quorate.errors import (
     Unavailable,
     UnsupportedByEngine,
 )
+from quorate.loading import LazyModule
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store import (
     CommitResult,
@@ -129,16 +129,16 @@ __all__ = [
 ]
 
 _LOADED_WHEN_USED: Final = {
-    "ChangesMissed": "quorate.dht.client.changes",
-    "EditableEntry": "quorate.dht.functions",
-    "JsonCodec": "quorate.dht.client.codecs",
-    "MapChange": "quorate.dht.client.changes",
-    "MapConsistency": "quorate.protocol.leaderless",
-    "NearCache": "quorate.dht.client.near_cache",
-    "MapInfo": "quorate.dht.client.listing",
-    "Message": "quorate.streams.client.message",
-    "sort": "quorate.sorting",
-    "sort_async": "quorate.sorting",
+    "ChangesMissed": LazyModule("quorate.dht.client.changes"),
+    "EditableEntry": LazyModule("quorate.dht.functions"),
+    "JsonCodec": LazyModule("quorate.dht.client.codecs"),
+    "MapChange": LazyModule("quorate.dht.client.changes"),
+    "MapConsistency": LazyModule("quorate.protocol.leaderless"),
+    "NearCache": LazyModule("quorate.dht.client.near_cache"),
+    "MapInfo": LazyModule("quorate.dht.client.listing"),
+    "Message": LazyModule("quorate.streams.client.message"),
+    "sort": LazyModule("quorate.sorting"),
+    "sort_async": LazyModule("quorate.sorting"),
 }
 """The modules of names that are not imported above."""
 
@@ -146,4 +146,4 @@ _LOADED_WHEN_USED: Final = {
 def __getattr__(name: str) -> Any:
     if name not in _LOADED_WHEN_USED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_LOADED_WHEN_USED[name]), name)
+    return getattr(_LOADED_WHEN_USED[name].load(), name)

@@ -8,13 +8,12 @@ fish   quorate completion fish > ~/.config/fish/completions/quorate.fish
 from __future__ import annotations
 
 import argparse
-import importlib
 from collections.abc import Mapping
 from typing import Final
 
 import shtab
 
-from quorate.cli.main import COMMANDS
+from quorate.cli.commands import COMPLETION, GROUPS
 from quorate.cli.options import new_parser
 
 SHELLS: Final = ("bash", "zsh", "fish")
@@ -44,9 +43,12 @@ def whole_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="quorate")
     parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(metavar="COMMAND")
-    for name, (module, about) in COMMANDS.items():
-        single = importlib.import_module(module).build_parser()
-        commands.add_parser(name, help=about, parents=[single], add_help=False)
+    for group in GROUPS.values():
+        for name, (module, about) in group.items():
+            commands.add_parser(
+                name, help=about, parents=[module.load().build_parser()], add_help=False
+            )
+    commands.add_parser("completion", help=COMPLETION, parents=[build_parser()], add_help=False)
     _mark_paths(parser)
     return parser
 

@@ -13,7 +13,6 @@ import io
 import re
 import unicodedata
 from collections.abc import Iterator, Sequence
-from importlib import import_module
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
@@ -382,6 +381,6 @@ def _content_of(path: str) -> Content:
 def _open(path: str, codec: str | None) -> io.BufferedReader:
     if codec is None:
         return Path(path).open("rb")
-    return io.BufferedReader(
-        import_module("quorate.sorting.files.decompression").open_plain(path, codec)
-    )
+    from quorate.sorting.files.decompression import open_plain
+
+    return io.BufferedReader(open_plain(path, codec))

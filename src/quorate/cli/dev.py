@@ -28,8 +28,8 @@ from rich.markup import escape
 from rich.table import Table
 
 from quorate.cli.local_cluster import LOG, START_SECONDS, LocalCluster, LocalNode
+from quorate.cli.node_signals import CONNECT, CUT
 from quorate.cli.options import add_command, new_parser
-from quorate.cli.serve import CONNECT, CUT
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
 from quorate.gateways.table import GATEWAYS
 from quorate.kv.requests import Status

@@ -12,8 +12,16 @@ import logging
 import os
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from quorate.cli import commands
+from quorate.cli.exit_codes import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_MISUSE,
+    EXIT_UNAVAILABLE,
+    EXIT_UNREAD,
+)
 from quorate.errors import (
     ConfigurationError,
     InvalidRequest,
@@ -22,82 +30,15 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
+from quorate.loading import LazyModule
+
+if TYPE_CHECKING:  # for the import rules
+    import quorate.cli.completion  # noqa: F401
 
 GROUPS: Final = {
-    "Run a cluster": {
-        "dev": ("quorate.cli.dev", "run a cluster on this machine, for development"),
-        "demo": ("quorate.cli.demo", "show a failover in 20 seconds"),
-        "serve": ("quorate.cli.serve", "run one node"),
-    },
-    "Operate it": {
-        "status": ("quorate.cli.status", "show each node's role and health"),
-        "health": (
-            "quorate.cli.health_check",
-            "ask one node whether it works, as a container does",
-        ),
-        "doctor": ("quorate.cli.doctor", "check a node's machine and settings for problems"),
-        "member": (
-            "quorate.cli.member",
-            "list, add, remove, promote, drain members; move the leader",
-        ),
-        "gossip": ("quorate.cli.gossip", "list nodes as alive, suspect, dead or left"),
-        "ring": ("quorate.cli.ring", "show how map data is spread over the nodes"),
-        "copies": ("quorate.cli.copies", "show or set how many copies of its data a cluster keeps"),
-        "alarm": ("quorate.cli.alarm", "list and clear alarms"),
-        "monitoring": (
-            "quorate.cli.monitoring",
-            "write alerts for Prometheus and a dashboard for Grafana",
-        ),
-    },
-    "Read and write data": {
-        "kv": ("quorate.cli.kv", "get, put, delete, list and watch keys"),
-        "map": ("quorate.cli.map", "read, write, save, restore and repair maps"),
-        "files": ("quorate.cli.files", "list, copy, move and remove files"),
-        "mount": ("quorate.cli.mount", "show the files as a directory of this machine"),
-        "sql": ("quorate.cli.sql", "run SQL on databases; load and save SQLite files"),
-        "znode": (
-            "quorate.cli.znode",
-            "list, get, put and delete ZooKeeper's znodes",
-        ),
-    },
-    "Coordinate programs": {
-        "lock": ("quorate.cli.lock", "run a command while holding a lock"),
-        "elect": ("quorate.cli.elect", "run a command while this process is the leader"),
-        "semaphore": ("quorate.cli.semaphore", "run a command, at most N at the same time"),
-        "topic": ("quorate.cli.topic", "send and read the messages of topics; the lag of groups"),
-        "queue": ("quorate.cli.queue", "put elements into a queue, or take them"),
-        "transaction": (
-            "quorate.cli.transaction",
-            "list transactions, and end those of dead processes",
-        ),
-        "barrier": ("quorate.cli.barrier", "close or open a barrier, or wait for it"),
-        "registry": ("quorate.cli.registry", "list, watch or register a service's instances"),
-    },
-    "Control access": {
-        "auth": ("quorate.cli.auth", "require logins, or stop requiring them"),
-        "user": ("quorate.cli.user", "add and delete users, set passwords and roles"),
-        "role": ("quorate.cli.role", "define which keys a role may read and write"),
-    },
-    "Back up and move data": {
-        "backup": ("quorate.cli.backup", "save, check and restore backups of everything"),
-        "snapshot": ("quorate.cli.snapshot", "save, check and restore the key-value store alone"),
-        "migrate": ("quorate.cli.migrate", "move a store to or from etcd; copy a ZooKeeper"),
-        "recover": ("quorate.cli.recover", "start a new cluster when most nodes are lost"),
-    },
-    "Sort files": {
-        "sort": ("quorate.cli.sort", "sort files larger than memory"),
-        "sort-check": ("quorate.cli.sort_check", "check that a file is sorted"),
-        "sort-generate": (
-            "quorate.cli.sort_generate",
-            "write test records to sort, as gensort does",
-        ),
-    },
-    "Test": {
-        "cap": ("quorate.cli.cap", "show what works while the network is cut in two"),
-        "simulate": ("quorate.cli.simulate", "test clusters in virtual time, with faults"),
-    },
+    **commands.GROUPS,
     "Set up your shell": {
-        "completion": ("quorate.cli.completion", "print a completion script for your shell")
+        "completion": (LazyModule("quorate.cli.completion"), commands.COMPLETION)
     },
 }
 """The commands by purpose, as the help and the reference list them."""
@@ -117,12 +58,6 @@ SHARED_OPTIONS: Final = (
 """The options that `options.add_connection` adds; argparse, which that needs, is slow to load."""
 
 LAST_STANDARD_DESCRIPTOR: Final = 2
-EXIT_FAILED: Final = 1
-EXIT_MISUSE: Final = 2
-EXIT_UNAVAILABLE: Final = 3
-EXIT_INTERRUPTED: Final = 130
-EXIT_UNREAD: Final = 141
-"""What a shell shows for a program that wrote to a pipe which nobody reads any more."""
 
 
 def main() -> None:
@@ -159,14 +94,16 @@ def run(arguments: list[str]) -> int:
     if command is None:
         difflib = importlib.import_module("difflib")
         similar = difflib.get_close_matches(arguments[0], COMMANDS, n=1)
-        shown = importlib.import_module("quorate.store.credentials").without_password(arguments[0])
+        from quorate.store.credentials import without_password
+
+        shown = without_password(arguments[0])
         hint = f"did you mean {similar[0]}?" if similar else "see quorate --help"
         print(f"quorate: there is no command {shown!r}: {hint}", file=sys.stderr)
         return EXIT_MISUSE
     return _run_command(command[0], arguments[1:])
 
 
-def _run_command(module: str, arguments: list[str]) -> int:
+def _run_command(module: LazyModule, arguments: list[str]) -> int:
     """Run a command; print an error that it raises as one line, and return the exit code."""
     code = EXIT_FAILED
     # Without this, Python prints warnings beside the command's own errors.
@@ -191,11 +128,11 @@ def _run_command(module: str, arguments: list[str]) -> int:
     return code
 
 
-def _import(module: str) -> Any:
+def _import(module: LazyModule) -> Any:
     """Import a command. Garbage collection is off meanwhile: its objects stay in use."""
     gc.disable()
     try:
-        return importlib.import_module(module)
+        return module.load()
     finally:
         gc.freeze()
         gc.enable()

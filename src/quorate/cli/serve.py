@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import ctypes
-import importlib
 import logging
 import os
 import resource
@@ -20,16 +19,18 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import uvloop
 
+from quorate.cli.node_signals import CONNECT, CUT
 from quorate.cli.options import add_tls, configure_logs, new_parser, tls_of
 from quorate.cli.ownership import refuse_root
 from quorate.cli.systemd import Notifier
 from quorate.errors import ConfigurationError, QuorateError
 from quorate.gateways.host import GatewayHost
 from quorate.gateways.table import GATEWAYS, addresses_of
+from quorate.loading import LazyModule
 from quorate.node.config import NodeConfig, load_config
 from quorate.node.http import LazyPages
 from quorate.node.node import Node
@@ -38,15 +39,14 @@ from quorate.runtime.collector import Collector
 from quorate.runtime.network import open_listener
 from quorate.runtime.transport.address import split_address
 
+if TYPE_CHECKING:  # for the import rules
+    import quorate.gateways.console.application
+    import quorate.gateways.libsql.application  # noqa: F401
+
 PR_SET_PDEATHSIG: Final = 1
-LIBSQL: Final = "quorate.gateways.libsql.application"
-CONSOLE: Final = "quorate.gateways.console.application"
-DEV: Final = "quorate.cli.dev"
-SORTS: Final = "quorate.sorting.cluster.host"
+LIBSQL: Final = LazyModule("quorate.gateways.libsql.application")
+CONSOLE: Final = LazyModule("quorate.gateways.console.application")
 STOPS: Final = (signal.SIGINT, signal.SIGTERM)
-CUT: Final = signal.SIGUSR1
-CONNECT: Final = signal.SIGUSR2
-"""By these signals, `quorate dev` cuts a node off from the others and connects it again."""
 STOP_SECONDS: Final = 8.0
 """How long a clean stop may take. Docker kills everything after ten seconds."""
 STATUS_SECONDS: Final = 1.0
@@ -201,7 +201,9 @@ async def _serve(config: NodeConfig, dev: str, systemd: Notifier) -> int:
     gateways = [GatewayHost(each, node) for each in GATEWAYS if each.name in served]
     sorts = None
     if config.sort_roots:
-        sorts = importlib.import_module(SORTS).SortHost(config, SORT_WORKER)
+        from quorate.sorting.cluster.host import SortHost
+
+        sorts = SortHost(config, SORT_WORKER)
     node.before_reading = partial(_before_reading, config, systemd)
     systemd.status(f"joining {', '.join(config.join)}" if config.join else "starting")
     try:
@@ -272,7 +274,9 @@ def _pages_of(node: Node, dev: str) -> dict[str, LazyPages]:
         return {}
 
     def control(action: str, name: str) -> str:
-        return str(importlib.import_module(DEV).control(Path(dev), action, name))
+        from quorate.cli.dev import control
+
+        return str(control(Path(dev), action, name))
 
     def make(console: Any) -> Any:
         is_open = node.config.console == "open"

@@ -21,7 +21,6 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from importlib import import_module
 from typing import Final, NoReturn, TextIO
 
 import msgspec
@@ -358,7 +357,9 @@ def progress_shown(*, as_json: bool, to: TextIO | None = None) -> Iterator[OnPro
         yield lambda _phase, _done, _total: None
         return
     # Its library takes longer to load than a small sort.
-    with import_module("quorate.cli.progress_bars").progress_bars() as on_progress:
+    from quorate.cli.progress_bars import progress_bars
+
+    with progress_bars() as on_progress:
         yield on_progress
 
 

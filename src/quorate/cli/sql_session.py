@@ -7,7 +7,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from importlib import import_module
 from pathlib import Path
 from string import ascii_letters
 from tempfile import TemporaryDirectory
@@ -238,11 +237,12 @@ class Session:
 
     def _dump(self) -> None:
         # SQLite is needed only here and on nodes.
-        dumping = import_module("quorate.sql.client.dumping")
+        from quorate.sql.client.dumping import dump
+
         with TemporaryDirectory(prefix="quorate-") as directory:
             path = f"{directory}/copy.db"
             self.database.save(path)
-            for line in dumping.dump(path):
+            for line in dump(path):
                 self._print(line)
 
     def _help(self) -> None:

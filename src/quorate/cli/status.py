@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from quorate.cli.connection import cluster_store, with_client
+from quorate.cli.exit_codes import EXIT_UNAVAILABLE
 from quorate.cli.health import describe_data, describe_health, health_of
-from quorate.cli.main import EXIT_UNAVAILABLE
 from quorate.cli.options import add_connection, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore

@@ -11,6 +11,7 @@ from typing import Any
 from quorate.cli.options import add_command
 from quorate.cli.worker_program import load_program
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.transactions.enlisting.engines import django_support
 
 
 def add_to(commands: Any) -> None:
@@ -31,9 +32,7 @@ def add_to(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run the command. Raises InvalidRequest if the modules have no engine."""
     engines = [
-        import_module("quorate.transactions.enlisting.django").engine_of(each)
-        if isinstance(each, str)
-        else each
+        django_support().engine_of(each) if isinstance(each, str) else each
         for each in load_program(arguments.module)
         if isinstance(each, str) or hasattr(each, "dialect")
     ]
@@ -53,9 +52,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 async def _change(engine: Any, *, remove: bool) -> dict[str, str]:
-    branch = import_module("quorate.transactions.databases.undo.branch")
+    from quorate.transactions.databases.undo.branch import set_triggers
+
     try:
-        reasons: dict[str, str] = await branch.set_triggers(engine, remove=remove)
+        reasons: dict[str, str] = await set_triggers(engine, remove=remove)
     except import_module("sqlalchemy.exc").DBAPIError as error:
         raise ConfigurationError(f"the triggers can't be changed: {error.orig}") from error
     finally:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING, Any
 
 from quorate.client.async_client import AsyncClient
@@ -19,6 +18,8 @@ def __getattr__(name: str) -> Any:
     """Import what only threads need once somebody asks for it; commands use asyncio."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = "sync_recipes" if name == "SyncClaim" else "sync_client"
-    found = globals()[name] = getattr(importlib.import_module(f"{__name__}.{module}"), name)
-    return found
+    from quorate.client.sync_client import KV, Client
+    from quorate.client.sync_recipes import SyncClaim
+
+    globals().update(KV=KV, Client=Client, SyncClaim=SyncClaim)
+    return globals()[name]

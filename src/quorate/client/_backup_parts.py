@@ -4,28 +4,48 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.backup.cluster import Cluster
 from quorate.backup.part import Part
 from quorate.dht.client.backup_part import Maps
+from quorate.dht.client.map_client import MapClient
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
 from quorate.files.client.backup_part import FileTree
+from quorate.files.client.files import Files
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
 from quorate.sql.client.backup_part import Databases
+from quorate.sql.client.database import Database
+from quorate.sql.client.listing import DatabaseInfo
+from quorate.store.port import Store
 from quorate.streams.client.backup_part import Topics
 from quorate.streams.client.broker import Broker
 from quorate.transactions.ledger.backup_part import Transactions
 from quorate.tree.client.backup_part import Tree
+from quorate.tree.client.znodes import Znodes
 
-if TYPE_CHECKING:  # the client loads this module
-    from quorate.client.async_client import AsyncClient
+
+class _Client(Protocol):
+    """What a backup needs of the client, which itself imports this module."""
+
+    url: str
+
+    @property
+    def store(self) -> Store: ...
+    @property
+    def maps(self) -> MapClient: ...
+    @property
+    def files(self) -> Files: ...
+    @property
+    def znodes(self) -> Znodes: ...
+    def database(self, name: str) -> Database: ...
+    async def databases(self) -> list[DatabaseInfo]: ...
 
 
 def cluster_of(
-    client: AsyncClient,
+    client: _Client,
     broker: Callable[[], Broker],
     keeper: LeaseKeeper,
     ports: Ports,

@@ -15,7 +15,6 @@ import socket
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from functools import partial
-from importlib import import_module
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
@@ -99,7 +98,9 @@ class AsyncClient:
             raise InvalidRequest(f"a timeout is a positive number of seconds, not {timeout}")
         self._kafka: KafkaAddress | None = None
         if streams is not None:
-            self._kafka = import_module("quorate.streams.kafka.address").parse_address(streams)
+            from quorate.streams.kafka.address import parse_address
+
+            self._kafka = parse_address(streams)
         home = OwningLoop()
         url = resolve_url(url)
         self.url: str = without_password(url)
@@ -266,7 +267,9 @@ class AsyncClient:
         With a `near_cache`, most reads come from this process's memory. Raises
         `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        codec: Codec[Any] = import_module("quorate.dht.client.codecs").codec_for(values)
+        from quorate.dht.client.codecs import codec_for
+
+        codec: Codec[Any] = codec_for(values)
         return self.maps.map(name, codec, writes, near_cache)
 
     def merging_map(self, name: str) -> lazy.MergingMap[lazy.Key]:
@@ -289,18 +292,18 @@ class AsyncClient:
 
         Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.sql.client.database")
-        database: lazy.Database = module.Database(self._database_router(), self._randomness, name)
-        return database
+        from quorate.sql.client.database import Database
+
+        return Database(self._database_router(), self._randomness, name)
 
     async def databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
         Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.sql.client.listing")
-        databases: list[lazy.DatabaseInfo] = await module.list_databases(self._database_router())
-        return databases
+        from quorate.sql.client.listing import list_databases
+
+        return await list_databases(self._database_router())
 
     @overload
     def topic(
@@ -345,8 +348,9 @@ class AsyncClient:
         than `keep`, the oldest beyond `keep_bytes` in a partition, and with `compact` those whose
         key has a later one. Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.streams.client.topic")
-        settings = module.settings_of(keep, keep_bytes, compact, message_bytes)
+        from quorate.streams.client.topic import settings_of
+
+        settings = settings_of(keep, keep_bytes, compact, message_bytes)
         return self.streams.topic(name, values, partitions, settings)
 
     async def topics(self) -> list[lazy.TopicInfo]:
@@ -370,17 +374,20 @@ class AsyncClient:
         if self._streams is None:
             self._check_open()
             parts = self._store, self._keeper, self._scope, self._ports.clock, self._randomness
-            module = import_module("quorate.streams.client.streams")
+            from quorate.streams.client.context import StreamContext
+            from quorate.streams.client.streams import Streams
+
             kafka = self._kafka.shown if self._kafka else ""
             broker = self._kafka_broker() if kafka else self._broker()
-            context = module.StreamContext(broker, *parts, self._context.client, kafka)
-            streams: lazy.Streams = module.Streams(context)
-            self._streams = streams
+            context = StreamContext(broker, *parts, self._context.client, kafka)
+            self._streams = Streams(context)
         return self._streams
 
     def _kafka_broker(self) -> Any:
-        broker = import_module("quorate.streams.kafka.broker").KafkaBroker
-        return broker(self._kafka, self._store, timeout=self._timeout)
+        from quorate.streams.kafka.broker import KafkaBroker
+
+        assert self._kafka is not None
+        return KafkaBroker(self._kafka, self._store, timeout=self._timeout)
 
     def _broker(self) -> Broker:
         """Return the broker of the engine's own topics."""
@@ -391,11 +398,13 @@ class AsyncClient:
 
     def _open_broker(self) -> Any:
         if self._scheme == "memory":
-            name, module = cast("MemoryStore", self._store).name, "quorate.streams.memory"
-            local = import_module(module).MemoryBroker
-            return local(self._store, name, self._ports, timeout=self._timeout)
-        broker = import_module("quorate.streams.client.cluster_broker").ClusterBroker
-        return self._router_to_nodes("topics", broker, self._ports.clock)
+            from quorate.streams.memory import MemoryBroker
+
+            name = cast("MemoryStore", self._store).name
+            return MemoryBroker(self._store, name, self._ports, timeout=self._timeout)
+        from quorate.streams.client.cluster_broker import ClusterBroker
+
+        return self._router_to_nodes("topics", ClusterBroker, self._ports.clock)
 
     def transaction(
         self,
@@ -417,8 +426,9 @@ class AsyncClient:
     def transactions(self) -> lazy.Transactions:
         """Ends what dead processes have left, and shows and repairs transactions."""
         if self._transactions is None:
-            module = import_module("quorate.transactions")
-            transactions: lazy.Transactions = module.Transactions(
+            from quorate.transactions import Transactions
+
+            self._transactions = Transactions(
                 self._context,
                 self._randomness,
                 lambda: self.files,
@@ -426,7 +436,6 @@ class AsyncClient:
                 self.databases,
                 lambda: self.streams,
             )
-            self._transactions = transactions
         return self._transactions
 
     @property
@@ -435,11 +444,9 @@ class AsyncClient:
         if self._files is None:
             self._check_open()
             self._chunks = self._chunk_router()
-            module = import_module("quorate.files.client.files")
-            files: lazy.Files = module.Files(
-                self._store, self._chunks, self._keeper, self._ports, self._scope
-            )
-            self._files = files
+            from quorate.files.client.files import Files
+
+            self._files = Files(self._store, self._chunks, self._keeper, self._ports, self._scope)
         return self._files
 
     @property
@@ -449,31 +456,33 @@ class AsyncClient:
             self._check_open()
             if self._scheme not in ("quorate", "file"):
                 raise UnsupportedByEngine(f"{self.url} has no znodes: use quorate:// or file:")
-            router = import_module("quorate.tree.client.router").TreeRouter
-            module = import_module("quorate.tree.client.znodes")
-            znodes: lazy.Znodes = module.Znodes(self._router_to_nodes("znodes", router))
-            self._znodes = znodes
+            from quorate.tree.client.router import TreeRouter
+            from quorate.tree.client.znodes import Znodes
+
+            self._znodes = Znodes(self._router_to_nodes("znodes", TreeRouter))
         return self._znodes
 
     def backups(
         self, place: str | PathLike[str], *, storage_options: Mapping[str, Any] | None = None
     ) -> lazy.Backups:
         """Return the backups in a directory, or at a URL of fsspec with its `storage_options`."""
-        parts = import_module("quorate.client._backup_parts")
+        from quorate.client._backup_parts import cluster_of
+
         cluster = partial(
-            parts.cluster_of, self, self._broker, self._keeper, self._ports, self._backup_turn
+            cluster_of, self, self._broker, self._keeper, self._ports, self._backup_turn
         )
-        backups: lazy.Backups = import_module("quorate.backup.backups").Backups(
-            os.fspath(place), storage_options or {}, self._ports, cluster
-        )
-        return backups
+        from quorate.backup.backups import Backups
+
+        return Backups(os.fspath(place), storage_options or {}, self._ports, cluster)
 
     def _chunk_router(self) -> ChunkRouter:
         if self._scheme == "memory":
-            local: ChunkRouter = import_module("quorate.files.memory").LocalRouter(self._store)
-            return local
-        module = import_module("quorate.files.client.chunk_router")
-        router: ChunkRouter = self._router_to_nodes("files", module.NodeRouter)
+            from quorate.files.memory import LocalRouter
+
+            return LocalRouter(cast("MemoryStore", self._store))
+        from quorate.files.client.chunk_router import NodeRouter
+
+        router: ChunkRouter = self._router_to_nodes("files", NodeRouter)
         return router
 
     def _database_router(self) -> SqlRouter:
@@ -485,11 +494,12 @@ class AsyncClient:
     def _open_databases(self) -> SqlRouter:
         if self._scheme == "memory":
             store = cast("MemoryStore", self._store)
-            module = import_module("quorate.sql.local")
-            local: SqlRouter = module.LocalRouter(store.name, self._ports, timeout=self._timeout)
-            return local
-        module = import_module("quorate.sql.client.router")
-        router: SqlRouter = self._router_to_nodes("databases", module.ClusterRouter)
+            from quorate.sql.local import LocalRouter
+
+            return LocalRouter(store.name, self._ports, timeout=self._timeout)
+        from quorate.sql.client.router import ClusterRouter
+
+        router: SqlRouter = self._router_to_nodes("databases", ClusterRouter)
         return router
 
     @property
@@ -502,19 +512,20 @@ class AsyncClient:
         """Administers all maps. Raises `UnsupportedByEngine` for etcd and ZooKeeper."""
         if self._maps is None:
             self._check_open()
-            module = import_module("quorate.dht.client.map_client")
-            maps: lazy.MapClient = module.MapClient(self._map_router(), self._ports)
-            self._maps = maps
+            from quorate.dht.client.map_client import MapClient
+
+            self._maps = MapClient(self._map_router(), self._ports)
         return self._maps
 
     def _map_router(self) -> Router:
         if self._scheme == "memory":
             store = cast("MemoryStore", self._store)
-            memory = import_module("quorate.dht.memory")
-            local: Router = memory.LocalRouter(store.name, self._ports, timeout=self._timeout)
-            return local
-        module = import_module("quorate.dht.client.router")
-        router: Router = self._router_to_nodes("maps", module.NodeRouter)
+            from quorate.dht.memory import LocalRouter
+
+            return LocalRouter(store.name, self._ports, timeout=self._timeout)
+        from quorate.dht.client.router import NodeRouter
+
+        router: Router = self._router_to_nodes("maps", NodeRouter)
         return router
 
     def _check_open(self) -> None:
@@ -583,29 +594,30 @@ def open_store(
     scheme, separator, rest = url.partition(":")
     credentials = credentials or Credentials.of_environment()
     if separator and scheme == "memory":
-        module = import_module("quorate.engines.memory")
-        local: Store = module.MemoryStore(clock=ports.clock, randomness=ports.randomness, name=rest)
-        return local
+        from quorate.engines.memory import MemoryStore
+
+        return MemoryStore(clock=ports.clock, randomness=ports.randomness, name=rest)
     if separator and scheme == "quorate" and rest.startswith("//"):
         credentials, hosts = split_login(rest[2:], credentials)
-        module = import_module("quorate.engines.cluster")
-        remote: Store = module.ClusterStore(
+        from quorate.engines.cluster import ClusterStore
+
+        return ClusterStore(
             parse_addresses(hosts), tls=tls, credentials=credentials, timeout=timeout, ports=ports
         )
-        return remote
     if separator and scheme == "file" and rest:
         # The node's code is large, so only programs that run one load it.
-        embedded = import_module("quorate.embedded")
-        in_files: Store = embedded.FileStore(rest.removeprefix("//"), timeout=timeout)
-        return in_files
+        from quorate.embedded import FileStore
+
+        return FileStore(rest.removeprefix("//"), timeout=timeout)
     if separator and scheme == "etcd" and rest.startswith("//"):
         return _open_etcd(rest[2:], tls=tls, credentials=credentials, timeout=timeout)
     if separator and scheme == "zookeeper" and rest.startswith("//"):
         credentials, hosts = split_login(rest[2:], credentials)
         hosts, _, root = hosts.partition("/")
         # Large as well.
-        zookeeper = import_module("quorate.engines.zookeeper")
-        in_nodes: Store = zookeeper.ZooKeeperStore(
+        from quorate.engines.zookeeper import ZooKeeperStore
+
+        return ZooKeeperStore(
             parse_addresses(hosts, ZOOKEEPER_PORT),
             f"/{root}",
             tls=tls,
@@ -613,7 +625,6 @@ def open_store(
             timeout=timeout,
             ports=ports,
         )
-        return in_nodes
     raise InvalidRequest(
         f"{without_password(url)!r} names no engine: use memory:, file:PATH, "
         "quorate://host:port,host:port, etcd://host:port or zookeeper://host:port/root"
@@ -626,13 +637,12 @@ def _open_etcd(
     credentials, hosts = split_login(rest, credentials)
     try:
         # gRPC is large and needed only here, so it is an optional dependency.
-        engine = import_module("quorate.engines.etcd")
+        from quorate.engines.etcd import EtcdStore
     except ImportError as error:
         raise ConfigurationError(f"etcd:// needs gRPC ({error}): pip install grpcio") from error
-    store: Store = engine.EtcdStore(
+    return EtcdStore(
         parse_addresses(hosts, ETCD_PORT), tls=tls, user=_user(credentials), timeout=timeout
     )
-    return store
 
 
 def split_login(rest: str, credentials: Credentials | None) -> tuple[Credentials | None, str]:

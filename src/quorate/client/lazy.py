@@ -5,8 +5,9 @@ With `if TYPE_CHECKING` alone, `typing.get_type_hints` would not find them.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, ForwardRef
+
+from quorate.loading import LazyModule
 
 if TYPE_CHECKING:
     from quorate.backup.backups import Backups
@@ -61,39 +62,39 @@ __all__ = [
     "Znodes",
 ]
 _MODULES: Final = {
-    "Backups": "backup.backups",
-    "Database": "sql.client.database",
-    "DatabaseInfo": "sql.client.listing",
-    "DistributedTransaction": "transactions",
-    "Files": "files.client.files",
-    "Key": "protocol.placement",
-    "Map": "dht.client.maps",
-    "MapClient": "dht.client.map_client",
-    "MapInfo": "dht.client.listing",
-    "MergingMap": "dht.client.merging_maps",
-    "NearCache": "dht.client.near_cache",
-    "SyncBackups": "client.sync_backups",
-    "SyncDatabase": "client.sync_database",
-    "SyncDistributedTransaction": "client.sync_transactions",
-    "SyncFiles": "client.sync_files",
-    "SyncMap": "client.sync_maps",
-    "SyncMergingMap": "client.sync_maps",
-    "SyncTransactions": "client.sync_transactions",
-    "GroupInfo": "streams.client.listing",
-    "TopicInfo": "streams.client.listing",
-    "Streams": "streams.client.streams",
-    "Topic": "streams.client.topic",
-    "SyncTopic": "client.sync_topic",
-    "Transactions": "transactions",
-    "SyncZnodes": "client.sync_znodes",
-    "Znodes": "tree.client.znodes",
+    "Backups": LazyModule("quorate.backup.backups"),
+    "Database": LazyModule("quorate.sql.client.database"),
+    "DatabaseInfo": LazyModule("quorate.sql.client.listing"),
+    "DistributedTransaction": LazyModule("quorate.transactions"),
+    "Files": LazyModule("quorate.files.client.files"),
+    "Key": LazyModule("quorate.protocol.placement"),
+    "Map": LazyModule("quorate.dht.client.maps"),
+    "MapClient": LazyModule("quorate.dht.client.map_client"),
+    "MapInfo": LazyModule("quorate.dht.client.listing"),
+    "MergingMap": LazyModule("quorate.dht.client.merging_maps"),
+    "NearCache": LazyModule("quorate.dht.client.near_cache"),
+    "SyncBackups": LazyModule("quorate.client.sync_backups"),
+    "SyncDatabase": LazyModule("quorate.client.sync_database"),
+    "SyncDistributedTransaction": LazyModule("quorate.client.sync_transactions"),
+    "SyncFiles": LazyModule("quorate.client.sync_files"),
+    "SyncMap": LazyModule("quorate.client.sync_maps"),
+    "SyncMergingMap": LazyModule("quorate.client.sync_maps"),
+    "SyncTransactions": LazyModule("quorate.client.sync_transactions"),
+    "GroupInfo": LazyModule("quorate.streams.client.listing"),
+    "TopicInfo": LazyModule("quorate.streams.client.listing"),
+    "Streams": LazyModule("quorate.streams.client.streams"),
+    "Topic": LazyModule("quorate.streams.client.topic"),
+    "SyncTopic": LazyModule("quorate.client.sync_topic"),
+    "Transactions": LazyModule("quorate.transactions"),
+    "SyncZnodes": LazyModule("quorate.client.sync_znodes"),
+    "Znodes": LazyModule("quorate.tree.client.znodes"),
 }
 
 
 def __getattr__(name: str) -> Any:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = f"quorate.{_MODULES[name]}"
-    found = getattr(import_module(module), name)
+    module = _MODULES[name]
+    found = getattr(module.load(), name)
     # A recursive alias is a text, whose names are those of its own module.
     return ForwardRef(found, module=module) if isinstance(found, str) else found

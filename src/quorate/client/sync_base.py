@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from importlib import import_module
 from os import PathLike
 from typing import TYPE_CHECKING, Any, overload
 
@@ -412,25 +411,25 @@ class ClientBase:
         With a `near_cache`, most reads come from this process's memory. Raises
         `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.client.sync_maps")
-        made: lazy.SyncMap[lazy.Key, Any] = module.SyncMap(
+        from quorate.client import sync_maps
+
+        return sync_maps.SyncMap(
             self._portal,
             self._portal.run(
                 lambda: self._wrapped.map(name, values=values, writes=writes, near_cache=near_cache)
             ),
         )
-        return made
 
     def merging_map(self, name: str) -> lazy.SyncMergingMap[lazy.Key]:
         """Return a distributed map of counters, sets and registers that merge concurrent changes.
 
         Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.client.sync_maps")
-        made: lazy.SyncMergingMap[lazy.Key] = module.SyncMergingMap(
+        from quorate.client import sync_maps
+
+        return sync_maps.SyncMergingMap(
             self._portal, self._portal.run(lambda: self._wrapped.merging_map(name))
         )
-        return made
 
     def list_maps(self) -> list[lazy.MapInfo]:
         """Return the maps that have entries and that the user may read, with their kinds.
@@ -445,11 +444,11 @@ class ClientBase:
 
         Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.client.sync_database")
-        made: lazy.SyncDatabase = module.SyncDatabase(
+        from quorate.client import sync_database
+
+        return sync_database.SyncDatabase(
             self._portal, self._portal.run(lambda: self._wrapped.database(name))
         )
-        return made
 
     def databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
@@ -501,8 +500,9 @@ class ClientBase:
         than `keep`, the oldest beyond `keep_bytes` in a partition, and with `compact` those whose
         key has a later one. Raises `UnsupportedByEngine` for etcd and ZooKeeper.
         """
-        module = import_module("quorate.client.sync_topic")
-        made: lazy.SyncTopic[Any] = module.SyncTopic(
+        from quorate.client import sync_topic
+
+        return sync_topic.SyncTopic(
             self._portal,
             self._portal.run(
                 lambda: self._wrapped.topic(
@@ -516,7 +516,6 @@ class ClientBase:
                 )
             ),
         )
-        return made
 
     def topics(self) -> list[lazy.TopicInfo]:
         """Return the topics that the user may read or write, with their offsets and sizes."""
@@ -547,48 +546,46 @@ class ClientBase:
         says how long it is remembered after its end. It joins the transaction in whose body the
         caller runs, unless `join` is false; one with a name can't, and raises InvalidRequest.
         """
-        module = import_module("quorate.client.sync_transactions")
-        made: lazy.SyncDistributedTransaction = module.SyncDistributedTransaction(
+        from quorate.client import sync_transactions
+
+        return sync_transactions.SyncDistributedTransaction(
             self._portal,
             self._portal.run(
                 lambda: self._wrapped.transaction(name, timeout=timeout, join=join, keep=keep)
             ),
         )
-        return made
 
     @property
     def transactions(self) -> lazy.SyncTransactions:
         """Ends what dead processes have left, and shows and repairs transactions."""
-        module = import_module("quorate.client.sync_transactions")
-        made: lazy.SyncTransactions = module.SyncTransactions(
-            self._portal, self._wrapped.transactions
-        )
-        return made
+        from quorate.client import sync_transactions
+
+        return sync_transactions.SyncTransactions(self._portal, self._wrapped.transactions)
 
     @property
     def files(self) -> lazy.SyncFiles:
         """The files of the cluster. Raises `UnsupportedByEngine` for etcd and ZooKeeper."""
-        module = import_module("quorate.client.sync_files")
-        made: lazy.SyncFiles = module.SyncFiles(self._portal, self._wrapped.files)
-        return made
+        from quorate.client import sync_files
+
+        return sync_files.SyncFiles(self._portal, self._wrapped.files)
 
     @property
     def znodes(self) -> lazy.SyncZnodes:
         """The tree of ZooKeeper's clients. Raises `UnsupportedByEngine` unless it is a cluster."""
-        module = import_module("quorate.client.sync_znodes")
-        made: lazy.SyncZnodes = module.SyncZnodes(self._portal, self._wrapped.znodes)
-        return made
+        from quorate.client import sync_znodes
+
+        return sync_znodes.SyncZnodes(self._portal, self._wrapped.znodes)
 
     def backups(
         self, place: str | PathLike[str], *, storage_options: Mapping[str, Any] | None = None
     ) -> lazy.SyncBackups:
         """Return the backups in a directory, or at a URL of fsspec with its `storage_options`."""
-        module = import_module("quorate.client.sync_backups")
-        made: lazy.SyncBackups = module.SyncBackups(
+        from quorate.client import sync_backups
+
+        return sync_backups.SyncBackups(
             self._portal,
             self._portal.run(lambda: self._wrapped.backups(place, storage_options=storage_options)),
         )
-        return made
 
     def close(self) -> None:
         """Revoke leases, end watches, close connections."""

@@ -6,7 +6,6 @@ Made from the async classes by `python tools/blocking_classes.py`: edit those.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from importlib import import_module
 from typing import Any
 
 from quorate.client.portal import Portal
@@ -104,9 +103,9 @@ class SyncDistributedTransaction(DistributedTransactionBody):
 
         Raises UnsupportedByEngine for etcd and ZooKeeper.
         """
-        module = import_module("quorate.client.sync_files")
-        made: SyncFileTransaction = module.SyncFileTransaction(self._portal, self._wrapped.files)
-        return made
+        from quorate.client import sync_files
+
+        return sync_files.SyncFileTransaction(self._portal, self._wrapped.files)
 
     def require(self, *conditions: Compare) -> None:
         """Commit only if these conditions hold, such as `mod_revision("stock") == 7`.

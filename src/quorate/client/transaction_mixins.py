@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from functools import partial
-from importlib import import_module
 from types import TracebackType
 from typing import Any, Self
 
@@ -13,8 +12,9 @@ from quorate.client.sync_database import SyncTransaction
 from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders
+from quorate.transactions.current import enter
 from quorate.transactions.enlisting.engines import django_support
-from quorate.transactions.transaction import DistributedTransaction, enter
+from quorate.transactions.transaction import DistributedTransaction
 
 
 class DistributedTransactionBody:
@@ -78,9 +78,9 @@ class DistributedTransactionBody:
             django_support().check_not_atomic(engine)
         database = getattr(engine, "_wrapped", engine)
         if hasattr(engine, "session_factory"):  # a scoped_session has one for each thread
-            database, _ = import_module("quorate.transactions.databases.sessions").session_of(
-                engine
-            )
+            from quorate.transactions.databases.sessions import session_of
+
+            database, _ = session_of(engine) or (database, False)
         connection = self._portal.call(lambda: self._wrapped.enlist(database, undo=undo))
         if isinstance(connection, Transaction):
             return SyncTransaction(self._portal, connection)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from importlib import import_module
 from types import ModuleType
 from typing import Final
 
@@ -42,9 +41,9 @@ class GatewayHost:
                 self._background.append(asyncio.create_task(self._wake_for_keys(server)))
         else:
             listeners = [await open_listener(host, port)]
-            self._server = await self._serve(import_module(self.gateway.module), listeners)
+            self._server = await self._serve(self.gateway.module.load(), listeners)
         if self.gateway.background:
-            run = import_module(self.gateway.background).run
+            run = self.gateway.background.load().run
             self._background.append(asyncio.create_task(run(self._users)))
 
     async def close(self) -> None:

@@ -9,9 +9,17 @@ It answers the clients of the listening sockets, each with the rights of its use
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorate.loading import LazyModule
 from quorate.node.config import NodeConfig
+
+if TYPE_CHECKING:  # for the import rules
+    import quorate.gateways.etcd.server
+    import quorate.gateways.kafka.server
+    import quorate.gateways.s3.node_server
+    import quorate.gateways.s3.schedule
+    import quorate.gateways.zookeeper.server  # noqa: F401
 
 
 class Gateway(NamedTuple):
@@ -23,7 +31,7 @@ class Gateway(NamedTuple):
     """The same on the command line."""
     title: str
     """What people call the system."""
-    module: str
+    module: LazyModule
     dev_port: int
     """Its port on the first node of `quorate dev`."""
     dev_step: int = 1
@@ -34,7 +42,7 @@ class Gateway(NamedTuple):
     """Whether the module is imported only when the first client connects, for a quick start."""
     has_server_tls: bool = False
     """Whether the setting NAME_tls can let clients in without a certificate."""
-    background: str = ""
+    background: LazyModule | None = None
     """A module with `async def run(users)`, which runs from the start, also without clients."""
     wakes_for: bytes = b""
     """While the store has keys with this prefix, a lazy gateway has duties without any client."""
@@ -47,7 +55,7 @@ GATEWAYS: Final = (
         "etcd",
         "--etcd-listen",
         "etcd",
-        "quorate.gateways.etcd.server",
+        LazyModule("quorate.gateways.etcd.server"),
         2379,
         dev_step=2,
         is_lazy=False,
@@ -56,17 +64,17 @@ GATEWAYS: Final = (
         "s3",
         "--s3",
         "S3",
-        "quorate.gateways.s3.node_server",
+        LazyModule("quorate.gateways.s3.node_server"),
         9000,
         scheme="http://",
         has_server_tls=True,
-        background="quorate.gateways.s3.schedule",
+        background=LazyModule("quorate.gateways.s3.schedule"),
     ),
     Gateway(
         "kafka",
         "--kafka",
         "Kafka",
-        "quorate.gateways.kafka.server",
+        LazyModule("quorate.gateways.kafka.server"),
         9092,
         has_server_tls=True,
         wakes_for=b"quorate.kafka/",
@@ -76,7 +84,7 @@ GATEWAYS: Final = (
         "zookeeper",
         "--zookeeper",
         "ZooKeeper",
-        "quorate.gateways.zookeeper.server",
+        LazyModule("quorate.gateways.zookeeper.server"),
         2181,
         has_server_tls=True,
         has_any_dev_port=True,

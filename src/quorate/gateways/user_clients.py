@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
-from importlib import import_module
 from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
 from quorate.errors import LimitExceeded, Unauthenticated
@@ -141,13 +140,14 @@ class UserClients:
     def connect(self, credentials: Credentials) -> AsyncClient:
         """Return a new client, which the caller closes."""
         config = self.node.config
-        client: AsyncClient = import_module("quorate.client.async_client").AsyncClient(
+        from quorate.client.async_client import AsyncClient
+
+        return AsyncClient(
             f"quorate://{config.address}",
             tls=config.tls,
             credentials=credentials,
             ports=self._ports,
         )
-        return client
 
     async def close(self) -> None:
         """Close all connections."""

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import importlib
 import socket
 import uuid
-from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Final, cast
@@ -181,7 +179,7 @@ class SortJob(msgspec.Struct, kw_only=True):
         if isinstance(kind, Columns):
             # All workers start while one of them inspects the files.
             size = sum(each.size for each in inputs)
-            pool.prepare(workers_for(size, self.workers_max), MIB, "columns.worker")
+            pool.prepare(workers_for(size, self.workers_max), MIB, for_columns=True)
             kind, inputs, template = surveyed(kind, inputs, pool)
         return msgspec.structs.replace(
             make_plan(kind, inputs, self.memory, self.workers_max),
@@ -198,16 +196,19 @@ def open_workers(engine: Engine, work: Work) -> AbstractContextManager[Workers]:
     if engine == LOCAL:
         # A small file of columns can be large in memory.
         if plan.size < INLINE_BYTES and not isinstance(plan.format, Columns):
-            inline = importlib.import_module("quorate.sorting.workers.worker")
-            return nullcontext(cast("Workers", inline.InlineWorkers(plan.budget)))
+            from quorate.sorting.workers.worker import InlineWorkers
+
+            return nullcontext(InlineWorkers(plan.budget))
         pool.prepare(plan.workers, plan.budget)
         return nullcontext(pool)
     pool.close()
     if isinstance(engine, Cluster):
-        make = importlib.import_module("quorate.sorting.cluster.workers").ClusterWorkers
-    else:
-        make = importlib.import_module("quorate.sorting.systems").open_system
-    return cast("Callable[..., AbstractContextManager[Workers]]", make)(engine, work)
+        from quorate.sorting.cluster.workers import ClusterWorkers
+
+        return ClusterWorkers(engine, work)
+    from quorate.sorting.systems import open_system
+
+    return open_system(engine, work)
 
 
 def surveyed(

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from quorate.files.client.files import Files
     from quorate.files.client.writers import FileTransaction
 
 __all__ = ["FileTransaction", "Files"]
-_MODULES: Final = {"Files": "files", "FileTransaction": "writers"}
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"quorate.files.client.{_MODULES[name]}"), name)
+    from quorate.files.client.files import Files
+    from quorate.files.client.writers import FileTransaction
+
+    return Files if name == "Files" else FileTransaction

@@ -27,6 +27,7 @@ from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.port import Store
 from quorate.store.types import Put
 from quorate.transactions.call import Call, Operation
+from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
 from quorate.transactions.ledger import history, results
 from quorate.transactions.ledger.coordinator import STORE_PAUSE_SECONDS, Coordinator
@@ -44,7 +45,6 @@ from quorate.transactions.steps.functions import (
     path_of,
 )
 from quorate.transactions.steps.services import as_sent, is_url
-from quorate.transactions.transaction import enter
 
 STEPS_MAX: Final = 1_000
 NESTING_MAX: Final = 8

@@ -13,7 +13,6 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, NamedTuple
@@ -40,6 +39,7 @@ from quorate.streams.client.topic import Topic
 from quorate.transactions import lazy
 from quorate.transactions.call import Call
 from quorate.transactions.call import Operation as Purpose
+from quorate.transactions.current import enter, open_transaction
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
@@ -663,25 +663,13 @@ class DistributedTransaction:
         return None
 
 
-_current: ContextVar[DistributedTransaction | None] = ContextVar(
-    "quorate.transactions.transaction", default=None
-)
-
-
-def enter(transaction: DistributedTransaction | None) -> DistributedTransaction | None:
-    """Let `current_transaction` return a transaction from now on. Return the one before."""
-    before = _current.get()
-    _current.set(transaction)
-    return before
-
-
 def current_transaction() -> DistributedTransaction | None:
     """Return the open transaction in whose body this code runs, or None.
 
     Tasks and threads that the body starts know it as well, until it ends.
     """
-    transaction = _current.get()
-    return transaction if transaction is not None and transaction.is_open else None
+    transaction: DistributedTransaction | None = open_transaction()
+    return transaction
 
 
 def _as_bytes(text: bytes | str) -> bytes:

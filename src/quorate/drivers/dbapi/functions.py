@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.sql.client.syntax import CHANGES, functions_in, names_in, verb_of
@@ -116,7 +115,9 @@ class DefinedFunctions:
 
 
 def _allow(name: str, function: Function | None) -> None:
-    import_module("quorate.sql.server.allowed_functions").ALLOWED.allow(name, function)
+    from quorate.sql.server.allowed_functions import ALLOWED
+
+    ALLOWED.allow(name, function)
 
 
 def _by_count(name: str, variants: dict[int, Function]) -> Function:

@@ -15,8 +15,8 @@ import msgspec
 from quorate.files.entries import Entry, Kind
 from quorate.gateways.s3.documents import Content, elements_of, number_in, texts_of
 from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import http_time, iso_time_at, read_tag, tags_in
-from quorate.gateways.s3.schedule import RULES
 
 DAY_MS: Final = 24 * 3600 * 1000
 RULES_MAX: Final = 1000

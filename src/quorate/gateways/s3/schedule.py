@@ -10,23 +10,23 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.files.entries import ENTRIES, ROOT, Kind, decode_entry, name_in
+from quorate.gateways.s3.notes import RULES
+from quorate.loading import LazyModule
 from quorate.store import accounts
 from quorate.store.types import prefix_end
 
 if TYPE_CHECKING:
+    import quorate.gateways.s3.expiry  # noqa: F401  for the import rules
     from quorate.gateways.user_clients import UserClients
 
 logger: Final = logging.getLogger("quorate.gateway")
 
-RULES: Final = "s3-lifecycle"
-"""The note of a bucket with its rules."""
 POLL_SECONDS: Final = 30.0
-EXPIRY: Final = "quorate.gateways.s3.expiry"
+EXPIRY: Final = LazyModule("quorate.gateways.s3.expiry")
 
 
 async def run(users: UserClients) -> None:
@@ -60,7 +60,7 @@ async def _expire(users: UserClients, bucket: str, day_seconds: int) -> bool:
     """Carry out the rules of a bucket. Return False if that has to be tried again."""
     user = accounts.ROOT if users.node.machine.accounts.enabled else ""
     try:
-        expiry = await asyncio.to_thread(import_module, EXPIRY)
+        expiry = await asyncio.to_thread(EXPIRY.load)
         async with users.client_of(user) as client:
             tree = client.files.tree
             await expiry.expire(tree, bucket, tree.now_ms, day_seconds * 1000)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import io
 import mmap
 import os
@@ -132,8 +131,9 @@ class ParquetFiles:
             fits = size * QUICK_COPIES <= max(budget, QUICK_BYTES)
             if fits and not self._microseconds and not path.startswith(SCHEME):
                 # Import Polars only when rows are read: looking at files must not wait for it.
-                quick = importlib.import_module("quorate.sorting.columns.polars_reader")
-                if (batches := quick.read_group(path, file, group)) is not None:
+                from quorate.sorting.columns.polars_reader import read_group
+
+                if (batches := read_group(path, file, group)) is not None:
                     yield from batches
                     return
             yield from _batches(file, group, None, READ_ROWS)

@@ -8,7 +8,6 @@ leaves their bytes where they are.
 from __future__ import annotations
 
 import threading
-from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
@@ -188,7 +187,9 @@ class SortedFiles:
         try:
             files = self._files_of(self._cluster)
             is_here = files.info(directory_of_parts(path)).version == made
-            directory = import_module("quorate.files.client.files").PathKind.DIRECTORY
+            from quorate.files.client.files import PathKind
+
+            directory = PathKind.DIRECTORY
             if is_here and not (files.exists(path) and files.info(path).kind is directory):
                 return ClusterOutput(files, path)
         except QuorateError:
@@ -199,7 +200,7 @@ class SortedFiles:
     def _files_of(self, cluster: Cluster) -> SyncFiles:
         if self._client is None:
             # Most sorts have no file on a cluster, and start sooner without the client.
-            self._client = import_module("quorate.client").Client(
-                cluster.url, tls=cluster.tls, credentials=cluster.credentials
-            )
+            from quorate.client import Client
+
+            self._client = Client(cluster.url, tls=cluster.tls, credentials=cluster.credentials)
         return self._client.files

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import logging
 import re
 from collections.abc import Sequence
@@ -90,9 +89,10 @@ def content_of(path: str) -> Content:
     codec = next((codec for magic, codec in CODECS.items() if re.match(magic, begin)), None)
     if codec is not None:
         # Only this needs a large library.
-        unpacking = importlib.import_module("quorate.sorting.files.decompression")
+        from quorate.sorting.files.decompression import open_plain
+
         try:
-            with unpacking.open_plain(path, codec) as plain:
+            with open_plain(path, codec) as plain:
                 begin = plain.read(BEGIN_BYTES)
         except (OSError, ValueError, EOFError) as error:
             raise InvalidRequest(f"{path} can't be unpacked: {error}") from error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
@@ -20,7 +19,6 @@ from quorate.sorting.workers.tasks import BucketSorted, Tally
 
 UNLIMITED: Final = 1 << 62
 """A memory budget that keeps all rows in one table."""
-MODULES: Final[dict[type[Format], str]] = {Records: "records", Lines: "strings"}
 
 
 class KeyedRows(Protocol):
@@ -74,9 +72,14 @@ def tables_of(kind: Format, padded: Bytes, size: int, budget: int) -> Iterator[T
     `padded` has at least BLOCK_BYTES more, with any content.
     """
     # Import only the module of this format: the one for lines needs a large library.
-    module = importlib.import_module(f"quorate.sorting.rows.{MODULES[type(kind)]}")
-    tables: Iterator[Table] = module.tables_of(kind, padded, size, budget)
-    return tables
+    if isinstance(kind, Records):
+        from quorate.sorting.rows import records
+
+        return records.tables_of(kind, padded, size, budget)
+    from quorate.sorting.rows import strings
+
+    assert isinstance(kind, Lines)
+    return strings.tables_of(kind, padded, size, budget)
 
 
 def position_of(table: KeyedRows, search: Search) -> int:

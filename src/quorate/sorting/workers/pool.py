@@ -72,7 +72,7 @@ class Pool:
         self._encoder = msgspec.msgpack.Encoder()
         self._decoder = msgspec.msgpack.Decoder(Answer)
         self._count = count
-        self._module = ""
+        self._for_columns = False
 
     def __enter__(self) -> Self:
         return self
@@ -86,12 +86,12 @@ class Pool:
         """End all workers."""
         self.close()
 
-    def prepare(self, count: int, budget: int, module: str = "") -> None:
+    def prepare(self, count: int, budget: int, *, for_columns: bool = False) -> None:
         """Have `count` workers ready for the next tasks, each with `budget` bytes for rows.
 
-        New workers import `module` at once, before a task needs it.
+        With `for_columns`, new workers import the code for columns before a task needs it.
         """
-        self._count, self._room, self._module = count, budget, module
+        self._count, self._room, self._for_columns = count, budget, for_columns
         self._end(list(self._workers)[count:])
         while len(self._workers) < count:
             self._start()
@@ -165,7 +165,8 @@ class Pool:
         ours, theirs = Pipe()
         with theirs:
             number = theirs.fileno()
-            arguments = [str(number), str(os.getpid()), *PACKAGES, self._module]
+            columns = "columns" if self._for_columns else ""
+            arguments = [str(number), str(os.getpid()), *PACKAGES, columns]
             # In its own session, the worker does not get Ctrl-C: the caller decides what happens.
             process = subprocess.Popen(  # noqa: S603  the command is our own
                 [sys.executable, "-c", WORKER_CODE, *arguments],

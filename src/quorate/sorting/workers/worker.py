@@ -6,14 +6,12 @@ It has one buffer for its whole life, so its memory stays within the plan.
 from __future__ import annotations
 
 import ctypes
-import importlib
 import mmap
 import os
 import signal
 import sys
 from collections.abc import Callable, Iterable
 from multiprocessing.connection import Connection
-from types import ModuleType
 from typing import Final
 
 import msgspec
@@ -100,11 +98,15 @@ class Worker:
     def _dispatch(self, task: Task) -> Answer:
         answer: Answer
         if isinstance(task, Unpack):
-            answer = _module("files.decompression").unpack(task)
+            from quorate.sorting.files.decompression import unpack
+
+            answer = unpack(task)
         elif isinstance(task, Survey | SampleRun | ChooseBounds) or isinstance(
             task.format, Columns
         ):
-            answer = _module("columns.worker").do(task, self.budget)
+            from quorate.sorting.columns.worker import do
+
+            answer = do(task, self.budget)
         elif isinstance(task, Join):
             ends = join_parts(task.parts, task.output_path, task.heading)
             answer = Joined(task.number, (len(task.heading), *ends))
@@ -121,12 +123,17 @@ class Worker:
     def _sort_text(self, kind: TextColumns, task: SortRun | SearchRun | SortBucket) -> Answer:
         answer: Answer
         if isinstance(task, SortRun):
-            reading = _module("rows.text_columns")
+            from quorate.sorting.rows.text_columns import text_rows
+
             size = self._read(task.run.pieces)
-            batches = reading.text_rows(kind, self._buffer, size, self.budget)
-            answer = _module("columns.worker").sort_text(kind, task, batches)
+            batches = text_rows(kind, self._buffer, size, self.budget)
+            from quorate.sorting.columns.worker import sort_text
+
+            answer = sort_text(kind, task, batches)
         else:
-            answer = _module("columns.worker").do(task, self.budget)
+            from quorate.sorting.columns.worker import do
+
+            answer = do(task, self.budget)
         return answer
 
     def _sort_run(self, task: SortRun) -> RunSorted:
@@ -209,11 +216,6 @@ def _explain_fault(fault: RowFault, task: Task) -> TaskFailed:
     return TaskFailed(Reason.INPUT, f"{place}: {fault.reason}")
 
 
-def _module(name: str) -> ModuleType:
-    """Import a module that only some formats need."""
-    return importlib.import_module(f"quorate.sorting.{name}")
-
-
 class InlineWorkers:
     """Does all tasks in the caller's process.
 
@@ -249,12 +251,12 @@ def main() -> None:
     """Do tasks until the parent closes the connection.
 
     Arguments: the connection's file descriptor, the parent's process ID, the directories of two
-    packages, and a module to import before the first task.
+    packages, and whether it will sort columns.
     """
     _end_with_parent(int(sys.argv[2]))
     connection = Connection(int(sys.argv[1]))
     if sys.argv[5]:
-        _module(sys.argv[5])
+        import quorate.sorting.columns.worker  # noqa: F401  so that the first task need not wait
     worker = Worker(0)
     decoder = msgspec.msgpack.Decoder(Assignment)
     encoder = msgspec.msgpack.Encoder()

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
-from importlib import import_module
 from os import PathLike, fspath
 from types import TracebackType
 from typing import Any, Final, Self, TypeAlias, TypeVar
@@ -295,7 +294,8 @@ class Database:
         else:
             return await self._load_rows(fspath(path), report)
         # SQLite is needed only here and on nodes.
-        copy_checked = import_module("quorate.sql.client.source_file").copy_checked
+        from quorate.sql.client.source_file import copy_checked
+
         async with scratch_file(self._router) as (copy, thread):
             rows: int = await thread.run(copy_checked, fspath(path), copy)
             async with staged_load(self._router, self.name, self._randomness.bits(62)) as load:
@@ -320,12 +320,12 @@ class Database:
                     await transaction.rollback()
 
     async def _load_rows(self, path: str, on_progress: OnProgress) -> int:
-        loading = import_module("quorate.sql.client.row_loading")
+        from quorate.sql.client.row_loading import load_file
+
         router = self._router.with_timeout(LOAD_SECONDS)
         patient = Database(router, self._randomness, self.name)
         try:
-            rows: int = await loading.load_file(self.name, patient._run, path, on_progress)
-            return rows
+            return await load_file(self.name, patient._run, path, on_progress)
         finally:
             await router.close()
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from quorate.sql.client.database import Database
@@ -53,7 +52,9 @@ class Branches:
         if isinstance(engine, Database):
             branch = DatabaseBranch(engine, name)
         else:
-            branch = await _two_phase().open_branch(engine, name)
+            from quorate.transactions.databases.two_phase import open_branch
+
+            branch = await open_branch(engine, name)
         self._open[transaction, part] = branch
         return branch
 
@@ -83,10 +84,13 @@ class Branches:
         name = await self._engines.part_name(call.transaction, call.part)
         if isinstance(engine, Database):
             await (engine.rollback_prepared(name) if undo else commit_branch(engine, name))
-        elif undo:
-            await _two_phase().rollback_branch(engine, name)
+            return
+        from quorate.transactions.databases import two_phase
+
+        if undo:
+            await two_phase.rollback_branch(engine, name)
         else:
-            await _two_phase().commit_branch(engine, name, part.mark)
+            await two_phase.commit_branch(engine, name, part.mark)
 
     async def abandon(self, transaction: str) -> None:
         """Close the connections of a transaction that another process ends."""
@@ -112,7 +116,9 @@ class Branches:
                     if isinstance(engine, Database):
                         await engine.rollback_prepared(name)
                     else:
-                        await _two_phase().rollback_branch(engine, name)
+                        from quorate.transactions.databases.two_phase import rollback_branch
+
+                        await rollback_branch(engine, name)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't look for old branches in %s: %s", database, error)
 
@@ -124,9 +130,6 @@ class Branches:
         begin = await self._engines.names_begin()
         if engine.dialect.name in WITHOUT and not engine.dialect.driver.startswith("quorate"):
             return []
-        found: list[str] = await _two_phase().branches_in_doubt(engine, begin)
-        return found
+        from quorate.transactions.databases.two_phase import branches_in_doubt
 
-
-def _two_phase() -> Any:
-    return import_module("quorate.transactions.databases.two_phase")
+        return await branches_in_doubt(engine, begin)

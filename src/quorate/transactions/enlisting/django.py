@@ -14,7 +14,6 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, Token
-from importlib import import_module
 from typing import Any, Final
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
@@ -23,9 +22,9 @@ from django.db.backends.sqlite3.base import register_functions
 from sqlalchemy import URL, Connection, Engine, NullPool, QueuePool, create_engine, event
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
+from quorate.transactions.current import open_transaction
 from quorate.transactions.databases.participant import find_participant
-from quorate.transactions.enlisting.engines import NAME_OPTION
-from quorate.transactions.transaction import current_transaction
+from quorate.transactions.enlisting import NAME_OPTION
 
 NAME_SETTING: Final = "QUORATE_NAME"
 """The key in a database's settings that names it in the records of transactions."""
@@ -70,8 +69,9 @@ class LentConnection:
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
         self._thread: tuple[ThreadSensitiveContext, Token[Any]] | None = None
         if undo:
-            driver = import_module("quorate.transactions.databases.undo.driver")
-            wrapper.connection = driver.driver_proxy(connection)
+            from quorate.transactions.databases.undo.driver import driver_proxy
+
+            wrapper.connection = driver_proxy(connection)
             wrapper.autocommit = True
             # Each commit would close such a cursor, and its query could write unrecorded.
             wrapper.settings_dict["DISABLE_SERVER_SIDE_CURSORS"] = True
@@ -284,7 +284,7 @@ def _route() -> None:
         served = _served.get()
         if served is not None and served.alias == alias and served.connection is not None:
             return served
-        current = current_transaction()
+        current = open_transaction()
         lent = None if current is None else current._django_connection(alias)  # noqa: SLF001  programs never need it
         return handler.__getitem__(self, alias) if lent is None else lent
 

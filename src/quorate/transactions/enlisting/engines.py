@@ -17,8 +17,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorate.errors import InvalidRequest, PermissionDenied
 from quorate.runtime.ports import Randomness
@@ -27,6 +26,7 @@ from quorate.sql.client.database import Database
 from quorate.store.compare import version
 from quorate.store.port import Store
 from quorate.store.types import Put
+from quorate.transactions.enlisting import NAME_OPTION
 from quorate.transactions.enlisting.own_databases import PREFIX, is_own
 from quorate.transactions.ledger.records import STORE, transaction_key
 
@@ -37,8 +37,6 @@ if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
     AnyEngine: TypeAlias = Engine | AsyncEngine
 
 STORE_ID_BITS: Final = 48
-NAME_OPTION: Final = "quorate_name"
-"""The execution option of an engine that names its database."""
 EQUAL_ENGINES_MAX: Final = 16
 IDENTIFY_SECONDS: Final = 5.0
 """How long a worker waits for databases to say which they are."""
@@ -180,15 +178,20 @@ class Engines:
             logger.warning("can't use the database %s: %s", known.name, error)
 
     async def _identify(self, known: _Registration) -> None:
-        identify = import_module("quorate.transactions.databases.identity").identify
+        from quorate.transactions.databases.identity import identify
+
         await self.names_begin()  # so that this store has its id
-        identity = await identify(known.engine, known.by_url)
+        identity = await identify(cast("AnyEngine", known.engine), known.by_url)
         if identity.store_id == self._store_id:
             known.own = f"{PREFIX}{identity.instance[0]}"
         name = known.given or identity.name
         other = self._named(name, but=known)
         # The other one is asked again, since a restart changes the answer.
-        if other and (await identify(other.engine, other.by_url)).instance != identity.instance:
+        if (
+            other
+            and (await identify(cast("AnyEngine", other.engine), other.by_url)).instance
+            != identity.instance
+        ):
             raise InvalidRequest(
                 f"two databases have the name {name}: give each its own, by the engine's "
                 f"execution option {NAME_OPTION}"
@@ -253,7 +256,9 @@ def django_support() -> Any:
             "a text stands for a database only as an alias of Django, whose settings are not "
             "loaded: use an engine of SQLAlchemy, from create_engine or create_async_engine"
         )
-    return import_module("quorate.transactions.enlisting.django")
+    from quorate.transactions.enlisting import django
+
+    return django
 
 
 def _canonical(name: str) -> str:

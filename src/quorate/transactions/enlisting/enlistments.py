@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from dataclasses import dataclass, field, replace
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.errors import InvalidRequest
@@ -99,14 +98,15 @@ class Enlistments:
                     return session
         if not any(each.__module__.startswith("sqlalchemy") for each in type(target).__mro__):
             self._engines.add(target)  # it says what can be enlisted
-        sessions = _module("sessions")
-        found = sessions.session_of(target)
+        from quorate.transactions.databases.sessions import engine_of, session_of
+
+        found = session_of(target)
         if found is None:
             return (await self._connect(target, undo=undo)).connection
         session, is_new = found
         if session is not target and not is_new:  # that of a scoped_session
             return await self.enlist(session, undo=undo)
-        enlisted = await self._connect(sessions.engine_of(session), undo=undo, is_shared=not undo)
+        enlisted = await self._connect(engine_of(session), undo=undo, is_shared=not undo)
         assert enlisted.sessions is not None
         enlisted.sessions.bind(session, is_made_here=is_new)
         enlisted.by_target.update({target: session, session: session})
@@ -129,7 +129,9 @@ class Enlistments:
         try:
             for each in list(self._all) if error is None else ():
                 if each.sessions or each.django:
-                    await _module("connections").run(each.connection, each.flush)
+                    from quorate.transactions.databases.connections import run
+
+                    await run(each.connection, each.flush)
         except BaseException as raised:  # noqa: BLE001  raised again after the undo
             error = failure = raised
         self._stop_watching()
@@ -179,7 +181,9 @@ class Enlistments:
         for each in list(self._all):
             if not isinstance(each.engine, Database) and not each.connection.dialect.is_async:
                 try:
-                    await _module("interrupts").cancel_statement(each.connection)
+                    from quorate.transactions.databases.interrupts import cancel_statement
+
+                    await cancel_statement(each.connection)
                 except Exception as error:  # noqa: BLE001  drivers have errors of their own
                     logger.warning("can't cancel a statement in %s: %s", each.database, error)
 
@@ -217,7 +221,9 @@ class Enlistments:
             if is_same and not (undo and (each.sessions or not self._share(each.connection))):
                 return each
         connection = await self._open_branch(engine, database, undo)
-        sessions = _module("sessions").Sessions(connection, is_two_phase=not undo)
+        from quorate.transactions.databases.sessions import Sessions
+
+        sessions = Sessions(connection, is_two_phase=not undo)
         enlisted = _Enlisted(database, engine, undo, owner, connection, sessions)
         self._all.append(enlisted)
         server = database.partition("?")[0]
@@ -235,12 +241,13 @@ class Enlistments:
 
         PostgreSQL sees no deadlock in that, and has no lock timeout by default.
         """
-        interrupts = _module("interrupts")
+        from quorate.transactions.databases.interrupts import cancel_statement, waiting_pairs
+
         while True:
             await asyncio.sleep(DEADLOCK_SECONDS)
             found = list(self._in(database))
             try:
-                pairs = await interrupts.waiting_pairs([each.connection for each in found])
+                pairs = await waiting_pairs([each.connection for each in found])
                 for waiter, holder in ((found[one], found[other]) for one, other in pairs):
                     if not holder.undo or holder.owner is waiter.owner:
                         logger.error(
@@ -248,10 +255,6 @@ class Enlistments:
                             "connection, so its statement is cancelled. Use one connection",
                             database,
                         )
-                        await interrupts.cancel_statement(waiter.connection)
+                        await cancel_statement(waiter.connection)
             except Exception as error:  # noqa: BLE001  drivers have errors of their own
                 logger.warning("can't look for deadlocks in %s: %s", database, error)
-
-
-def _module(name: str) -> Any:
-    return import_module(f"quorate.transactions.databases.{name}")

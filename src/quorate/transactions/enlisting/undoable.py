@@ -7,8 +7,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -98,7 +97,9 @@ class UndoableBranches:
                 parts = (ledger.parts[each] for each in numbers if each in ledger.parts)
                 held.update(row for each in parts for row in each.rows)
 
-        branch: UndoableBranch = await _undo().open_undoable(engine, name, claim)
+        from quorate.transactions.databases.undo.branch import open_undoable
+
+        branch: UndoableBranch = await open_undoable(engine, name, claim)
         self._open[ledger.id].append(branch)
         return branch.connection
 
@@ -126,8 +127,14 @@ class UndoableBranches:
         await self.roll_back(call.transaction)
         number, _, name = part.mark.partition(":")
         database_id = msgspec.msgpack.decode(part.result) if part.result else ""
-        await _undo().undo(self._engines.of(part.action), name, int(number), database_id)
+        from quorate.transactions.databases.undo.branch import undo
+
+        await undo(self._engine(part.action), name, int(number), database_id)
         await self._sweep_if_due(part.action)
+
+    def _engine(self, database: str) -> AnyEngine:
+        """Return an engine of SQLAlchemy: the cluster's own databases refuse `undo`."""
+        return cast("AnyEngine", self._engines.of(database))
 
     def forget(self, ledger: Ledger) -> None:
         """Delete the undo records of a committed transaction soon, with those of others."""
@@ -153,7 +160,9 @@ class UndoableBranches:
         committed, self._committed = self._committed, defaultdict(dict)
         for database, names in committed.items():
             try:
-                await _undo().forget_undo(self._engines.of(database), list(names), keep=keep)
+                from quorate.transactions.databases.undo.branch import forget_undo
+
+                await forget_undo(self._engine(database), list(names), keep=keep)
             except Exception as error:  # noqa: BLE001  drivers have errors of their own
                 logger.warning("old undo records stay in %s: %s", database, error)
         return list(committed)
@@ -172,16 +181,14 @@ class UndoableBranches:
     async def _sweep(self, database: str) -> None:
         now = self._swept[database] = self._clock.wall() // MILLISECOND
         try:
-            engine = self._engines.of(database)
+            engine = self._engine(database)
             after = await self._engines.names_begin()
             before = f"{after}{now - KEPT_MS:012x}"  # an id begins with its time
-            while old := await _undo().undo_records(engine, after, before, SWEPT_AT_ONCE):
+            from quorate.transactions.databases.undo.branch import forget_undo, undo_records
+
+            while old := await undo_records(engine, after, before, SWEPT_AT_ONCE):
                 ended = [name for name in old if await self._engines.has_ended(name)]
-                await _undo().forget_undo(engine, ended)
+                await forget_undo(engine, ended)
                 after = old[-1]
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't look for old undo records in %s: %s", database, error)
-
-
-def _undo() -> Any:
-    return import_module("quorate.transactions.databases.undo.branch")

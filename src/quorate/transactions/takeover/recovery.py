@@ -21,6 +21,7 @@ from quorate.errors import InvalidRequest, LockTimeout, QuorateError, Transactio
 from quorate.protocol.commit import PartState, Phase
 from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
 from quorate.store.types import Content, Delete, Range, prefix_end, prefix_range
+from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
 from quorate.transactions.ledger.coordinator import PROCESS_ENDED, STORE_PAUSE_SECONDS, left
 from quorate.transactions.ledger.ledger import Ledger
@@ -40,7 +41,7 @@ from quorate.transactions.messages.messages import QUEUE
 from quorate.transactions.plans import PlannedTransactions
 from quorate.transactions.steps.functions import error_at, function_at
 from quorate.transactions.steps.services import is_url
-from quorate.transactions.transaction import TransactionContext, enter
+from quorate.transactions.transaction import TransactionContext
 
 POLL_SECONDS: Final = 10.0
 """How often all open transactions are looked at, even if no process has ended."""

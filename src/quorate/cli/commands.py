@@ -1,0 +1,158 @@
+"""The table of commands: the module of each, which is imported when it is used, and its help."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.loading import LazyModule
+
+if TYPE_CHECKING:  # for the import rules
+    import quorate.cli.alarm
+    import quorate.cli.auth
+    import quorate.cli.backup
+    import quorate.cli.barrier
+    import quorate.cli.cap
+    import quorate.cli.copies
+    import quorate.cli.demo
+    import quorate.cli.dev
+    import quorate.cli.doctor
+    import quorate.cli.elect
+    import quorate.cli.files
+    import quorate.cli.gossip
+    import quorate.cli.health_check
+    import quorate.cli.kv
+    import quorate.cli.lock
+    import quorate.cli.map
+    import quorate.cli.member
+    import quorate.cli.migrate
+    import quorate.cli.monitoring
+    import quorate.cli.mount
+    import quorate.cli.queue
+    import quorate.cli.recover
+    import quorate.cli.registry
+    import quorate.cli.ring
+    import quorate.cli.role
+    import quorate.cli.semaphore
+    import quorate.cli.serve
+    import quorate.cli.simulate
+    import quorate.cli.snapshot
+    import quorate.cli.sort
+    import quorate.cli.sort_check
+    import quorate.cli.sort_generate
+    import quorate.cli.sql
+    import quorate.cli.status
+    import quorate.cli.topic
+    import quorate.cli.transaction
+    import quorate.cli.user
+    import quorate.cli.znode  # noqa: F401
+
+GROUPS: Final = {
+    "Run a cluster": {
+        "dev": (LazyModule("quorate.cli.dev"), "run a cluster on this machine, for development"),
+        "demo": (LazyModule("quorate.cli.demo"), "show a failover in 20 seconds"),
+        "serve": (LazyModule("quorate.cli.serve"), "run one node"),
+    },
+    "Operate it": {
+        "status": (LazyModule("quorate.cli.status"), "show each node's role and health"),
+        "health": (
+            LazyModule("quorate.cli.health_check"),
+            "ask one node whether it works, as a container does",
+        ),
+        "doctor": (
+            LazyModule("quorate.cli.doctor"),
+            "check a node's machine and settings for problems",
+        ),
+        "member": (
+            LazyModule("quorate.cli.member"),
+            "list, add, remove, promote, drain members; move the leader",
+        ),
+        "gossip": (LazyModule("quorate.cli.gossip"), "list nodes as alive, suspect, dead or left"),
+        "ring": (LazyModule("quorate.cli.ring"), "show how map data is spread over the nodes"),
+        "copies": (
+            LazyModule("quorate.cli.copies"),
+            "show or set how many copies of its data a cluster keeps",
+        ),
+        "alarm": (LazyModule("quorate.cli.alarm"), "list and clear alarms"),
+        "monitoring": (
+            LazyModule("quorate.cli.monitoring"),
+            "write alerts for Prometheus and a dashboard for Grafana",
+        ),
+    },
+    "Read and write data": {
+        "kv": (LazyModule("quorate.cli.kv"), "get, put, delete, list and watch keys"),
+        "map": (LazyModule("quorate.cli.map"), "read, write, save, restore and repair maps"),
+        "files": (LazyModule("quorate.cli.files"), "list, copy, move and remove files"),
+        "mount": (LazyModule("quorate.cli.mount"), "show the files as a directory of this machine"),
+        "sql": (LazyModule("quorate.cli.sql"), "run SQL on databases; load and save SQLite files"),
+        "znode": (
+            LazyModule("quorate.cli.znode"),
+            "list, get, put and delete ZooKeeper's znodes",
+        ),
+    },
+    "Coordinate programs": {
+        "lock": (LazyModule("quorate.cli.lock"), "run a command while holding a lock"),
+        "elect": (
+            LazyModule("quorate.cli.elect"),
+            "run a command while this process is the leader",
+        ),
+        "semaphore": (
+            LazyModule("quorate.cli.semaphore"),
+            "run a command, at most N at the same time",
+        ),
+        "topic": (
+            LazyModule("quorate.cli.topic"),
+            "send and read the messages of topics; the lag of groups",
+        ),
+        "queue": (LazyModule("quorate.cli.queue"), "put elements into a queue, or take them"),
+        "transaction": (
+            LazyModule("quorate.cli.transaction"),
+            "list transactions, and end those of dead processes",
+        ),
+        "barrier": (LazyModule("quorate.cli.barrier"), "close or open a barrier, or wait for it"),
+        "registry": (
+            LazyModule("quorate.cli.registry"),
+            "list, watch or register a service's instances",
+        ),
+    },
+    "Control access": {
+        "auth": (LazyModule("quorate.cli.auth"), "require logins, or stop requiring them"),
+        "user": (LazyModule("quorate.cli.user"), "add and delete users, set passwords and roles"),
+        "role": (LazyModule("quorate.cli.role"), "define which keys a role may read and write"),
+    },
+    "Back up and move data": {
+        "backup": (
+            LazyModule("quorate.cli.backup"),
+            "save, check and restore backups of everything",
+        ),
+        "snapshot": (
+            LazyModule("quorate.cli.snapshot"),
+            "save, check and restore the key-value store alone",
+        ),
+        "migrate": (
+            LazyModule("quorate.cli.migrate"),
+            "move a store to or from etcd; copy a ZooKeeper",
+        ),
+        "recover": (
+            LazyModule("quorate.cli.recover"),
+            "start a new cluster when most nodes are lost",
+        ),
+    },
+    "Sort files": {
+        "sort": (LazyModule("quorate.cli.sort"), "sort files larger than memory"),
+        "sort-check": (LazyModule("quorate.cli.sort_check"), "check that a file is sorted"),
+        "sort-generate": (
+            LazyModule("quorate.cli.sort_generate"),
+            "write test records to sort, as gensort does",
+        ),
+    },
+    "Test": {
+        "cap": (LazyModule("quorate.cli.cap"), "show what works while the network is cut in two"),
+        "simulate": (
+            LazyModule("quorate.cli.simulate"),
+            "test clusters in virtual time, with faults",
+        ),
+    },
+}
+"""All commands but `completion`, which reads this table."""
+
+COMPLETION: Final = "print a completion script for your shell"

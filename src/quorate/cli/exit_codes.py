@@ -1,0 +1,12 @@
+"""The exit codes that all commands share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+EXIT_FAILED: Final = 1
+EXIT_MISUSE: Final = 2
+EXIT_UNAVAILABLE: Final = 3
+EXIT_INTERRUPTED: Final = 130
+EXIT_UNREAD: Final = 141
+"""What a shell shows for a program that wrote to a pipe which nobody reads any more."""
