@@ -48,6 +48,7 @@ rules:
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/lint-imports
+	$(BIN)/python tools/import_rules.py
 	$(BIN)/python tools/blocking_classes.py --check
 	$(BIN)/python tools/command_reference.py --check
 	$(BIN)/python tools/kafka_messages.py --check

@@ -17,7 +17,7 @@ import quorate
 
 SOURCE = Path(quorate.__file__).parent
 FUNCTION_LINES_MAX = 70
-LOOKED_AT = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ImportFrom, ast.Attribute)
+LOOKED_AT = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Attribute)
 
 
 # When a test needs them, not when tests are collected, as each process of a run does that.
@@ -113,28 +113,6 @@ def test_the_package_exports_every_name_in_all() -> None:
     assert sorted(quorate.__all__) == list(quorate.__all__)
     for name in quorate.__all__:
         assert hasattr(quorate, name)
-
-
-def test_no_module_imports_itself_through_others() -> None:
-    modules = {
-        "quorate." + name.removesuffix(".py").removesuffix("/__init__").replace("/", "."): nodes
-        for name, nodes in nodes_of().items()
-    }
-    imports: dict[str, set[str]] = {}
-    for module, nodes in modules.items():
-        found = [
-            (node.module, f"{node.module}.{each.name}")
-            for node in nodes
-            if isinstance(node, ast.ImportFrom) and node.module
-            for each in node.names
-        ]
-        targets = {inner if inner in modules else outer for outer, inner in found}
-        imports[module] = targets & modules.keys() - {module}
-    # A module that imports none of the others is in no circle.
-    while free := {name for name, targets in imports.items() if not targets & imports.keys()}:
-        for name in free:
-            del imports[name]
-    assert not imports
 
 
 def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import re
 import subprocess
 import sys
 import tomllib
@@ -74,15 +73,18 @@ def test_the_layers_cover_every_package_without_exceptions() -> None:
     assert "ignore_imports" not in contracts[0]
 
 
-def test_no_late_import_points_up() -> None:
-    """The contracts see only `import` statements."""
-    layers = SETTINGS["tool"]["importlinter"]["contracts"][0]["layers"]
-    height = {name: -place for place, row in enumerate(layers) for name in re.findall(r"\w+", row)}
-    source = Path(__file__).parents[1] / "src/quorate"
-    assert not [
-        f"{file.relative_to(source)} -> {target}"
-        for file in source.rglob("*.py")
-        if (package := file.relative_to(source).parts[0].removesuffix(".py")) in height
-        for target in re.findall(r'import_module\(\s*"quorate\.(\w+)', file.read_text())
-        if height[target] > height[package]
-    ]
+@pytest.mark.parametrize(
+    "path", ["values:decode", "caller:Retry", "services:Service", "plans:Step", "call:Call"]
+)
+def test_the_paths_in_stored_transactions_are_found(path: str) -> None:
+    run(
+        "from quorate.transactions.encoding.imports import find; "
+        f"find('quorate.transactions.{path}', '')"
+    )
+
+
+@pytest.mark.parametrize(
+    "path", ["formats\\nCsv", "report\\nSortReport", "engine\\nCluster", "systems\\nrun_task"]
+)
+def test_pickles_of_sorts_load(path: str) -> None:
+    run(f"import pickle; pickle.loads(b'cquorate.sorting.{path}\\n.')")
