@@ -74,7 +74,7 @@ def test_the_layers_cover_every_package_without_exceptions() -> None:
 
 
 @pytest.mark.parametrize(
-    "path", ["values:decode", "caller:Retry", "services:Service", "plans:Step", "call:Call"]
+    "path", ["values:decode", "caller:Retry", "services:Service", "results:Step", "call:Call"]
 )
 def test_the_paths_in_stored_transactions_are_found(path: str) -> None:
     run(
