@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import closing
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
-from pathlib import Path
 from typing import Any, Final
 
 import pyarrow as pa
@@ -137,7 +135,7 @@ class TemplateWriter:
     """Writes plain rows with the schema of a template."""
 
     def __init__(self, files: ColumnFiles, path: str, template: bytes) -> None:
-        self._template = _decode(template)
+        self._template = decode_template(template)
         self._writer: Writer = files.writer(path, self._template.schema)
 
     def write_batch(self, batch: pa.RecordBatch) -> None:
@@ -150,18 +148,8 @@ class TemplateWriter:
         self._writer.close()
 
 
-def conform(files: ColumnFiles, path: str, template: bytes) -> None:
-    """Rewrite a file that a node of an older release wrote with the plain schema."""
-    if files.schema(path).equals(_decode(template).schema):
-        return
-    with closing(TemplateWriter(files, f"{path}.typed", template)) as writer:
-        for group in range(len(files.groups(path))):
-            for batch in files.read(path, group, 0):
-                writer.write_batch(batch)
-    Path(f"{path}.typed").replace(path)
-
-
-def _decode(template: bytes) -> pa.RecordBatch:
+def decode_template(template: bytes) -> pa.RecordBatch:
+    """Return the batch without rows that a template is."""
     return ipc.open_stream(template).read_next_batch()
 
 

@@ -16,8 +16,9 @@ import pyarrow as pa
 
 from quorate.sorting.columns.files import Writer, files_of
 from quorate.sorting.columns.hashes import hashes_of_rows
+from quorate.sorting.columns.legacy import conform
 from quorate.sorting.columns.old_times import needs_microseconds
-from quorate.sorting.columns.output_schema import TemplateWriter, conform, template_of
+from quorate.sorting.columns.output_schema import TemplateWriter, template_of
 from quorate.sorting.columns.packed_rows import LayoutMismatchError, Packer, Tallied, whole_schema
 from quorate.sorting.columns.reader import plain_schema, read_runs, release_memory
 from quorate.sorting.columns.shuffle import choose_bounds, sample_run, shuffle_groups

@@ -26,7 +26,7 @@ from quorate.store.types import (
     Range,
     prefix_end,
 )
-from quorate.transactions.ledger import records
+from quorate.transactions.ledger import legacy, records
 from quorate.transactions.ledger.ledger import Ledger
 from quorate.transactions.ledger.records import Finished, Named, encode
 from quorate.transactions.ledger.redaction import redacted
@@ -129,7 +129,7 @@ async def delete_expired(store: Store, now_ms: int) -> None:
     """Delete the outcomes and names whose time is over. A failure is logged."""
     try:
         await _delete_range(store, records.BY_EXPIRY, records.expiry_key(now_ms, "~"))
-        await _delete_range(store, records.ENDED, records.ended_key(now_ms - NAMED_KEPT_MS, ""))
+        await _delete_range(store, records.ENDED, legacy.ended_key(now_ms - NAMED_KEPT_MS, ""))
     except QuorateError as error:
         logger.info("old transactions are deleted later: %s", error)
 

@@ -260,11 +260,6 @@ def expiry_key(until_ms: int, identifier: str) -> bytes:
     return b"%s%013x-%s" % (BY_EXPIRY, until_ms, identifier.encode())
 
 
-def ended_key(ended_ms: int, identifier: str) -> bytes:
-    """Return the key by which earlier releases note when a name was committed."""
-    return b"%s%013x-%s" % (ENDED, ended_ms, identifier.encode())
-
-
 def lane_prefix(order: str) -> bytes:
     """Return how the keys of all messages begin that are sent one after the other."""
     return LANES + quote(order, safe=" ").encode() + b"/"
