@@ -727,20 +727,20 @@ MUTANTS = (
     ),
     Mutant(
         "a process decides about a transaction that it has lost",
-        TRANSACTIONS + "ledger.py",
+        TRANSACTIONS + "ledger/ledger.py",
         "            conditions = (mod_revision(key) == self._revision, *when)\n",
         "            conditions = tuple(when)\n",
         "client paused,client cut off",
     ),
     Mutant(
         "the transactions of living processes are taken over",
-        TRANSACTIONS + "recovery.py",
+        TRANSACTIONS + "takeover/recovery.py",
         "transaction.owner in names or",
         "transaction.owner in () or",
     ),
     Mutant(
         "messages of an undone transaction are sent",
-        TRANSACTIONS + "coordinator.py",
+        TRANSACTIONS + "ledger/coordinator.py",
         "        return not undo\n",
         "        return True\n",
     ),
