@@ -16,6 +16,7 @@ from rich.filesize import decimal
 
 from quorate.cli import topic_messages
 from quorate.cli.connection import with_client
+from quorate.cli.group_recovery import add_force, report
 from quorate.cli.options import (
     Commands,
     add_command,
@@ -60,11 +61,20 @@ def build_parser() -> argparse.ArgumentParser:
         "delete a topic with its messages and its groups' offsets",
         example="quorate topic delete orders",
     )
-    for command in (create, configure, delete):
+    recover = add_command(
+        commands,
+        "recover",
+        "bring a topic that has lost most of its copies back from the best ones",
+        about="Without --force, it only says which copies it would take.",
+        example="quorate topic recover orders --force",
+    )
+    add_force(recover)
+    for command in (create, configure, delete, recover):
         command.add_argument("name")
     for command in (create, configure):
         _add_settings(command)
-    for command in (listing, create, configure, delete, *_messages(commands), *_groups(commands)):
+    others = (*_messages(commands), *_groups(commands))
+    for command in (listing, create, configure, delete, recover, *others):
         add_connection(command)
     return parser
 
@@ -201,6 +211,7 @@ def run(arguments: list[str]) -> int:
         "create": _create,
         "configure": _configure,
         "delete": _delete,
+        "recover": _recover,
         "groups": _list_groups,
         "seek": _seek,
         "send": topic_messages.send,
@@ -271,6 +282,10 @@ async def _delete(client: AsyncClient, arguments: argparse.Namespace) -> None:
     if not await client.topic(arguments.name).delete():
         raise no_topic(arguments.name)
     _report(arguments, "deleted")
+
+
+async def _recover(client: AsyncClient, arguments: argparse.Namespace) -> None:
+    report(await client.topic(arguments.name).recover(force=arguments.force), arguments)
 
 
 def _report(arguments: argparse.Namespace, done: str) -> None:

@@ -12,6 +12,7 @@ import os
 import sys
 
 from quorate.cli.connection import with_client
+from quorate.cli.group_recovery import add_force, report
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser
 from quorate.tree.client.znodes import Znodes, acl_texts
 from quorate.tree.znodes import CONTAINER, ROOT, Znode
@@ -40,12 +41,20 @@ def build_parser() -> argparse.ArgumentParser:
     delete = add_command(
         commands, "delete", "delete a znode", example="quorate znode delete /app --recursive"
     )
+    recover = add_command(
+        commands,
+        "recover",
+        "bring the znodes back from their best copy, after most copies were lost",
+        about="Without --force, it only says which copy it would take. All sessions end.",
+        example="quorate znode recover --force",
+    )
+    add_force(recover)
     for command in (get, put, delete):
         command.add_argument("path", help="the znode")
     put.add_argument("data", help="its data; -: standard input")
     put.add_argument("--version", type=int, metavar="N", help="only if it has this version")
     delete.add_argument("-r", "--recursive", action="store_true", help="with all znodes below it")
-    for command in (ls, get, put, delete):
+    for command in (ls, get, put, delete, recover):
         add_connection(command)
     return parser
 
@@ -53,8 +62,13 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Run one `quorate znode` command; `get` exits with 1 when the znode is absent."""
     parsed = build_parser().parse_args(arguments)
-    body = {"ls": _list, "get": _get, "put": _put, "delete": _delete}[parsed.command]
-    return with_client(parsed, lambda client: body(client.znodes, parsed))
+    bodies = {"ls": _list, "get": _get, "put": _put, "delete": _delete, "recover": _recover}
+    return with_client(parsed, lambda client: bodies[parsed.command](client.znodes, parsed))
+
+
+async def _recover(znodes: Znodes, arguments: argparse.Namespace) -> int:
+    report([await znodes.recover(force=arguments.force)], arguments)
+    return 0
 
 
 async def _list(znodes: Znodes, arguments: argparse.Namespace) -> int:

@@ -11,6 +11,7 @@ from typing import Generic
 
 from quorate.client.portal import Portal
 from quorate.client.topic_mixins import TopicBody
+from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.listing import TopicInfo
@@ -134,3 +135,13 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
     def delete(self) -> bool:
         """Delete the topic with its messages and its groups' offsets. Return whether it existed."""
         return self._portal.call(self._wrapped.delete)
+
+    def recover(self, *, force: bool = False) -> list[GroupRecovery]:
+        """Bring back each shard of the topic that has lost most of its copies, from its best one.
+
+        Without `force` it changes nothing, and only returns which copies it would take. Messages
+        that only the lost copies have are gone for good, also those of other topics in these
+        shards. Raises InvalidRequest if no shard has lost its majority, and Unavailable if one has
+        no copy that can be reached: the others are recovered first.
+        """
+        return self._portal.call(lambda: self._wrapped.recover(force=force))

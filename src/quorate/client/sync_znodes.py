@@ -6,6 +6,7 @@ Made from the async classes by `python tools/blocking_classes.py`: edit those.
 from __future__ import annotations
 
 from quorate.client.portal import Portal
+from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.tree.client.znodes import Znodes
 from quorate.tree.znodes import Znode
 
@@ -48,3 +49,12 @@ class SyncZnodes:
         at once. The built-in ones stay. Raises OutcomeUnknown if the answer is lost.
         """
         return self._portal.call(lambda: self._wrapped.delete(path, recursive=recursive))
+
+    def recover(self, *, force: bool = False) -> GroupRecovery:
+        """Bring the tree back from its best copy, after most of its copies were lost.
+
+        Without `force` it changes nothing, and only returns which copy it would take. All sessions
+        end, and writes that only the lost copies have are gone for good. It needs the role root.
+        Raises InvalidRequest if the tree has a majority, and Unavailable if no copy can be reached.
+        """
+        return self._portal.call(lambda: self._wrapped.recover(force=force))

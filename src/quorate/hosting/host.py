@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
+from quorate.errors import NotLeader, OutcomeUnknown, Unavailable
 from quorate.hosting.damage import DamageLog
-from quorate.hosting.peers import HEALING_VERSION, HOSTING, Peers
+from quorate.hosting.peers import Peers
 from quorate.hosting.placement import PlacementDriver
+from quorate.hosting.proposals import refusal_for
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
 from quorate.kv.commands import internal_envelope
 from quorate.kv.machine import KeyValueMachine
+from quorate.kv.refusals import error_of
+from quorate.kv.versions import HEALING_VERSION, HOSTING
 from quorate.runtime.host import Journal, ProposalFailed, RaftGroup
 from quorate.runtime.ports import Background, Ports, Table
 from quorate.runtime.tasks import TaskScope, result_of
@@ -95,8 +100,16 @@ class Host:
         self.store.propose(internal_envelope([command]), lambda _: None)
 
     async def commit(self, operations: Sequence[Operation]) -> bool:
-        """Change the store if this node leads it, and has all entries of earlier leaders."""
+        """Change the store like `require_commit`. False: it is not known to be changed."""
+        with suppress(Unavailable, OutcomeUnknown):
+            await self.require_commit(operations)
+            return True
+        return False
+
+    async def require_commit(self, operations: Sequence[Operation]) -> None:
+        """Change the store, on its leader. Raises NotLeader, Unavailable and OutcomeUnknown."""
         if not self.store.is_current_leader:
-            return False
+            raise NotLeader("this node does not lead the cluster")
         propose = partial(self.store.propose, internal_envelope([Commit((), tuple(operations))]))
-        return not isinstance(await result_of(propose), ProposalFailed)
+        if isinstance(outcome := await result_of(propose), ProposalFailed):
+            raise error_of(refusal_for(outcome))

@@ -3,15 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
-
-HOSTING: Final = "hosting"
-"""Stands beside the names of the services, for what all of them share."""
-MANAGED_VERSION: Final = 1
-"""Reports of health, the setting of copies, the deletion of groups, and scoped rights."""
-HEALING_VERSION: Final = 2
-"""Tables whose checksums cover the keys, and surveys of the links between nodes."""
-HOSTING_VERSION: Final = HEALING_VERSION
 
 
 class Peers:

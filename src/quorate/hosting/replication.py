@@ -12,9 +12,10 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest
-from quorate.hosting.peers import HOSTING, MANAGED_VERSION, Peers
+from quorate.hosting.peers import Peers
 from quorate.hosting.replay import Replay
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem, internal_envelope
+from quorate.kv.versions import HOSTING, MANAGED_VERSION
 from quorate.protocol.raft import EntryKind, Role
 from quorate.runtime.host import ProposalFailed, RaftGroup
 

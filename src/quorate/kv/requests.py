@@ -200,6 +200,19 @@ class SetCopies(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=23):
     copies: int
 
 
+class RecoverGroup(msgspec.Struct, array_like=True, frozen=True):
+    """Replace a Raft group that has lost its majority by its best copy; without `force`, find that.
+
+    Each kind of data has a subclass with a tag. The answer is `GroupRecovered`.
+    """
+
+    id: int
+    name: str
+    force: bool
+    seconds: float
+    """How long the copies may look for a majority."""
+
+
 Request: TypeAlias = (
     Write
     | ReadAll
@@ -425,6 +438,21 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True, tag=20):
 
     id: int
     health: ClusterHealth
+
+
+class GroupRecovered(msgspec.Struct, array_like=True, frozen=True, tag=21):
+    """The answer to `RecoverGroup`. Without a `source`, nothing was done."""
+
+    id: int
+    exists: bool = True
+    has_majority: bool = False
+    source: str = ""
+    """The address of the node with the best copy."""
+    last_write_ms: int = 0
+    lost: tuple[str, ...] = ()
+    """The addresses of the group's nodes that have no usable copy."""
+    gaps: tuple[str, ...] = ()
+    """What is damaged in the best copy."""
 
 
 class Failed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=50):

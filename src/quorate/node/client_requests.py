@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from quorate.errors import Compacted, InvalidRequest, LimitExceeded
+from quorate.hosting.proposals import refusal_for
 from quorate.hosting.service import Caller, Service
 from quorate.kv.authorization import check_readable
 from quorate.kv.commands import Envelope, Outcome, Refusal, RefusalCode, encode_outcomes
@@ -462,13 +463,11 @@ class ClientRequests:
     def _proposal_failed(
         self, connection: Connection, request: int, session: int, failure: ProposalFailed
     ) -> None:
-        if failure.placed and not session:
-            code, message = RefusalCode.OUTCOME_UNKNOWN, f"{failure}: it may have happened"
-        elif failure.reason is RejectReason.OVERLOADED:
-            code, message = RefusalCode.UNAVAILABLE, str(failure)
-        else:
-            code, message = RefusalCode.NOT_LEADER, str(failure)
-        self._fail(connection, request, code, message)
+        refusal = refusal_for(failure)
+        if session and refusal.code is RefusalCode.OUTCOME_UNKNOWN:
+            # Its client sends it to the next leader, which knows the outcome by the session.
+            refusal = Refusal(RefusalCode.NOT_LEADER, str(failure))
+        self._fail(connection, request, refusal.code, refusal.message)
 
     def _read(self, connection: Connection, request: ReadAll) -> None:
         answered = self._request_metrics.begin(ReadAll)

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from quorate.hosting.host import Host
-from quorate.hosting.peers import HEALING_VERSION, HOSTING
+from quorate.kv.versions import HEALING_VERSION, HOSTING
 
 ANSWER_SECONDS: Final = 1.2
 """How long a member may take. The survey itself waits longer."""

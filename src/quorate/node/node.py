@@ -21,7 +21,7 @@ from quorate.hosting.damage import DamageLog
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.messages import MESSAGES as GROUP_MESSAGES
 from quorate.hosting.host import STORE_GROUP, Host
-from quorate.hosting.peers import HOSTING, MANAGED_VERSION, Peers
+from quorate.hosting.peers import Peers
 from quorate.hosting.placement import Begin, PlacementDriver, Prepared
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
@@ -32,6 +32,7 @@ from quorate.kv.compaction import CompactionPolicy
 from quorate.kv.lessor import Lessor
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import AskHealth, AskRing, ChangeMembers, PlaceNode, SetCopies, Status
+from quorate.kv.versions import HOSTING, MANAGED_VERSION
 from quorate.kv.watch_hub import WatchHub
 from quorate.node import data_directory, metrics
 from quorate.node.addresses import HAS_MOVED, Addresses
@@ -46,7 +47,6 @@ from quorate.node.cluster_requests import ClusterRequests
 from quorate.node.config import NodeConfig, Tuning
 from quorate.node.counters import NodeCounters
 from quorate.node.data_directory import SNAPSHOTS, WAL, restored
-from quorate.node.database_recovery import revive_databases
 from quorate.node.gossip import Gossiped, NodeGossip
 from quorate.node.hanging_disk import stop_if_disk_hangs
 from quorate.node.health import Health
@@ -454,7 +454,6 @@ class Node:
         self._spill.is_short = lambda: self._journal.is_short
         self._scope.spawn(self._reserve.run(), "reserve")
         self._scope.spawn(self._prepared.run(), "prepared")
-        self._scope.spawn(self._revive(), "revival")
         self._care.start(log_damage)
         self._scope.spawn(stop_if_disk_hangs(self._host, self.health.survey), "disk-watch")
         for service in self._services:
@@ -592,7 +591,6 @@ class Node:
         self.health = Health(host, self._services)
         self.health.survey.last_scrub_ms = lambda: min(e.finished_ms for e in self._scrubs.values())
         self._prepared = PreparedTransactions(host, self.service(Databases))
-        self._revive = partial(revive_databases, host, self.service(Databases))
         cluster = ClusterRequests(host, self._services, self.health)
         self._requests.add(AskRing, cluster.show_ring)
         self._requests.add(PlaceNode, cluster.place_node)

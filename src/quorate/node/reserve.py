@@ -20,8 +20,8 @@ import msgspec
 
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.host import STORE_GROUP, Host
-from quorate.hosting.peers import HOSTING
 from quorate.hosting.service import Service
+from quorate.kv.versions import HOSTING
 from quorate.protocol.quorum import quorum_size
 from quorate.protocol.raft.step import SnapshotWanted
 

@@ -15,9 +15,9 @@ import msgspec
 
 from quorate.hosting.damage import Damaged
 from quorate.hosting.host import Host
-from quorate.hosting.peers import HOSTING
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, LACKS_ENTRIES, ServiceStatus
+from quorate.kv.versions import HOSTING
 from quorate.node.link_check import LinkCheck, LinkProbe
 from quorate.store.health import STORE, DiskHealth
 

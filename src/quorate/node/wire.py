@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from quorate.hosting.groups.messages import GroupMessage
-from quorate.hosting.peers import HOSTING, HOSTING_VERSION
 from quorate.hosting.placement import RingMessage
 from quorate.kv.requests import Request
+from quorate.kv.versions import HOSTING, HOSTING_VERSION
 from quorate.node.gossip import Gossiped
 from quorate.node.reserve import DiskIsFull
 from quorate.node.services import SERVICES

@@ -22,6 +22,7 @@ from quorate.engines.cluster.pool import Retry
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, Unavailable
 from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.staging import ANY_GROUP, GIVEN_UP, OVERTAKEN
+from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
@@ -33,19 +34,17 @@ from quorate.sql.requests import (
     CHECKS,
     CheckCopies,
     ControlLoad,
-    CopyInspected,
     DatabaseAbout,
     DatabaseRequest,
     DatabasesListed,
     DeleteDatabase,
-    ExportCopy,
     FinishUpload,
-    InspectCopy,
     ListDatabases,
     LoadStaged,
     PinRequest,
     PinState,
     ReadStream,
+    RecoveryRequest,
     RowsChanged,
     SavePinned,
     SetDatabaseCopies,
@@ -73,7 +72,7 @@ class LocalLog:
     """Commits every entry at once. It keeps some, for those who follow the changes."""
 
     leads = may_write = is_alone = True
-    is_full = False
+    is_full = is_giving_way = False
     leader_address = ""
 
     def __init__(self, index: int) -> None:
@@ -82,7 +81,7 @@ class LocalLog:
         self._loop = asyncio.get_running_loop()
         self.on_entry: Callable[[int, bytes], None]
 
-    def propose(self, entry: bytes, answer: Callable[[object], None]) -> None:
+    def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
         """Commit an entry in the next turn of the event loop."""
         self._loop.call_soon(self._commit, entry, answer)
 
@@ -111,7 +110,7 @@ class LocalLog:
             return None
         return [each for each in self._recent if start <= each[0] <= end]
 
-    def _commit(self, entry: bytes, answer: Callable[[object], None]) -> None:
+    def _commit(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
         self._index += 1
         self._recent.append((self._index, entry))
         self.on_entry(self._index, entry)
@@ -160,7 +159,7 @@ class Databases:
         """Carry out a request of `owner`. Raises InvalidRequest for an invalid name."""
         name = request.database
         check_name(name)
-        assert not isinstance(request, ListDatabases | ExportCopy)
+        assert not isinstance(request, ListDatabases | RecoveryRequest)
         if isinstance(request, DeleteDatabase):
             if self._groups.get(name) == request.group:
                 self._delete(name)
@@ -178,8 +177,6 @@ class Databases:
                 tell(Failed(request.id, GIVEN_UP))
         elif isinstance(request, CheckCopies):
             self._existing(name, ports).check(request, tell)
-        elif isinstance(request, InspectCopy):
-            tell(CopyInspected(request.id, "", self._groups.get(name, 0), has_majority=True))
         elif isinstance(request, PinState | SavePinned | UnpinState) or (
             isinstance(request, ReadStream) and self._pins and self._pins.has_stream(name, owner)
         ):
@@ -369,6 +366,10 @@ class LocalRouter(SqlRouter):
     async def line_to(self, address: str, make: Make) -> tuple[StreamLink, SqlAnswer]:
         """Return the answer of the databases, and a line to them for more."""
         return await self.open_line(address, make)
+
+    async def recover(self, database: str, *, force: bool) -> None:
+        """Do nothing: the only copy is always a majority."""
+        del database, force
 
     def new_thread(self) -> Background:
         """Return a thread for work on files."""

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.kv.commands import Refusal
-from quorate.kv.requests import Failed
+from quorate.kv.requests import Failed, RecoverGroup
 from quorate.sql.entry import Value
 from quorate.store.types import ReadConsistency
 
@@ -312,8 +312,20 @@ class UnpinState(msgspec.Struct, array_like=True, frozen=True, tag=313):
     pin: int
 
 
+class RecoverDatabase(RecoverGroup, frozen=True, tag=317):
+    """Asks any node to bring a database back from its best copy."""
+
+    @property
+    def database(self) -> str:
+        """Its name, as in the other requests."""
+        return self.name
+
+
 class InspectCopy(msgspec.Struct, array_like=True, frozen=True, tag=314):
-    """Asks a node how far its copy of a database is. The answer is `CopyInspected`."""
+    """Asks a node how far its copy of a database is. The answer is `CopyInspected`.
+
+    Only clients of earlier releases send this and `ExportCopy`.
+    """
 
     id: int
     database: str
@@ -347,7 +359,7 @@ DatabaseRequest: TypeAlias = (
 """The requests to one database."""
 LoadRequest: TypeAlias = ControlLoad | WriteUpload | FinishUpload
 PinRequest: TypeAlias = PinState | SavePinned | UnpinState
-RecoveryRequest: TypeAlias = InspectCopy | ExportCopy
+RecoveryRequest: TypeAlias = RecoverDatabase | InspectCopy | ExportCopy
 SqlRequest: TypeAlias = (
     DatabaseRequest
     | ListDatabases

@@ -6,6 +6,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.kv.requests import RecoverGroup
 from quorate.streams.commands import ClientCommand, Code, Written
 from quorate.streams.topics import Partition, SettingsChange, TopicRecord, TopicSettings
 
@@ -92,6 +93,10 @@ class Inspect(_Message, frozen=True, tag=506):
     partitions: tuple[tuple[Partition, int], ...]
 
 
+class RecoverShard(RecoverGroup, frozen=True, tag=507):
+    """Ask any node to bring a shard back from its best copy. Its `name` is its number."""
+
+
 class Fetched(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What one partition gives."""
 
@@ -152,5 +157,5 @@ class Inspected(_Message, frozen=True, tag=523):
 
 TopicRequest: TypeAlias = CreateTopic | AlterTopic | DeleteTopic
 ShardRequest: TypeAlias = Write | Fetch | Inspect
-StreamRequest: TypeAlias = DescribeTopics | TopicRequest | ShardRequest
+StreamRequest: TypeAlias = DescribeTopics | TopicRequest | ShardRequest | RecoverShard
 StreamAnswer: TypeAlias = TopicsDescribed | WriteDone | FetchDone | Inspected

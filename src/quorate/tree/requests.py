@@ -9,9 +9,12 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.kv.requests import RecoverGroup
 from quorate.tree.znodes import ANY_VERSION, Znode
 
 SERVICE: Final = "znodes"
+NAME: Final = "znodes"
+"""That of the only group."""
 VERSION: Final = 1
 PAGE_BYTES: Final = 1024 * 1024
 """A page of names or znodes takes no further one beyond this size."""
@@ -93,6 +96,10 @@ class PublishZnodes(_Message, frozen=True, tag=607):
     ACLs, which decide who may delete a child. The parent's sequence counter rises to theirs."""
 
 
+class RecoverTree(RecoverGroup, frozen=True, tag=608):
+    """Ask any node to bring the tree back from its best copy."""
+
+
 class ZnodeRead(_Message, frozen=True, tag=620):
     """The answer to `ReadZnode`. It has only the children that the user may read."""
 
@@ -122,5 +129,7 @@ class PinnedPage(_Message, frozen=True, tag=623):
 
 
 WriteRequest: TypeAlias = PutZnode | DeleteZnode | StageZnodes | PublishZnodes
-TreeRequest: TypeAlias = ReadZnode | PinZnodes | ReadPinned | UnpinZnodes | WriteRequest
+TreeRequest: TypeAlias = (
+    ReadZnode | PinZnodes | ReadPinned | UnpinZnodes | WriteRequest | RecoverTree
+)
 TreeAnswer: TypeAlias = ZnodeRead | ZnodesChanged | ZnodesPinned | PinnedPage

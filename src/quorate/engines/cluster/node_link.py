@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
@@ -80,6 +80,8 @@ class NodeLink:
         self._queued: dict[Attempt, None] = {}
         self._waiting: dict[int, Attempt] = {}
         self._last = 0
+        self.versions: Mapping[str, int] = {}
+        """Those of the node's services, as of the last connection."""
         self.is_silent = False
         """Whether the node was left for its silence, and has answered no new connection since."""
         self.on_members: Callable[[Sequence[str]], None] = lambda _: None
@@ -171,7 +173,7 @@ class NodeLink:
             self.is_silent = isinstance(error.__cause__, TimeoutError)
             self.on_down(self.address)
             raise
-        self.is_silent = False
+        self.is_silent, self.versions = False, welcome.services
         connection.on_large = self._take
         self._connection = connection
         self._silence = SilenceDetector(

@@ -30,7 +30,7 @@ from quorate.engines.cluster.routes import AnyNode, KnownNodes, LeaderOf, OneNod
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, TransportError, Unavailable
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import Challenge, Failed, Members, RingView, Status, Token
+from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
 from quorate.runtime.ports import Background, Ports, Randomness
 from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.dialer import Dialer
@@ -68,8 +68,8 @@ class NodePool:
     """Connections to the nodes of a cluster, one to each. Bulk data gets a pool of its own.
 
     `seeds()` returns addresses of nodes. `answers` is the union of the answers' types, other than
-    `Status`, `Members` and `RingView`. A call ends after `timeout` seconds, or at its `until`, a
-    time of the loop's clock.
+    those of `kv.requests`. A call ends after `timeout` seconds, or at its `until`, a time of the
+    loop's clock.
     """
 
     def __init__(
@@ -246,7 +246,7 @@ class NodePool:
         error = call.error = error_of(refusal)
         if refusal.code in RETRYABLE:
             call.route.failed(link.address, answer.leader)
-            call.in_doubt |= call.route.may_have_happened(refusal)
+            call.in_doubt |= call.route.may_have_happened(refusal, link.versions)
             self._fail_over(call, in_doubt=error.may_have_happened)
         elif (
             refusal.code is RefusalCode.UNAUTHENTICATED and self._login and call.logins < LOGINS_MAX
@@ -379,7 +379,7 @@ class _Call:
 
 @cache
 def _decoder(answers: Any) -> Callable[[bytes | bytearray | memoryview], Any]:
-    common = Failed | Challenge | Token | Members | RingView | Status
+    common = Failed | Challenge | Token | Members | RingView | Status | GroupRecovered
     return msgspec.msgpack.Decoder(answers | common).decode
 
 

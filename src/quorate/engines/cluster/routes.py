@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from quorate.kv.commands import Refusal, RefusalCode
@@ -121,8 +121,9 @@ class Route:
     def failed(self, address: str, leader: str) -> None:
         """Note that a node has not. It may have named the `leader`."""
 
-    def may_have_happened(self, refusal: Refusal) -> bool:
-        """Return True if a write may take effect despite this refusal."""
+    def may_have_happened(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
+        """Return True if a write may take effect, though a node of these `versions` refused it."""
+        del versions
         return refusal.code is RefusalCode.OUTCOME_UNKNOWN
 
     def is_outcome(self, refusal: Refusal) -> bool:

@@ -36,6 +36,11 @@ class Place(msgspec.Struct, array_like=True, frozen=True):
     former: tuple[int, ...] = ()
     """The founders that have left, while others stay. The log begins with these members too."""
 
+    @property
+    def preferred_leader(self) -> int:
+        """The node that should lead, or 0. Groups with consecutive numbers get different ones."""
+        return self.nodes[self.group % len(self.nodes)] if self.nodes else 0
+
 
 class Staged(msgspec.Struct, array_like=True, frozen=True):
     """A group that is getting its first files. See `staging.py`."""

@@ -23,7 +23,9 @@ from quorate.hosting.groups.messages import (
     CreateGroup,
     Dismissed,
     Joins,
+    RecoveryMessage,
     Voters,
+    WantsLead,
 )
 from quorate.hosting.groups.planner import Answer, Planner
 from quorate.hosting.groups.replica import GroupKind
@@ -62,6 +64,8 @@ class GroupSet(Generic[ReplicaT]):
         self.freshness = Freshness(self.refresh)
         self.on_change: Callable[[], None] = lambda: None
         """Called when the catalogue has changed, before copies are opened and deleted."""
+        self.on_recovery: Callable[[int, RecoveryMessage], None] = lambda *_: None
+        """Called with the sender of a message about a recovery, and the message."""
         self._host = host
         self._new_replica = new_replica
         directory = f"{host.directory}/{kind.name}"
@@ -99,6 +103,11 @@ class GroupSet(Generic[ReplicaT]):
     def has(self, group: int) -> bool:
         """Return whether a group is of this kind, and exists."""
         return group in self._by_group
+
+    def copy_of(self, name: str) -> HostedGroup[ReplicaT] | None:
+        """Return this node's copy of a group, in whatever state it is."""
+        place = self.places.get(name)
+        return None if place is None else self.hosted.get(place.group)
 
     def has_arrived(self, place: Place) -> bool:
         """Return whether this node leads a group, and its voters are the nodes of `place`."""
@@ -198,11 +207,17 @@ class GroupSet(Generic[ReplicaT]):
             self.planner.note_broken(message.group, sender, broken=isinstance(message, Broken))
         elif isinstance(message, Voters):
             self.planner.note_voters(message.group, message.nodes)
-        if copy is None:
-            return
+        elif isinstance(message, RecoveryMessage):
+            self.on_recovery(sender, message)
+        if copy is not None:
+            self._received_for(copy, sender, message)
+
+    def _received_for(self, copy: HostedGroup[ReplicaT], sender: int, message: AboutGroup) -> None:
         node = self._host.node_id
         if isinstance(message, Joins):
             copy.joins(sender)
+        elif isinstance(message, WantsLead):
+            copy.give_way(sender)
         elif isinstance(message, AskVoters):
             self._report_voters(sender, message, copy)
         elif isinstance(message, Dismissed):

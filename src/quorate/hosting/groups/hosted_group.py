@@ -44,6 +44,8 @@ QUIESCE_ELECTIONS: Final = 5
 """After so many election timeouts without work, a group stops sending heartbeats."""
 LEADERLESS_ELECTIONS: Final = 10
 """After so many election timeouts without a leader, a copy is reported as unusable."""
+BEHIND_MAX: Final = 16
+"""A node that lacks more entries is not given the lead, since writes wait until it has all."""
 WINDOW_BYTES: Final = 2 * 1024 * 1024
 """Groups that write much send no more ahead, since the store's messages wait behind theirs."""
 
@@ -124,6 +126,7 @@ class HostedGroup(Generic[ReplicaT]):
         self._first = place
         self._snapshots: ReplicaSnapshots
         self._journal: Journal
+        self._log: GroupLog
         self._recovered = events.log.recovered.pop(self.log_number, None)
         self._scope = TaskScope(lambda _, error: None if self._closed else host.fail(error))
         """The tasks of this copy. They must end before its files are deleted."""
@@ -163,6 +166,20 @@ class HostedGroup(Generic[ReplicaT]):
     def is_unseeded(self) -> bool:
         """Whether it is open, and lacks the files with which its group began."""
         return not self.trouble and self.group.applied_index < self.place.start
+
+    @property
+    def serves(self) -> bool:
+        """Whether it is open, and a member with its group's data."""
+        return not (self.trouble or self.is_joining or self.is_unseeded)
+
+    @property
+    def committed_voters(self) -> int:
+        """How many voters the group has, or 0 while these change."""
+        if self.trouble:
+            return 0
+        core = self.group.raft.core
+        is_settled = core.configuration_index <= core.commit and not core.configuration.joint
+        return len(core.configuration.voters) if is_settled else 0
 
     @property
     def is_abandoned(self) -> bool:
@@ -205,11 +222,8 @@ class HostedGroup(Generic[ReplicaT]):
     @property
     def voters(self) -> tuple[int, ...]:
         """The committed voters, if this node leads the group and no change is under way."""
-        if self.trouble or not self.group.raft.ready:
-            return ()
-        core = self.group.raft.core
-        committed = core.configuration_index <= core.commit and not core.configuration.joint
-        return core.configuration.voters if committed else ()
+        is_known = self.committed_voters and self.group.raft.ready
+        return self.group.raft.configuration.voters if is_known else ()
 
     def received(self, sender: int, message: Message) -> None:
         """Process a message of the group."""
@@ -249,6 +263,14 @@ class HostedGroup(Generic[ReplicaT]):
         if not self.trouble and self.group.raft.configuration.member(node) is None:
             self._joining.add(node)
             self._change_later()
+
+    def give_way(self, node: int) -> None:
+        """Let the preferred node lead, if the group has arrived and that node has kept up."""
+        if node != self.place.preferred_leader or self.voters != self.place.nodes:
+            return
+        if node in self._log.followers_within(BEHIND_MAX) and not self.replica.needs_lead:
+            self.wake()
+            self._log.give_way(node)
 
     def disk_full(self) -> None:
         """Let another node lead, because this one's disk is full."""
@@ -408,7 +430,8 @@ class HostedGroup(Generic[ReplicaT]):
         group.on_role = lambda _: self._role_changed()
         group.on_applied = self._applied
         group.on_fatal = self._broken
-        replica.start(GroupLog(group, host, journal, self._damaged), self._broken)
+        self._log = GroupLog(group, host, journal, self._damaged, self._events.kind.noun)
+        replica.start(self._log, self._broken)
         self.trouble = ""
         group.start()
         self._events.on_doubt(self)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+import enum
+from typing import Final, TypeAlias, get_args
 
 import msgspec
+
+from quorate.store.types import Put
 
 
 class CreateGroup(msgspec.Struct, array_like=True, frozen=True, tag=103):
@@ -56,6 +59,55 @@ class Joins(msgspec.Struct, array_like=True, frozen=True, tag=108):
     group: int
 
 
-AboutGroup: TypeAlias = Dismissed | AskVoters | Voters | Broken | Joins
+class WantsLead(msgspec.Struct, array_like=True, frozen=True, tag=80):
+    """Asks a group's leader to hand over to the sender, which is the preferred one."""
+
+    group: int
+
+
+class AskCopy(msgspec.Struct, array_like=True, frozen=True, tag=81):
+    """Asks how far a node's copy is. It may look for a majority for so many seconds."""
+
+    group: int
+    number: int
+    seconds: float
+
+
+class CopyState(msgspec.Struct, array_like=True, frozen=True, tag=82):
+    """The answer to `AskCopy`."""
+
+    group: int
+    number: int
+    is_usable: bool = False
+    has_majority: bool = False
+    is_intact: bool = False
+    term: int = 0
+    index: int = 0
+    """The last entry of its log."""
+
+
+class SuccessionStep(enum.IntEnum):
+    """See `staging.py`."""
+
+    STAGE = 0
+    RENEW = 1
+    PUBLISH = 2
+    DISCARD = 3
+
+
+class Succeed(msgspec.Struct, array_like=True, frozen=True, tag=83):
+    """Asks the store's leader for a step towards a group's successor, which the sender founds."""
+
+    group: int
+    step: SuccessionStep
+    token: int
+    puts: tuple[Put, ...] = ()
+    """What to write to the store before the successor is published."""
+
+
+RecoveryMessage: TypeAlias = AskCopy | CopyState | Succeed
+AboutGroup: TypeAlias = (
+    Dismissed | AskVoters | Voters | Broken | Joins | WantsLead | RecoveryMessage
+)
 GroupMessage: TypeAlias = CreateGroup | AboutGroup
-MESSAGES: Final = (CreateGroup, Dismissed, AskVoters, Voters, Broken, Joins)
+MESSAGES: Final = get_args(GroupMessage)

@@ -23,6 +23,7 @@ from quorate.hosting.groups.catalogue import (
 from quorate.hosting.groups.messages import CreateGroup
 from quorate.hosting.groups.replica import GroupKind
 from quorate.hosting.host import Host
+from quorate.hosting.proposals import refusal_for
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem, internal_envelope
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.host import ProposalFailed
@@ -96,9 +97,14 @@ class Planner:
         self._edits.append((edit, answer, creates))
         self.update()
 
-    def successor(self, old: Place | None) -> Place:
-        """Return the place of a new group that begins with files, and may replace `old`."""
+    def successor(self, old: Place | None, founder: int = 0) -> Place:
+        """Return the place of a new group that begins with files, and may replace `old`.
+
+        With a `founder`, it begins on that node alone.
+        """
         copies, start = (old.copies, old.start) if old else (0, 0)
+        if founder:
+            return Place(self._next_group(), (founder,), (founder,), copies, start + GENERATION)
         return self._plan().new(self._next_group(), copies, start + GENERATION)
 
     def _next_group(self) -> int:
@@ -238,9 +244,12 @@ class Planner:
         def done(outcome: object) -> None:
             self._proposing = False
             refusal = None
-            if isinstance(outcome, ProposalFailed) or self._register() != (version + 1, encoded):
-                logger.info("the %s were not changed yet: %s", self._kind.name, outcome)
+            if isinstance(outcome, ProposalFailed):
+                refusal = refusal_for(outcome)
+            elif self._register() != (version + 1, encoded):
                 refusal = Refusal(RefusalCode.UNAVAILABLE, "the change was not saved: try again")
+            if refusal is not None:
+                logger.info("the %s were not changed yet: %s", self._kind.name, refusal.message)
                 self.plan_soon(RETRY_SECONDS)
             for answer in answers:
                 answer(refusal)

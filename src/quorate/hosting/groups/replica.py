@@ -8,6 +8,8 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 
 from quorate.hosting.host import Host
+from quorate.hosting.proposals import refusal_for
+from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol.raft import EntryKind, Role
 from quorate.protocol.raft.step import TimerFired
 from quorate.runtime.host import Journal, RaftGroup
@@ -46,7 +48,12 @@ class GroupLog:
     """The log of a group on one node."""
 
     def __init__(
-        self, group: RaftGroup, host: Host, journal: Journal, report_damage: Callable[[], None]
+        self,
+        group: RaftGroup,
+        host: Host,
+        journal: Journal,
+        report_damage: Callable[[], None],
+        noun: str,
     ) -> None:
         self.group = group.number
         self.report_damage = report_damage
@@ -54,9 +61,30 @@ class GroupLog:
         self._group = group
         self._host = host
         self._journal = journal
-        self.propose = group.propose
+        self._gives_way_until = 0
+        self.not_leader = Refusal(RefusalCode.NOT_LEADER, f"this node does not lead the {noun}")
         self.read = group.read
         self.confirm = group.confirm
+
+    def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
+        """Append an entry. `answer` gets None once it is applied, or else `refusal_for`'s."""
+        self._group.propose(entry, lambda failure: answer(failure and refusal_for(failure)))
+
+    def give_way(self, node: int) -> None:
+        """Let a node lead although this one could go on."""
+        self._group.transfer(node)
+        self._gives_way_until = self._group.raft.core.transfer_deadline
+
+    @property
+    def is_giving_way(self) -> bool:
+        """Whether nothing should begin here now that the end of the lead would break."""
+        return self._group.now < self._gives_way_until
+
+    def last_entry(self) -> bytes:
+        """Return the last entry that a replica has proposed, or b"" if the log has none."""
+        log = self._group.raft.core.log
+        found = self.entries(max(log.first_index, log.last_index - NEW_ENTRIES), log.last_index)
+        return found[-1][1] if found else b""
 
     def wake(self) -> None:
         """End the quiescence, so that a follower notices if its leader is gone."""
@@ -199,6 +227,22 @@ class Replica(Protocol):
     @property
     def wants_replacement(self) -> bool:
         """Whether it is certain to be damaged. It serves and votes until its group removes it."""
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether a recovery should prefer any other copy."""
+
+    @property
+    def differs(self) -> bool:
+        """Whether it is known not to be like the others. It serves nobody, but its node votes."""
+
+    @property
+    def needs_lead(self) -> bool:
+        """Whether clients would lose something if this node ceased to lead now."""
+
+    @property
+    def last_write_ms(self) -> int:
+        """When the last write was made that it or its log has; 0 if this is unknown."""
 
     async def open(self, founders: bytes) -> None:
         """Open the files, or create them. Raises QuorateError and OSError.

@@ -43,18 +43,25 @@ class Staging:
         """By token, during how many checks its client was silent."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def stage(self, name: str, token: int, answer: Answer) -> None:
-        """Stage a group for a name, in the place of one with another token."""
+    def stage(self, name: str, token: int, answer: Answer, *, founder: int = 0) -> None:
+        """Stage a group for a name, in the place of one with another token.
+
+        With a `founder`, only that node needs the files.
+        """
 
         def edit(catalogue: Catalogue) -> Catalogue:
             if _find(catalogue, name, token):
                 return catalogue
-            place = self._planner.successor(catalogue.places.get(name))
+            place = self._planner.successor(catalogue.places.get(name), founder)
             return catalogue.with_staged(name, Staged(token, place))
 
         self._edit(
             edit, lambda now: None if _find(now, name, token) else GIVEN_UP, answer, creates=True
         )
+
+    def has(self, name: str, token: int) -> bool:
+        """Return whether a group is staged with this token. Any node can tell."""
+        return _find(self._planner.catalogue, name, token)
 
     def renew(self, token: int) -> None:
         """Note that the client of a staged group is alive."""

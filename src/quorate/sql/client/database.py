@@ -30,13 +30,13 @@ from quorate.sql.client.loading import (
     scratch_file,
     staged_load,
 )
-from quorate.sql.client.recovery import DatabaseRecovery, recover_database
+from quorate.sql.client.recovery import DatabaseRecovery
 from quorate.sql.client.result import Result, Row
 from quorate.sql.client.router import ConnectionBrokenError, SqlRouter
 from quorate.sql.client.saving import save_file, trying_other_nodes
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.client.streams import read_parts
-from quorate.sql.names import check_name
+from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
     ROW_BYTES_MAX,
@@ -345,11 +345,14 @@ class Database:
         only the lost copies have are gone for good. Raises InvalidRequest if the database has a
         majority or does not exist, and Unavailable if no copy can be reached.
         """
-        await self._require_loads("recovering a database")
-        token = self._randomness.bits(62)
-        recovery = await recover_database(self._router, self.name, token, force=force)
+        check_name(self.name)
+        found = await self._router.recover(self.name, force=force)
+        if found is None:
+            if not await ask_about(self._router, self.name):
+                raise no_database(self.name)
+            raise InvalidRequest(f"the database {self.name} has a majority: it needs no recovery")
         self._session = None
-        return recovery
+        return DatabaseRecovery(self.name, found.source, found.last_write_ms, found.lost, force)
 
     async def _require_loads(self, what: str) -> None:
         check_name(self.name)

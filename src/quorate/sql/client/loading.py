@@ -104,12 +104,7 @@ class Load:
                 await self.take(Step.RENEW)
 
     async def upload(
-        self,
-        path: str,
-        thread: Background,
-        on_progress: Callable[[int, int], object],
-        *,
-        is_copy: bool = False,
+        self, path: str, thread: Background, on_progress: Callable[[int, int], object]
     ) -> None:
         """Send a file, and return when a majority has it on disk. `on_progress` gets bytes.
 
@@ -120,7 +115,7 @@ class Load:
             content = await thread.run(_read, path, offset)
             await self._on_all(partial(self._write, offset, content))
             on_progress(offset + len(content), size)
-        await self._on_all(partial(self._finish, size, is_copy=is_copy))
+        await self._on_all(partial(self._finish, size))
 
     async def publish(self, replaces: int) -> None:
         """Give the group its name, unless another group than `replaces` has that."""
@@ -159,10 +154,12 @@ class Load:
             node, lambda request: WriteUpload(request, self._database, self._group, offset, content)
         )
 
-    async def _finish(self, size: int, node: str, *, is_copy: bool) -> None:
+    async def _finish(self, size: int, node: str) -> None:
         def make(request: int) -> FinishUpload:
             seconds = self._router.timeout / 2
-            return FinishUpload(request, self._database, self._group, size, is_copy, seconds)
+            return FinishUpload(
+                request, self._database, self._group, size, is_copy=False, seconds=seconds
+            )
 
         while True:
             answer = await self._router.ask_node(node, make)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, Protocol, TypeAlias
 
+from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import LeaderOf, NodePool, OneNode, Retry
 from quorate.errors import (
     CLIENT_CLOSED,
@@ -18,10 +19,12 @@ from quorate.errors import (
 )
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.runtime.ports import Background
+from quorate.sql.client.legacy import is_doubtful
 from quorate.sql.requests import (
     BUSY,
     INTERRUPT,
     PRIVATE_GONE,
+    RecoverDatabase,
     RowsChanged,
     SqlAnswer,
     SqlRequest,
@@ -30,16 +33,6 @@ from quorate.sql.requests import (
 
 POLL_SECONDS: Final = 0.05
 """How often all nodes are asked while none answers."""
-REFUSED_UNSEEN: Final = frozenset(
-    (
-        "another node has this database",
-        "the database has no leader now",
-        "this node does not lead the database",
-        "this node's disk is full",
-    )
-)
-"""The messages of NOT_LEADER before a statement has run. Nodes use the same code for an entry that
-they proposed and may yet be committed, so any other message leaves the outcome unknown."""
 OUTCOMES: Final = frozenset(
     (RefusalCode.STATEMENT_FAILED, RefusalCode.LIMIT_EXCEEDED, RefusalCode.INVALID_REQUEST)
 )
@@ -86,8 +79,8 @@ class SqlRouter(Protocol):
         """Return the answer of the node that leads the database, by the loop's time `until`.
 
         Raises its refusal, Unavailable if nothing was done, and OutcomeUnknown if a write was sent
-        and not answered. With `Retry.NEVER`, a lost connection raises ConnectionBrokenError. A
-        `patient` request waits as long as a living node works on it.
+        and not answered. With `Retry.NEVER`, a lost connection or leader raises
+        ConnectionBrokenError. A `patient` request waits as long as a living node works on it.
         """
 
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
@@ -113,6 +106,9 @@ class SqlRouter(Protocol):
     async def line_to(self, address: str, make: Make) -> tuple[StreamLink, SqlAnswer]:
         """Ask one node like `open_line`. Raises its refusal, and Unavailable."""
 
+    async def recover(self, database: str, *, force: bool) -> GroupRecovery | None:
+        """Bring a database back from its best copy. Returns and raises as `recover_group`."""
+
     def new_thread(self) -> Background:
         """Return a thread for work on files. Close it afterwards."""
 
@@ -131,11 +127,9 @@ class LeaderOfDatabase(LeaderOf):
 
     __slots__ = ()
 
-    def may_have_happened(self, refusal: Refusal) -> bool:
+    def may_have_happened(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
         """Return True if a write may be committed despite this refusal."""
-        if refusal.code is RefusalCode.NOT_LEADER:
-            return refusal.message not in REFUSED_UNSEEN
-        return super().may_have_happened(refusal)
+        return super().may_have_happened(refusal, versions) or is_doubtful(refusal, versions)
 
     def is_outcome(self, refusal: Refusal) -> bool:
         """Return True if this refusal proves that no earlier attempt was committed."""
@@ -167,7 +161,9 @@ class ClusterRouter(SqlRouter):
             route = self._routes[database]
             answer = await self._pool.call(route, make, retry=retry, until=until, patient=patient)
         except OutcomeUnknown as error:
-            if isinstance(error.__cause__, TransportError):
+            if retry is Retry.NEVER and isinstance(
+                error.__cause__, TransportError | OutcomeUnknown
+            ):
                 raise ConnectionBrokenError(str(error)) from error
             raise
         except InvalidRequest as error:
@@ -222,6 +218,13 @@ class ClusterRouter(SqlRouter):
         except BaseException:
             await pool.close()
             raise
+
+    async def recover(self, database: str, *, force: bool) -> GroupRecovery | None:
+        """Ask the node with the best copy."""
+        remedy = f"load a backup with quorate sql {database} --load FILE --replace"
+        return await recover_group(
+            self._pool, RecoverDatabase, database, title=database, remedy=remedy, force=force
+        )
 
     def new_thread(self) -> Background:
         """Return a thread for work on files."""

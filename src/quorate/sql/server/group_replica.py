@@ -27,7 +27,7 @@ from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.replica import Base, GroupLog, Result
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
-from quorate.sql.entry import Check
+from quorate.sql.entry import Check, decode_entry
 from quorate.sql.requests import CHECKS, VOTES
 from quorate.sql.server import comparison
 from quorate.sql.server.checked_copy import CopyDamaged
@@ -196,8 +196,15 @@ class DatabaseReplica:
         return self._file.path
 
     @property
-    def time_ms(self) -> int:
-        """The time of the last write in the file."""
+    def needs_lead(self) -> bool:
+        """Whether clients would lose something if this node ceased to lead now."""
+        return bool(self.service and self.service.needs_lead)
+
+    @property
+    def last_write_ms(self) -> int:
+        """The time of the last write in the file, or in the log if the file can follow that."""
+        if not self.differs and (entries := self.unapplied()):
+            return decode_entry(entries[-1][1]).time_ms
         return self._file.state.written[1] or self._file.state.time_ms
 
     def unapplied(self) -> Sequence[tuple[int, bytes]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from shutil import rmtree
 from typing import ClassVar, Final, TypeAlias
@@ -14,11 +14,13 @@ import msgspec
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.hosted_group import HostedGroup
-from quorate.hosting.groups.replica import GroupKind
+from quorate.hosting.groups.recovery.online import Seeded
+from quorate.hosting.groups.replica import Base, GroupKind
+from quorate.hosting.groups.routing import NO_LEADER
+from quorate.hosting.groups.service import GroupService
 from quorate.hosting.host import Host
-from quorate.hosting.recovery import ServiceRecovery, Survivors
-from quorate.hosting.service import Caller, Service
-from quorate.hosting.status import ReplicaSet, ServiceStatus
+from quorate.hosting.service import Caller
+from quorate.hosting.status import ServiceStatus
 from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
@@ -44,6 +46,7 @@ from quorate.sql.requests import (
     OpenStream,
     PinState,
     ReadStream,
+    RecoverDatabase,
     RunInTransaction,
     RunStatements,
     SavePinned,
@@ -56,21 +59,21 @@ from quorate.sql.requests import (
 )
 from quorate.sql.server.allowed_functions import ALLOWED
 from quorate.sql.server.branch_rights import BranchRights
-from quorate.sql.server.copy_export import export_copy, inspect_copy
 from quorate.sql.server.group_replica import DatabaseReplica
 from quorate.sql.server.growth import may_grow
 from quorate.sql.server.kept_copies import kept_files, kept_path
+from quorate.sql.server.legacy import export_copy, inspect_copy, revive_abandoned
 from quorate.sql.server.loads import Loads
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.missing import MissingDatabases
 from quorate.sql.server.pins import Pins
-from quorate.sql.server.recovery import recover_databases
+from quorate.sql.server.recovery import DatabaseFiles, write_seed
 from quorate.sql.server.rights import check_request, may_read, may_write
 from quorate.sql.server.service import refuse_write
+from quorate.sql.server.uploads import SEED
 from quorate.sql.server.write_queue import SERVICE
 from quorate.store.types import ReadConsistency
 
-KIND: Final = GroupKind("databases", 0, "database")
 Routed: TypeAlias = DatabaseRequest | PinState | CheckCopies
 """The requests that go to a node with a copy."""
 SHOWN_MAX: Final = 100
@@ -87,13 +90,14 @@ FIGURES: Final = {
 CREATION_POLL_SECONDS: Final = 0.002
 CREATION_POLLS: Final = 100
 STALE: Final = ReadConsistency.STALE
-NO_LEADER: Final = Refusal(RefusalCode.UNAVAILABLE, "the cluster has no leader now")
 
 
-class Databases(Service):
+class Databases(GroupService[DatabaseReplica]):
     """The databases of one node."""
 
     name = SERVICE
+    kind = GroupKind(SERVICE, 0, "database")
+    files = DatabaseFiles
     unit = "databases"
     version = VOTES
     requests: ClassVar[Mapping[type, str]] = {
@@ -103,9 +107,16 @@ class Databases(Service):
         ReadStream: "sql_stream",
         **dict.fromkeys((AskChangedRows, ListDatabases, DeleteDatabase, SetDatabaseCopies), ""),
         **dict.fromkeys((ControlLoad, WriteUpload, FinishUpload, InspectCopy, ExportCopy), ""),
-        **dict.fromkeys((PinState, SavePinned, UnpinState, CheckCopies), ""),
+        **dict.fromkeys((PinState, SavePinned, UnpinState, CheckCopies, RecoverDatabase), ""),
     }
-    waiting_reads = (OpenStream, ReadStream, AskChangedRows, SavePinned, ExportCopy)
+    waiting_reads = (
+        OpenStream,
+        ReadStream,
+        AskChangedRows,
+        SavePinned,
+        ExportCopy,
+        RecoverDatabase,
+    )
     messages = (Vote,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
@@ -116,16 +127,31 @@ class Databases(Service):
         """By group: at which entry this node's copy has differed last, and how."""
         self._damaged: dict[int, str] = {}
         """The groups whose damage is reported, with the names of their databases."""
-        self.all = groups.define(KIND, partial(DatabaseReplica, reports=self))
         new_thread = partial(host.ports.background, "quorate-sql-query")
         self._missing = MissingDatabases(new_thread)
         self._loads = Loads(host, self.all)
         self.all.on_change = self._catalogue_changed
-        sending = partial(host.ports.local.directory, f"{host.directory}/{KIND.name}/sending")
+        sending = partial(host.ports.local.directory, f"{host.directory}/{SERVICE}/sending")
         rmtree(sending(), ignore_errors=True)  # copies that the last process was sending
         self._pins = Pins(sending, new_thread)
         self.blocked: dict[str, str] = {}
         """Why the writes to a database wait for long, by its name. The node fills it."""
+
+    def new_replica(self, host: Host, directory: str) -> DatabaseReplica:
+        """Return a copy that reports its faults here."""
+        return DatabaseReplica(host, directory, reports=self)
+
+    def start(self) -> None:
+        """Begin the background work."""
+        super().start()
+        self.host.scope.spawn(revive_abandoned(self.all, self.recovery), "revival")
+
+    async def seed(self, replica: DatabaseReplica, directory: str, base: Base) -> Seeded:
+        """Write a checked copy of the file, which keeps its prepared transaction."""
+        host = self.host
+        target = f"{host.ports.local.directory(directory)}/{SEED}"
+        await host.bulk.run(write_seed, replica.path, replica.unapplied(), host, target, base.index)
+        return Seeded()
 
     def authorize(self, request: SqlRequest, rights: Rights) -> None:
         """Check the right to read. Only a statement shows whether it writes."""
@@ -148,10 +174,12 @@ class Databases(Service):
             self._loads.upload(request, caller)
         elif isinstance(request, CheckCopies) and request.index:
             self._report_check(request, caller)
+        elif isinstance(request, RecoverDatabase):
+            self.recovery.serve(request, caller)
         elif isinstance(request, InspectCopy):
-            inspect_copy(request, self._copy_of(request.database), self.host, caller)
+            inspect_copy(request, self.all.copy_of(request.database), self.host, caller)
         elif isinstance(request, ExportCopy):
-            export_copy(request, self._copy_of(request.database), self.host, self._pins, caller)
+            export_copy(request, self.all.copy_of(request.database), self.host, self._pins, caller)
         elif isinstance(request, SavePinned | UnpinState) or (
             isinstance(request, ReadStream)
             and self._pins.has_stream(request.database, caller.client)
@@ -161,29 +189,21 @@ class Databases(Service):
             self._serve_database(request, caller)
 
     def _serve_database(self, request: Routed, caller: Caller) -> None:
-        def route(is_current: bool) -> None:  # noqa: FBT001  a callback
-            if is_current:
-                self._route(request, caller)
-            else:
-                caller.reply(Failed(request.id, NO_LEADER))
-
-        name = request.database
         if isinstance(request, OpenStream):
             self._pins.end_stream(caller.client)
         elif isinstance(request, PinState):
             self._pins.expect(caller.client)
         if isinstance(request, ReadStream) and self._missing.has_stream(caller.client):
-            self._serve_missing(request, caller)
-        elif name not in self.all.places or name in self.all.staged:
-            # Another node may know the database already, or the one that has replaced it.
-            self.all.refresh(route)
-        elif getattr(request, "consistency", None) is STALE or self.all.freshness.is_fresh():
-            self._route(request, caller)
-        else:
+            self.serve_missing(request.database, request, caller)
+            return
+        self.route(
+            request.database,
+            request,
+            caller,
+            may_be_stale=getattr(request, "consistency", None) is STALE,
             # No other node could go on with a transaction or a stream.
-            stays = isinstance(request, ReadStream) or not getattr(request, "begins", True)
-            refuse = None if stays else partial(caller.reply, Failed(request.id, NO_LEADER))
-            self.all.freshness.wait(partial(self._route, request, caller), refuse)
+            is_bound=isinstance(request, ReadStream) or not getattr(request, "begins", True),
+        )
 
     def adds_data(self, request: SqlRequest) -> bool:
         """Return whether a request may make a database larger."""
@@ -195,18 +215,9 @@ class Databases(Service):
         """Return the state of this node's copies."""
         self._forget_given_up_copies()
         names = {place.group: name for name, place in self.all.places.items()}
-        directory = self.host.ports.local.directory(f"{self.host.directory}/{KIND.name}")
+        directory = self.host.ports.local.directory(f"{self.host.directory}/{SERVICE}")
         kept = {path: names.get(group, "") for group, path in kept_files(directory)[:SHOWN_MAX]}
         return msgspec.structs.replace(self.all.status(), kept=kept, blocked=dict(self.blocked))
-
-    async def replica_sets(self, statuses: Mapping[int, ServiceStatus]) -> Iterable[ReplicaSet]:
-        """Return the nodes of each database."""
-        return self.all.replica_sets(statuses)
-
-    @classmethod
-    def recover(cls, survivors: Survivors) -> ServiceRecovery:
-        """Take the best copy of each database, with the entries of its log."""
-        return recover_databases(survivors, KIND)
 
     async def scrub(self) -> None:
         """Verify all pages of all copies."""
@@ -258,9 +269,9 @@ class Databases(Service):
         """Roll back the open transactions of a client, and end its stream."""
         self._missing.left(client)
         self._pins.left(client)
-        for copy in self.all.hosted.values():
-            if not copy.trouble and copy.replica.service is not None:
-                copy.replica.service.left(client)
+        for replica in self.open_replicas():
+            if replica.service is not None:
+                replica.service.left(client)
 
     def metrics(self, *, names: bool) -> Iterator[Metric]:
         """Return the metrics of the databases on this node; without `names`, only their sums."""
@@ -286,10 +297,6 @@ class Databases(Service):
                     if figure in found
                 ],
             )
-
-    def _copy_of(self, name: str) -> HostedGroup[DatabaseReplica] | None:
-        place = self.all.places.get(name)
-        return None if place is None else self.all.hosted.get(place.group)
 
     def note_difference(self, replica: DatabaseReplica) -> None:
         """Remember that a copy differs, for the check that has found it."""
@@ -326,7 +333,7 @@ class Databases(Service):
 
     def _report_check(self, request: CheckCopies, caller: Caller) -> None:
         """Report the result of this node's copy, even if that was replaced since."""
-        place, copy = self.all.places.get(request.database), self._copy_of(request.database)
+        place, copy = self.all.places.get(request.database), self.all.copy_of(request.database)
         index, text = self._differences.get(place.group if place else 0, (0, ""))
         is_open = copy is not None and not (copy.trouble or copy.is_joining)
         if index >= request.index or (copy and is_open and copy.replica.differs):
@@ -336,30 +343,9 @@ class Databases(Service):
         else:
             caller.reply(CopyChecked(request.id, CheckState.UNKNOWN))
 
-    def _route(self, request: Routed, caller: Caller) -> None:
-        place, copy = self.all.places.get(request.database), self._copy_of(request.database)
-        if copy is not None:
-            copy.replica.requests += 1
-        if copy is not None and copy.trouble:
-            caller.reply(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, copy.trouble)))
-        elif copy is not None and not copy.is_joining and not copy.is_unseeded:
-            self._serve_here(request, copy.replica, caller)
-        elif place is not None and not any(map(self.host.address_of, place.nodes)):
-            message = f"the database {request.database!r} is lost: restore it, or drop it"
-            caller.reply(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, message)))
-        elif place is not None:
-            others = [node for node in place.nodes if node != self.host.node_id]
-            if copy is not None and copy.leader in others:
-                others.insert(0, copy.leader)  # the next one may be waiting for its copy too
-            alive = next(filter(self.host.peers.is_alive, others), 0)
-            refusal = Refusal(RefusalCode.NOT_LEADER, "another node has this database")
-            caller.reply(Failed(request.id, refusal, self.host.address_of(alive)))
-        elif isinstance(request, PinState | CheckCopies):
-            caller.reply(Failed(request.id, refusal_of(no_database(request.database))))
-        else:
-            self._serve_missing(request, caller)
-
-    def _serve_here(self, request: Routed, replica: DatabaseReplica, caller: Caller) -> None:
+    def serve_here(self, request: Routed, replica: DatabaseReplica, caller: Caller) -> None:
+        """Wake a copy, and let it carry out a request."""
+        replica.requests += 1
         service = replica.wake()
         if service is None:
             caller.reply(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, replica.wake_error)))
@@ -372,7 +358,12 @@ class Databases(Service):
             writes = may_write(request.database, caller.rights)
             service.serve(request, caller.reply, caller.client, may_write=writes)
 
-    def _serve_missing(self, request: DatabaseRequest, caller: Caller) -> None:
+    def serve_missing(self, name: str, request: Routed, caller: Caller) -> None:
+        """Answer as for an empty database. A write creates it."""
+        if isinstance(request, PinState | CheckCopies):
+            caller.reply(Failed(request.id, refusal_of(no_database(name))))
+            return
+
         def create() -> None:
             if not may_write(request.database, caller.rights):
                 refuse_write(request, caller.reply)
@@ -389,7 +380,7 @@ class Databases(Service):
 
     def _refuse_when_created(self, request: DatabaseRequest, caller: Caller, polls: int) -> None:
         """Send a client to the leader of a new database. Its own pauses would be longer."""
-        copy = self._copy_of(request.database)
+        copy = self.all.copy_of(request.database)
         leader = copy.leader if copy else 0
         if polls and not leader and (copy or request.database not in self.all.places):
             again = partial(self._refuse_when_created, request, caller, polls - 1)

@@ -229,6 +229,11 @@ class DatabaseService:
         return is_sound and self.applied >= self._last and all(each.is_idle for each in parts)
 
     @property
+    def needs_lead(self) -> bool:
+        """Whether a transaction, temporary tables or a comparison would end with the lead."""
+        return self._writes.has_transactions or not self._privates.is_idle or self.is_checking
+
+    @property
     def is_checking(self) -> bool:
         """Whether it is at work on a comparison of the copies."""
         return self._comparison.is_running
@@ -518,7 +523,7 @@ class DatabaseService:
     ) -> PrivateConnection | None:
         """Return the private connection of a request, or refuse that."""
         assert request.private is not None
-        if not self._log.leads:
+        if not self._log.leads or self._log.is_giving_way:
             self._writes.send_to_leader(request.id, tell)
             return None
         try:

@@ -21,7 +21,7 @@ from quorate.sql.plain_file import check_file
 from quorate.sql.requests import FinishUpload, Uploaded, WriteUpload
 from quorate.sql.server.checksums import add_checksums
 from quorate.sql.server.connection import refusal_of_sql
-from quorate.sql.server.replica import Replica, explained, remove
+from quorate.sql.server.replica import Replica, Sync, explained, remove
 from quorate.sql.server.rules import STATE_TABLE
 from quorate.sql.server.spool import UNFINISHED
 from quorate.sql.server.streams import drop_state
@@ -113,12 +113,17 @@ class Upload:
         with closing(Replica(path, self._sync, self._cluster)) as replica:
             replica.begin_at(self._start)
         self._check_size(not self._closed.is_set())
-        self._sync(path)
-        Path(path).replace(self._path)
-        add_checksums(self._path, self._sync)
-        for directory in Path(self._path).parents[:2]:  # these may be new
-            self._sync(str(directory))
+        complete_seed(self._path, self._sync)
 
     def _check_size(self, is_right: bool) -> None:  # noqa: FBT001  a condition
         if not is_right:
             raise Unavailable("this node has missed a part of the file")
+
+
+def complete_seed(path: str, sync: Sync) -> None:
+    """Give the unfinished seed of `path` that name and its checksums, durably."""
+    sync(path + UNFINISHED)
+    Path(path + UNFINISHED).replace(path)
+    add_checksums(path, sync)
+    for directory in Path(path).parents[:2]:  # these may be new
+        sync(str(directory))

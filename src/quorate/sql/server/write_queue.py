@@ -20,7 +20,7 @@ import apsw
 from quorate.errors import DiskFull
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
-from quorate.runtime.host import ProposalFailed, ReadAnswer
+from quorate.runtime.host import ReadAnswer
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
 from quorate.runtime.ports import Background, Clock, Done
 from quorate.sql.entry import Check, Digest, Receipt
@@ -97,6 +97,10 @@ class Log(Protocol):
     def is_full(self) -> bool:
         """Whether the disk has no space for new entries."""
 
+    @property
+    def is_giving_way(self) -> bool:
+        """Whether nothing should begin here now that the end of the lead would break."""
+
     def hand_over(self) -> None:
         """Let another node lead, if there is one."""
 
@@ -104,8 +108,8 @@ class Log(Protocol):
     def leader_address(self) -> str:
         """The address of the leader, or ""."""
 
-    def propose(self, entry: bytes, answer: Callable[[object], None]) -> None:
-        """Append an entry. `answer` gets ProposalFailed, or something else once it is applied."""
+    def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
+        """Append an entry. `answer` gets None once it is applied, or why that has failed."""
 
     def read(self, answer: Callable[[ReadAnswer], None]) -> None:
         """Call `answer` when everything is applied that is committed now, or if this is unknown."""
@@ -254,7 +258,8 @@ class WriteQueue:
     ) -> None:
         """Run statements in the transaction of one client (`owner`)."""
         turn = self._turns.get((owner, request.transaction))
-        if (turn is None or request.end in DECISIONS) and not self._log.leads:
+        stays = self._log.leads and not self._log.is_giving_way
+        if (turn is None or request.end in DECISIONS) and not stays:
             self.send_to_leader(request.id, tell)
         elif request.end in DECISIONS:
             self._decisions.append((request, tell))
@@ -294,6 +299,11 @@ class WriteQueue:
     def is_idle(self) -> bool:
         """Whether nothing waits for the file, or has it."""
         return not (self._runs or self._queue or self._turns or self._decisions or self._notes)
+
+    @property
+    def has_transactions(self) -> bool:
+        """Whether a transaction over several requests is open, or waits."""
+        return bool(self._turns)
 
     def note(self, part: Check | Digest) -> None:
         """Append a step of a comparison to the log, unless this node ceases to lead before."""
@@ -456,13 +466,13 @@ class WriteQueue:
             self._free()
 
     def _decided(
-        self, asked: Sequence[_QueuedWrite], group: Group, leadership: int, outcome: object
+        self, asked: Sequence[_QueuedWrite], group: Group, leadership: int, refusal: Refusal | None
     ) -> None:
         """Answer a group whose entry was committed or lost."""
-        if isinstance(outcome, ProposalFailed):
+        if refusal is not None:
             self._held = b""
             # Clients send the writes again. If the entry is committed after all, it is remembered.
-            self._take_back(asked, Refusal(RefusalCode.NOT_LEADER, str(outcome)))
+            self._take_back(asked, refusal)
         elif group.goes_on and self._closed:
             self._take_back(asked, self._not_leader())
         elif group.goes_on:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from quorate.engines.cluster.group_recovery import GroupRecovery
+from quorate.errors import UnsupportedByEngine
 from quorate.streams.commands import ClientCommand, Written
 from quorate.streams.requests import FETCH_BYTES_MAX, Fetched, PartitionInfo, Read, TopicsDescribed
 from quorate.streams.topics import Partition, SettingsChange, TopicRecord, TopicSettings
@@ -38,6 +40,10 @@ class Broker(Protocol):
 
     async def delete(self, name: str) -> bool:
         """Delete a topic with the offsets of its groups. Return whether it existed."""
+
+    async def recover(self, shard: int, *, force: bool) -> GroupRecovery | None:  # noqa: ARG002  a default
+        """Bring a shard back from its best copy. None: it has not lost its majority."""
+        raise UnsupportedByEngine("only the topics of a Quorate cluster have copies to recover")
 
     async def write(
         self, shard: int, commands: Sequence[ClientCommand], *, retries: bool = True

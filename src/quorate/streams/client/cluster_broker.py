@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, Retry
 from quorate.runtime.ports import Clock, Randomness
 from quorate.streams.client.broker import Broker
@@ -23,6 +24,7 @@ from quorate.streams.requests import (
     Inspect,
     PartitionInfo,
     Read,
+    RecoverShard,
     StreamAnswer,
     TopicsDescribed,
     Write,
@@ -90,6 +92,13 @@ class ClusterBroker(Broker):
         )
         await self._tell_all(name)
         return bool(found)
+
+    async def recover(self, shard: int, *, force: bool) -> GroupRecovery | None:
+        """Ask the node with the best copy."""
+        remedy = "delete its topics, and restore them from a backup"
+        return await recover_group(
+            self._pool, RecoverShard, str(shard), title=f"shard {shard}", remedy=remedy, force=force
+        )
 
     async def _tell_all(self, name: str) -> None:
         """Let all nodes that can be reached learn of a change, which followers hear of late."""

@@ -176,6 +176,12 @@ class Sender:
         commands = [Append(lane.partition, self._encode(lane, batch)) for lane, batch in taken]
         outcomes = await self._broker.write(shard, commands)
         for (lane, batch), outcome in zip(taken, outcomes, strict=True):
+            if outcome.code is Code.OUT_OF_SEQUENCE and lane.sequence:
+                # A recovery has lost earlier batches. A new epoch begins without them.
+                self._fence(lane)
+                lane.batches.appendleft(batch)
+                self._due[shard][lane] = None
+                continue
             if outcome.code is not Code.OK:
                 self._fence(lane)
                 self._fail(batch, error_of(lane.partition, outcome.code, outcome.message))

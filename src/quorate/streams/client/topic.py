@@ -12,7 +12,8 @@ from typing import Any, Final, Generic, Literal, TypeAlias
 import msgspec
 
 from quorate.codecs.kafka import compression as compressions
-from quorate.errors import InvalidRequest, LimitExceeded
+from quorate.engines.cluster.group_recovery import GroupRecovery
+from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.store.arguments import checked
 from quorate.store.types import Put
@@ -282,6 +283,28 @@ class Topic(Generic[Value]):
         self._context.topics.pop(self.name, None)
         self._context.senders.pop(self.name, None)  # in Kafka, a new topic has the same id
         return await self._broker.delete(self.name)
+
+    async def recover(self, *, force: bool = False) -> list[GroupRecovery]:
+        """Bring back each shard of the topic that has lost most of its copies, from its best one.
+
+        Without `force` it changes nothing, and only returns which copies it would take. Messages
+        that only the lost copies have are gone for good, also those of other topics in these
+        shards. Raises InvalidRequest if no shard has lost its majority, and Unavailable if one has
+        no copy that can be reached: the others are recovered first.
+        """
+        found, failures = [], []
+        for shard in sorted(set((await self._existing()).shards)):
+            try:
+                found.append(await self._broker.recover(shard, force=force))
+            except Unavailable as error:
+                failures.append(error)
+        if failures:
+            raise failures[0]
+        if not any(found):
+            raise InvalidRequest(
+                f"no shard of the topic {self.name!r} has lost its majority: it needs no recovery"
+            )
+        return list(filter(None, found))
 
     async def _existing(self) -> TopicRecord:
         topic = await self.destination.find()

@@ -181,8 +181,9 @@ class Catalog:
         # Another leader may have changed topics and shards meanwhile.
         is_unchanged = self._host.store.raft.core.term == term and self.topic(new.name) == old
         put = Put(TOPICS + new.name.encode(), encode_topic(new))
-        if not is_unchanged or not await self._host.commit([put]):
+        if not is_unchanged:
             raise Unavailable("the change of the topic was not saved: try again")
+        await self._host.require_commit([put])
         if self.topic(new.name) != new:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
         taken.update(added)
@@ -224,8 +225,7 @@ class Catalog:
     async def _delete(self, topic: TopicRecord) -> None:
         shards = sorted(set(topic.shards))
         marks = [Put(DELETED + b"%d/%d" % (shard, topic.id), b"") for shard in shards]
-        if not await self._host.commit([Delete(TOPICS + topic.name.encode()), *marks]):
-            raise Unavailable("the deletion of the topic was not saved: try again")
+        await self._host.require_commit([Delete(TOPICS + topic.name.encode()), *marks])
         if self.topic(topic.name) is not None:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
         # Offsets that stay after a crash have the old topic's id, so nobody uses them.

@@ -13,14 +13,14 @@ import msgspec
 from quorate.errors import QuorateError
 from quorate.hosting.groups.copies import group_in
 from quorate.hosting.groups.groups import Groups
-from quorate.hosting.groups.hosted_group import HostedGroup
-from quorate.hosting.groups.replica import GroupKind
+from quorate.hosting.groups.recovery.online import Seeded
+from quorate.hosting.groups.replica import Base, GroupKind
+from quorate.hosting.groups.routing import NO_LEADER
+from quorate.hosting.groups.service import GroupService
 from quorate.hosting.host import Host
-from quorate.hosting.recovery import ServiceRecovery, Survivors
-from quorate.hosting.service import Caller, Service
+from quorate.hosting.service import Caller
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
-from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.protocol.raft.messages import AppendRequest
@@ -38,6 +38,7 @@ from quorate.streams.requests import (
     DescribeTopics,
     Fetch,
     Inspect,
+    RecoverShard,
     ShardRequest,
     StreamRequest,
     TopicRequest,
@@ -56,46 +57,45 @@ from quorate.streams.server.messages import (
     TopicDropped,
     Trimmed,
 )
-from quorate.streams.server.recovery import recover_shards
+from quorate.streams.server.recovery import ShardFiles, lowered_offsets, write_seed
 from quorate.streams.server.replica import ShardReplica
-from quorate.streams.server.rights import check_request, may_use
+from quorate.streams.server.rights import check_recovery, check_request, may_use
 from quorate.streams.server.space import Space
 
-KIND: Final = GroupKind(SERVICE, 1, "shard", has_own_log=True)
-NO_LEADER: Final = Refusal(RefusalCode.UNAVAILABLE, "the cluster has no leader now")
 FULL: Final = "its disk is too full for messages"
 NAMED_MAX: Final = 5
 
 
-class Streams(Service):
+class Streams(GroupService[ShardReplica]):
     """The shards of one node. The health names each shard by its number."""
 
     name = SERVICE
+    kind = GroupKind(SERVICE, 1, "shard", has_own_log=True)
+    files = ShardFiles
     unit = "partitions"
     version = VERSION
     requests: ClassVar[Mapping[type, str]] = {
         Write: "produce",
         **dict.fromkeys((Fetch, Inspect, DescribeTopics, CreateTopic, AlterTopic, DeleteTopic), ""),
+        RecoverShard: "",
     }
-    waiting_reads = (Fetch,)
+    waiting_reads = (Fetch, RecoverShard)
     messages = (AskRange, RangeSent, TopicDropped, SpaceLeft, Trimmed)
     bulk_messages = (RangeSent,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
-        self.all = groups.define(KIND, self._new_replica)
         self.all.on_change = self._begin_to_watch
         self.catalog = Catalog(host, self.all)
         self._space = Space(host, self._unwritten)
         self._running: dict[ShardReplica, tuple[ShardLeader, Maintenance]] = {}
-        self._held: dict[object, list[tuple[ShardRequest, Caller]]] = {}
-        """By client, the requests that wait for the store. They keep their order."""
         self._is_watching = False
         self._scrubbed_ms = 0
         self._opened: dict[str, None] = {}
         """The shards that have or had a copy here. Its damage ends with a copy."""
 
-    def _new_replica(self, host: Host, directory: str) -> ShardReplica:
+    def new_replica(self, host: Host, directory: str) -> ShardReplica:
+        """Return a copy of a shard, which heals the damage of an earlier one."""
         group = group_in(directory)
         name = next(name for name, place in self.all.places.items() if place.group == group)
         host.damage.healed_all(SERVICE, name)
@@ -129,27 +129,27 @@ class Streams(Service):
     async def _collect_shards(self) -> None:
         while True:
             await asyncio.sleep(TICK_SECONDS)
-            for name in [each for each in self._opened if self._copy_of(each) is None]:
+            for name in [each for each in self._opened if self.all.copy_of(each) is None]:
                 del self._opened[name]
                 self.host.damage.healed_all(SERVICE, name)
             await self.catalog.collect_shards()
 
     async def scrub(self) -> None:
         """Read the files of all copies."""
-        for replica in list(self._open_copies()):
+        for replica in self.open_replicas():
             if not replica.is_closed:
                 await ended(replica.scope.spawn(self._running[replica][1].scrub(), "shard-scrub"))
         self._scrubbed_ms = self.host.ports.clock.wall() // 1_000_000
 
-    def _open_copies(self) -> Iterator[ShardReplica]:
-        return (copy.replica for copy in self.all.hosted.values() if not copy.trouble)
-
     def _unwritten(self) -> int:
-        return sum(each.storage.shard.tail_bytes for each in self._open_copies())
+        return sum(each.storage.shard.tail_bytes for each in self.open_replicas())
 
     def authorize(self, request: StreamRequest, rights: Rights) -> None:
         """Check the rights to all topics that a request names."""
-        check_request(request, rights)
+        if isinstance(request, RecoverShard):
+            check_recovery(self._topics_in(request.name), rights)
+        else:
+            check_request(request, rights)
 
     def may_see(self, name: str, rights: Rights) -> bool:
         """Return whether a user may use all topics of a shard, since its faults name them."""
@@ -163,13 +163,12 @@ class Streams(Service):
         """Carry out a client's request here, or say where it has to go."""
         if isinstance(request, DescribeTopics):
             self.all.refresh(partial(self._describe, request, caller))
-        elif not isinstance(request, Write | Fetch | Inspect):
-            self.host.scope.spawn(self._change(request, caller), "change-topic")
-        elif self.all.freshness.is_fresh():
-            self._check(request, caller)
+        elif isinstance(request, Write | Fetch | Inspect):
+            self.route(str(request.shard), request, caller)
+        elif isinstance(request, RecoverShard):
+            self.recovery.serve(request, caller)
         else:
-            refuse = partial(caller.reply, Failed(request.id, NO_LEADER))
-            self.all.freshness.wait(partial(self._check, request, caller), refuse)
+            self.host.scope.spawn(self._change(request, caller), "change-topic")
 
     def _describe(self, request: DescribeTopics, caller: Caller, is_current: bool) -> None:  # noqa: FBT001  a callback
         if not is_current:
@@ -190,32 +189,8 @@ class Streams(Service):
         else:
             caller.reply(TopicsDescribed(request.id, (topic,) if topic else ()))
 
-    def _check(self, request: ShardRequest, caller: Caller) -> None:
-        """Route a request, after asking the store if this node lacks something that it names."""
-        if caller.client in self._held:
-            self._held[caller.client].append((request, caller))
-        elif self._knows(request):
-            self._route(request, caller)
-        else:
-            self._held[caller.client] = [(request, caller)]
-            self.all.refresh(partial(self._release, caller.client, 1))
-
-    def _release(self, client: object, count: int, is_current: bool) -> None:  # noqa: FBT001  a callback
-        """Route the `count` requests that came before the store was asked, and check the rest."""
-        held = self._held.pop(client)
-        for at, (request, caller) in enumerate(held):
-            if not is_current:
-                caller.reply(Failed(request.id, NO_LEADER))
-            elif at < count or self._knows(request):
-                self._route(request, caller)
-            else:
-                self._held[client] = held[at:]
-                self.all.refresh(partial(self._release, client, len(held) - at))
-                return
-
-    def _knows(self, request: ShardRequest) -> bool:
-        if str(request.shard) not in self.all.places:
-            return False
+    def knows(self, request: ShardRequest) -> bool:
+        """Return whether this node's store has the topics and the keys that a request names."""
         if isinstance(request, Write):
             keys = self.host.machine.history.live
             for command in request.commands:
@@ -223,26 +198,30 @@ class Streams(Service):
                     return False
         return all(topic_in(self.catalog, request.shard, each) for each in partitions_of(request))
 
-    def _copy_of(self, name: str) -> HostedGroup[ShardReplica] | None:
-        place = self.all.places.get(name)
-        return None if place is None else self.all.hosted.get(place.group)
+    def serve_here(self, request: ShardRequest, replica: ShardReplica, caller: Caller) -> None:
+        """Carry out a request, if this node leads the shard."""
+        self._running[replica][0].serve(request, caller.reply)
 
-    def _route(self, request: ShardRequest, caller: Caller) -> None:
-        host, name = self.host, str(request.shard)
-        place, copy = self.all.places.get(name), self._copy_of(name)
-        if copy is not None and not copy.trouble and not copy.is_joining:
-            self._running[copy.replica][0].serve(request, caller.reply)
-        elif place is not None and any(map(host.address_of, place.nodes)):
-            others = (node for node in place.nodes if node != host.node_id)
-            alive = next(filter(host.peers.is_alive, others), 0)
-            reason = copy.trouble if copy and copy.trouble else "another node has this shard"
-            refusal = Refusal(RefusalCode.NOT_LEADER, reason)
-            caller.reply(Failed(request.id, refusal, host.address_of(alive)))
-        elif self._topics_in(name):
-            message = f"shard {name} is lost: delete its topics, or restore them from a backup"
-            caller.reply(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, message)))
+    def serve_lost(self, name: str, request: ShardRequest, caller: Caller) -> None:
+        """Refuse a request. Once the shard's topics are deleted, its partitions are unknown."""
+        if self._topics_in(name):
+            super().serve_lost(name, request, caller)
         else:
             caller.reply(all_unknown(request))
+
+    def serve_missing(self, name: str, request: ShardRequest, caller: Caller) -> None:
+        """Answer as for a lost shard: a restored store may have topics without their shards."""
+        self.serve_lost(name, request, caller)
+
+    async def seed(self, replica: ShardReplica, directory: str, base: Base) -> Seeded:
+        """Copy all segments, and move back the groups that have consumed lost messages."""
+        host, deleted = self.host, self.catalog.deleted(int(replica.name))
+        async with replica.backfill.turn, replica.storage.lock:  # its files stay as they are
+            entries = replica.log.entries_after(0)
+            shard, gaps = await host.bulk.run(
+                write_seed, host.ports.files, replica.directory, entries, deleted, directory, base
+            )
+        return Seeded(gaps, list(lowered_offsets(host.machine.history, {int(replica.name): shard})))
 
     def received(self, sender: int, message: StreamMessage) -> None:
         """Handle a message of another node."""
@@ -268,7 +247,7 @@ class Streams(Service):
         """Return the state of this node's copies."""
         status, blocked, unusable = self.all.status(), {}, {}
         if self._space.is_full(self.host.node_id):
-            for replica in self._open_copies():
+            for replica in self.open_replicas():
                 if reason := self._space.why_full(replica.log.voters):
                     blocked[replica.name] = reason
                 else:
@@ -293,14 +272,6 @@ class Streams(Service):
         lost = sorted(counts.keys() - self.all.places.keys())
         return [*sets, *(ReplicaSet(name, (), 1, 1, 0, 0, counts[name]) for name in lost)]
 
-    @classmethod
-    def recover(cls, survivors: Survivors) -> ServiceRecovery:
-        """Take the best copy of each shard, with the entries of its log."""
-        return recover_shards(survivors, KIND)
-
-    async def close(self) -> None:
-        """Do nothing: the node closes the groups."""
-
     def _topics_in(self, shard: str) -> list[str]:
         return [each.name for each in self.catalog.topics() if shard in map(str, set(each.shards))]
 
@@ -316,13 +287,14 @@ class Streams(Service):
     def remedy(self, name: str) -> str:  # noqa: ARG002  the same for all shards
         """Return what brings the topics of a shard back, or gives them up."""
         return (
-            "if its nodes are gone for good, run quorate recover, or quorate topic delete for each "
-            "of its topics, and restore them with quorate backup restore PLACE --topic NAME"
+            "if its nodes are gone for good, run quorate topic recover for one of its topics; or "
+            "quorate topic delete for each, and restore them with quorate backup restore PLACE "
+            "--topic NAME"
         )
 
     def metrics(self, *, names: bool) -> Iterator[Metric]:
         """Return the metrics of the shards on this node."""
-        copies = list(self._open_copies())
+        copies = self.open_replicas()
         leaders = [self._running[each][0] for each in copies]
         yield gauge("quorate_shards", "Shards of topics that have a copy here.", len(copies))
         leads = sum(each.log.leads for each in copies)
@@ -336,7 +308,7 @@ class Streams(Service):
         led = {
             int(name): copy.replica.storage.shard
             for name in self.all.places
-            if (copy := self._copy_of(name)) and not copy.trouble and copy.replica.log.leads
+            if (copy := self.all.copy_of(name)) and not copy.trouble and copy.replica.log.leads
         }
         keys = self.host.machine.history.live_ascending(GROUPS, prefix_end(GROUPS))
         yield from lag_metrics(keys, self.catalog, led, names=names)

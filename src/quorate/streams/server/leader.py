@@ -10,10 +10,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from quorate.hosting.groups.batcher import BUSY, QUEUED_BYTES_MAX
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
-from quorate.runtime.host import ProposalFailed, ReadAnswer
+from quorate.runtime.host import ReadAnswer
 from quorate.runtime.tasks import result_of
 from quorate.streams.commands import Append, ClientCommand, Code, Load, Written, size_of
 from quorate.streams.requests import (
@@ -30,15 +31,13 @@ from quorate.streams.requests import (
     WriteDone,
 )
 from quorate.streams.server.catalog import Catalog
-from quorate.streams.server.replica import NOT_LEADER, ShardReplica
+from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.space import Space
 from quorate.streams.server.validation import UNKNOWN, checked
 from quorate.streams.topics import PARTITIONS_MAX, Partition, TopicRecord
 
-QUEUED_BYTES_MAX: Final = 32 * 1024 * 1024
 SLICE_NS: Final = 10_000_000
 """So long batches are checked in one turn. Those of compacted topics have to be unpacked."""
-BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "the shard has too many messages to write")
 DAMAGED: Final = Refusal(
     RefusalCode.UNAVAILABLE, "messages are damaged here, and no other member has sent them yet"
 )
@@ -111,8 +110,7 @@ class ShardLeader:
         reply(answer or self._redirect(request))
 
     def _redirect(self, request: ShardRequest) -> Failed:
-        refusal = Refusal(RefusalCode.NOT_LEADER, NOT_LEADER)
-        return Failed(request.id, refusal, self._replica.log.leader_address)
+        return Failed(request.id, self._replica.log.not_leader, self._replica.log.leader_address)
 
     def _write(self, request: Write, reply: Callable[[Any], None]) -> None:
         size = sum(map(size_of, request.commands))
@@ -180,7 +178,7 @@ class ShardLeader:
             return Refusal(RefusalCode.LIMIT_EXCEEDED, message, WRITE_BYTES_MAX)
         if self._replica.log.is_full and not self._space.stand_in(self._replica.log.voters):
             return Refusal(RefusalCode.STORAGE, "the disk is full: delete a topic, or other data")
-        if self._replica.queued_bytes > QUEUED_BYTES_MAX:
+        if self._replica.batcher.is_full:
             return BUSY
         log = self._replica.log
         refusal = self._space.take(log.voters, size) if size else None
@@ -202,12 +200,10 @@ class ShardLeader:
         request: Write,
         judged: Sequence[ClientCommand | Written],
         reply: Callable[[Any], None],
-        outcomes: Sequence[Written] | ProposalFailed,
+        outcomes: Sequence[Written] | Refusal,
     ) -> None:
-        if isinstance(outcomes, ProposalFailed):
-            code = RefusalCode.OUTCOME_UNKNOWN if outcomes.placed else RefusalCode.NOT_LEADER
-            leader = self._replica.log.leader_address
-            reply(Failed(request.id, Refusal(code, str(outcomes)), leader))
+        if isinstance(outcomes, Refusal):
+            reply(Failed(request.id, outcomes, self._replica.log.leader_address))
         elif any(each.code is Code.STALE for each in outcomes):
             reply(Failed(request.id, BEHIND, self._replica.log.leader_address))
         else:

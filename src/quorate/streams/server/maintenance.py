@@ -12,7 +12,7 @@ from typing import Final
 from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged, StorageFailed
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
-from quorate.runtime.host import ProposalFailed
+from quorate.kv.commands import Refusal
 from quorate.runtime.tasks import result_of
 from quorate.store.backup_keys import RUNNING
 from quorate.store.types import prefix_end
@@ -84,9 +84,9 @@ class Maintenance:
         if not (self._replica.log.may_write and self._due() and await self._catalog.is_current()):
             return
         commands = self._due()
-        propose = partial(self._replica.submit, commands)
-        outcomes: Sequence[Written] | ProposalFailed = await result_of(propose) if commands else ()
-        if not isinstance(outcomes, ProposalFailed):
+        propose = partial(self._replica.submit, commands, is_own=True)
+        outcomes: Sequence[Written] | Refusal = await result_of(propose) if commands else ()
+        if not isinstance(outcomes, Refusal):
             for command in commands:
                 if isinstance(command, Drop):
                     self._catalog.report_dropped(self._number, command.topic_id)

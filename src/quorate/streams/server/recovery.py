@@ -1,7 +1,6 @@
-"""Recovers the shards of a lost cluster, each from the copy that Raft would elect.
+"""Makes the first files of a recovered shard from a copy and the entries of its log.
 
-A damaged segment is taken from another survivor, if one has it. A shard without a copy stays in
-the catalogue, on its former nodes. So its topics are unavailable, and do not read as empty.
+A damaged segment is taken from another survivor, if one has it.
 """
 
 from __future__ import annotations
@@ -13,26 +12,17 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.codecs.kafka.batches import split
-from quorate.errors import FileDamaged, LogDamaged, SnapshotDamaged
-from quorate.hosting.groups.catalogue import Catalogue, Place, decode_catalogue, encode_catalogue
-from quorate.hosting.groups.copies import Copies
-from quorate.hosting.groups.logs import LOG, USED, read_log
-from quorate.hosting.groups.replica import Base, GroupKind
-from quorate.hosting.recovery import (
-    Damage,
-    Loss,
-    ServiceRecovery,
-    StoppedNode,
-    Survivors,
-    has_every_write,
-)
-from quorate.protocol.raft import EntryKind
-from quorate.protocol.raft.membership import decode_configuration
-from quorate.runtime.wal import RecoveredGroup, Wal
+from quorate.errors import FileDamaged, SnapshotDamaged
+from quorate.hosting.groups.recovery.offline import Copy, CopyFiles, EntriesAfter, Found, Taken
+from quorate.hosting.groups.replica import Base
+from quorate.hosting.recovery import StoppedNode, Survivors
+from quorate.kv.history import History
+from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.ports import Files
 from quorate.store.types import Put, prefix_end
 from quorate.streams import offsets
 from quorate.streams.commands import Drop, Entry, Trim, decode_entry
-from quorate.streams.server.partition_log import PartitionLog, window
+from quorate.streams.server.partition_log import PartitionLog, Stored, window
 from quorate.streams.server.segments import Segment, SegmentFiles
 from quorate.streams.server.shard import Shard
 from quorate.streams.server.state_file import (
@@ -47,15 +37,11 @@ from quorate.streams.topics import DELETED, TOPICS, Partition, decode_topic
 READ_BYTES: Final = 8 * 1024 * 1024
 
 
-class Copy(NamedTuple):
+class Source(NamedTuple):
     """One node's copy of a shard, with all entries of its log applied."""
 
-    node: StoppedNode
     segments: SegmentFiles
     shard: Shard
-    last: tuple[int, int]
-    """The term and the index of its last entry."""
-    quorums: tuple[tuple[int, ...], ...]
 
     def read(self, partition: Partition, offset: int, end: int) -> tuple[bytes, int]:
         """Return batches from `offset` on, and how far they reach. Raises FileDamaged."""
@@ -64,71 +50,92 @@ class Copy(NamedTuple):
             return log.read_tail(offset, end, READ_BYTES)
         segment = log.segment_of(offset)
         if segment is None:
-            raise FileDamaged(f"{self.node.name} lacks {partition} at {offset}")
+            raise FileDamaged(f"a copy lacks {partition} at {offset}")
         blocks, reached = self.segments.read(segment, offset, READ_BYTES)
         data, cut = window(blocks, offset, end, len(blocks))
         return data, min(reached, end) if cut is None else cut
 
 
-def recover_shards(survivors: Survivors, kind: GroupKind) -> ServiceRecovery:
-    """Give the node the best copy of each shard. Raises DiskFull and StorageFailed."""
-    before, own = decode_catalogue(survivors.newest.register(kind.name)), survivors.own
-    traces = (f"{own.directory}/{kind.name}{suffix}" for suffix in ("", USED))
-    if not before.places and not any(map(own.ports.files.exists, traces)):
-        return ServiceRecovery()
-    logs = {}
-    for node in survivors.nodes:
-        with suppress(LogDamaged):  # its copies may then lack writes that it has acknowledged
-            logs[node.node_id] = read_log(node.ports.files, f"{node.directory}/{kind.name}")
-    places, replaced = {}, [f"{kind.name}/{LOG}"]
-    losses: list[Loss] = []
-    shards: dict[int, Shard] = {}
-    for name, place in sorted(before.places.items()):
-        relative = _directory(own, kind, place)[0].removeprefix(f"{own.directory}/")
-        found = [
-            copy
-            for node in survivors.nodes
-            for copy in _copy_in(node, *_directory(node, kind, place), logs.get(node.node_id, {}))
-        ]
-        found.sort(key=lambda copy: copy.last, reverse=True)
-        present = [copy.node.node_id for copy in found if copy.node.node_id in logs]
-        quorums = (place.nodes, *(found[0].quorums if found else ()))
-        is_whole = all(has_every_write(voters, present) for voters in quorums)
-        if found and not found[0].shard.machine.partitions and not is_whole:
-            found = []  # these founders were away when it got its first messages
-        absent, topics = (
-            survivors.absent(n for e in quorums for n in e),
-            _topics_in(survivors, name),
-        )
-        title = f"shard {name}, with partitions of {', '.join(topics)},"
-        is_own = bool(found) and found[0].node is own
-        replaced.append(f"{relative}/{STATE}" if is_own else relative)
-        if not found:
-            former = tuple(node for node in place.nodes if node != own.node_id)
-            places[name] = Place(place.group, (), former)
-            text = f"{title} has no usable copy"
-            losses += [Loss(kind.name, name, Damage.MISSING, text, absent, 1.0)] if topics else []
-            continue
-        places[name] = Place(place.group, (own.node_id,), (own.node_id,))
-        shards[int(name)] = found[0].shard
-        # Nodes delete a topic's files before its shard has committed that.
-        found[0].shard.apply(Entry(0, [Drop(each) for each in _deleted_in(survivors, name)]))
-        for lost in _take(survivors, found, relative):
-            losses.append(Loss(kind.name, name, Damage.INCOMPLETE, lost, absent))
-        if topics and not is_whole:
-            text = f"{title} may lack its latest messages"
-            losses.append(Loss(kind.name, name, Damage.UNCONFIRMED, text, absent))
-    if survivors.staging:
-        directory, salt = f"{survivors.staging}/{replaced[0]}", survivors.ports.randomness.bits(32)
-        Wal.open(survivors.ports.files, directory, salt=salt)[0].close()
-    catalogue = encode_catalogue(Catalogue(places, before.deleted))
-    puts = list(_lowered_offsets(survivors, shards))
-    return ServiceRecovery(losses, {kind.name: catalogue}, puts, replaced)
+class ShardFiles(CopyFiles[Source]):
+    """The copies of the shards on stopped nodes."""
+
+    writes = "messages"
+
+    def __init__(self, survivors: Survivors) -> None:
+        super().__init__(survivors)
+        self._history = survivors.newest.machine.history
+        self._taken: dict[int, Shard] = {}
+
+    def read(
+        self, node: StoppedNode, directory: str, entries_after: EntriesAfter
+    ) -> Found[Source] | None:
+        """Return a copy with all entries of its log applied."""
+        return _read(node.ports.files, directory, entries_after)
+
+    def take(self, name: str, copies: Sequence[Copy[Source]], relative: str) -> Taken:
+        """Make the first copy the node's own.
+
+        The node's own segments stay where they are. New ones beside them harm nothing, since only
+        the staged state file names them.
+        """
+        survivors, files = self.survivors, self.survivors.ports.files
+        is_own, staged = copies[0].node is survivors.own, f"{survivors.staging}/{relative}"
+        directory = f"{survivors.own.directory}/{relative}" if is_own else staged
+        shard = self._taken[int(name)] = copies[0].content.shard
+        _drop(shard, self._deleted_in(name))
+        if survivors.staging:
+            files.make_directory(staged)
+        target = SegmentFiles(files, directory) if survivors.staging else None
+        partitions, gaps = _gather([each.content for each in copies], target, in_place=is_own)
+        if survivors.staging:
+            files.sync_directory(directory)
+            _save(files, staged, ShardState(Base(), shard.machine.capture(), partitions))
+        return Taken([f"{relative}/{STATE}" if is_own else relative], gaps)
+
+    def title(self, name: str) -> str:
+        """Return what messages call a shard, or "" if it has no topics."""
+        names = []
+        for found in self._history.live_ascending(TOPICS, prefix_end(TOPICS)):
+            with suppress(msgspec.DecodeError):
+                topic = decode_topic(found.value)
+                names += [repr(topic.name)] if int(name) in topic.shards else []
+        return f"shard {name}, with partitions of {', '.join(names)}," if names else ""
+
+    def puts(self) -> Sequence[Put]:
+        """Return the `lowered_offsets`."""
+        return list(lowered_offsets(self._history, self._taken))
+
+    def _deleted_in(self, shard: str) -> list[int]:
+        prefix = DELETED + f"{shard}/".encode()
+        found = self._history.live_ascending(prefix, prefix_end(prefix))
+        return [int(e) for each in found if (e := each.key.removeprefix(prefix)).isdigit()]
 
 
-def _lowered_offsets(survivors: Survivors, shards: Mapping[int, Shard]) -> Iterator[Put]:
+def write_seed(
+    files: Files,
+    source: str,
+    log: Sequence[tuple[int, bytes]],
+    deleted: Sequence[int],
+    directory: str,
+    base: Base,
+) -> tuple[Shard, list[str]]:
+    """Copy the shard in `source` with the rest of its `log`, and return it with what it lacks.
+
+    `deleted` are the ids of deleted topics. Raises StorageError.
+    """
+    found = _read(files, source, lambda reached: [e for e in log if e[0] > reached.index])
+    if found is None:
+        raise SnapshotDamaged(f"{source} has lost its file `state`")
+    shard = found.content.shard
+    _drop(shard, deleted)
+    with disk_errors(directory):
+        partitions, gaps = _gather([found.content], SegmentFiles(files, directory), in_place=False)
+        _save(files, directory, ShardState(base, shard.machine.capture(), partitions))
+    return shard, gaps
+
+
+def lowered_offsets(history: History, shards: Mapping[int, Shard]) -> Iterator[Put]:
     """Move back the groups that have consumed lost messages: new ones will get those offsets."""
-    history = survivors.newest.machine.history
     for each in history.live_ascending(offsets.GROUPS, prefix_end(offsets.GROUPS)):
         _, kind, name, index = offsets.parse_key(each.key)
         found = history.live.get(TOPICS + name.encode())
@@ -142,71 +149,42 @@ def _lowered_offsets(survivors: Survivors, shards: Mapping[int, Shard]) -> Itera
                 yield Put(each.key, offsets.encode_committed(lowered))
 
 
-def _directory(node: StoppedNode, kind: GroupKind, place: Place) -> tuple[str, int]:
-    return Copies(f"{node.directory}/{kind.name}", node.ports.files).current(place.group)
-
-
-def _deleted_in(survivors: Survivors, shard: str) -> list[int]:
-    prefix = DELETED + f"{shard}/".encode()
-    found = survivors.newest.machine.history.live_ascending(prefix, prefix_end(prefix))
-    return [int(e) for each in found if (e := each.key.removeprefix(prefix)).isdigit()]
-
-
-def _topics_in(survivors: Survivors, shard: str) -> list[str]:
-    names = []
-    for found in survivors.newest.machine.history.live_ascending(TOPICS, prefix_end(TOPICS)):
-        with suppress(msgspec.DecodeError):
-            topic = decode_topic(found.value)
-            names += [repr(topic.name)] if int(shard) in topic.shards else []
-    return names
-
-
-def _copy_in(
-    node: StoppedNode, directory: str, log_number: int, logs: Mapping[int, RecoveredGroup]
-) -> Iterator[Copy]:
-    """Yield the copy in a directory, unless there is none, or it still waited for its data."""
-    try:
-        state = read_state(node.ports.files, directory)
-    except SnapshotDamaged:
-        return
+def _read(files: Files, directory: str, entries_after: EntriesAfter) -> Found[Source] | None:
+    state = read_state(files, directory)
     if state is None:
-        return
-    base, log = state.base, logs.get(log_number)
-    entries = log.continuing(base.index, base.term) if log else []
-    if entries and entries[0].index != base.index + 1:
-        entries = []
-    changes = [each.data for each in entries if each.kind is EntryKind.CONFIGURATION]
-    configuration = changes[-1] if changes else base.configuration
-    if not configuration and not state.image:
-        return
+        return None
     shard = Shard(state.image)
     shard.logs = {partition: PartitionLog(stored) for partition, stored in state.partitions}
-    for entry in entries:
-        if entry.kind is EntryKind.NORMAL:
-            shard.apply(decode_entry(entry.data))
+    for _, entry in entries_after(state.base):
+        shard.apply(decode_entry(entry))
     for partition, kept in shard.logs.items():
         # A node with a full disk deletes trimmed segments before its log says so.
         segments, end = kept.stored.segments, shard.state(partition).end
         first = segments[0].base if segments else kept.tail_start if kept.tail else end
         if min(first, end) > shard.state(partition).start:
             shard.apply(Entry(0, [Trim(partition, min(first, end))]))
-    last = (entries[-1].term, entries[-1].index) if entries else (base.term, base.index)
-    quorums = decode_configuration(configuration).quorums if configuration else ()
-    yield Copy(node, SegmentFiles(node.ports.files, directory), shard, last, quorums)
+    source = Source(SegmentFiles(files, directory), shard)
+    return Found(state.base, source, is_empty=not shard.machine.partitions)
 
 
-def _take(survivors: Survivors, copies: Sequence[Copy], relative: str) -> Iterator[str]:
-    """Make the first copy the node's own, and yield what no copy has.
+def _drop(shard: Shard, deleted: Sequence[int]) -> None:
+    # Nodes delete a topic's files before its shard has committed that.
+    shard.apply(Entry(0, [Drop(each) for each in deleted]))
 
-    The node's own segments stay where they are. New ones beside them harm nothing, since only the
-    staged state file names them.
+
+def _save(files: Files, directory: str, state: ShardState) -> None:
+    write_state(files, directory, encode_state(state, directory))
+    files.sync_directory(directory.rpartition("/")[0])
+
+
+def _gather(
+    copies: Sequence[Source], target: SegmentFiles | None, *, in_place: bool
+) -> tuple[list[tuple[Partition, Stored]], list[str]]:
+    """Write the batches of the first copy to `target`. Return its segments, and what no copy has.
+
+    `in_place`, its intact segments are there already. Without `target`, it only reads.
     """
-    best, files = copies[0], survivors.ports.files
-    is_own, staged = best.node is survivors.own, f"{survivors.staging}/{relative}"
-    directory = f"{survivors.own.directory}/{relative}" if is_own else staged
-    target = SegmentFiles(files, directory) if survivors.staging else None
-    if target is not None:
-        files.make_directory(staged)
+    best, gaps = copies[0], []
     named = (each.number for log in best.shard.logs.values() for each in log.stored.segments)
     number = max((*named, *best.segments.numbers()), default=0)
     partitions = []
@@ -218,22 +196,23 @@ def _take(survivors: Survivors, copies: Sequence[Copy], relative: str) -> Iterat
             number += 1
             if old.end <= state.start or old.base >= state.end:
                 continue
-            if is_own and old.number and old.end <= state.end and _is_intact(best, partition, old):
+            if (
+                in_place
+                and old.number
+                and old.end <= state.end
+                and _is_intact(best, partition, old)
+            ):
                 segments.append(old)
                 continue
             base, end = max(old.base, state.start), min(old.end, state.end)
             segments.append(_rewrite(copies, partition, Segment(number, base, base), end, target))
             if segments[-1].is_damaged:
-                yield f"{partition} lacks messages between the offsets {base} and {end}"
+                gaps.append(f"{partition} lacks messages between the offsets {base} and {end}")
         partitions.append((partition, msgspec.structs.replace(log.stored, segments=segments)))
-    if target is not None:
-        files.sync_directory(directory)
-        image = best.shard.machine.capture()
-        write_state(files, staged, encode_state(ShardState(Base(), image, partitions), staged))
-        files.sync_directory(staged.rpartition("/")[0])
+    return partitions, gaps
 
 
-def _is_intact(copy: Copy, partition: Partition, segment: Segment) -> bool:
+def _is_intact(copy: Source, partition: Partition, segment: Segment) -> bool:
     offset = segment.base
     try:
         while offset < segment.end:
@@ -244,7 +223,7 @@ def _is_intact(copy: Copy, partition: Partition, segment: Segment) -> bool:
 
 
 def _rewrite(
-    copies: Sequence[Copy],
+    copies: Sequence[Source],
     partition: Partition,
     segment: Segment,
     end: int,

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from quorate.errors import DiskFull, SnapshotDamaged, StorageError
+from quorate.hosting.groups.batcher import Batcher
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
-from quorate.protocol.raft.step import RejectReason
-from quorate.runtime.host import ProposalFailed
+from quorate.kv.commands import Refusal
 from quorate.runtime.tasks import TaskScope
 from quorate.streams.commands import (
     Command,
@@ -33,22 +31,21 @@ from quorate.streams.server.state_file import STATE
 from quorate.streams.server.storage import ShardStorage
 from quorate.streams.topics import Partition
 
-ENTRY_BYTES: Final = 1024 * 1024
-"""An entry takes no further request beyond this size, so that it holds up a link only briefly."""
-IN_FLIGHT_MAX: Final = 2
-IN_FLIGHT_BYTES: Final = 4 * 1024 * 1024
 TAIL_BYTES_MAX: Final = 64 * 1024 * 1024
 """Producers wait while so much is not in segments yet."""
 FLUSH_RETRY_SECONDS: Final = 1.0
 COMMAND_BYTES: Final = 100
 
 Result = TypeVar("Result")
-Answer: TypeAlias = Callable[[Sequence[Written] | ProposalFailed], None]
-NOT_LEADER: Final = "this node does not lead the shard"
+Answer: TypeAlias = Callable[[Sequence[Written] | Refusal], None]
 
 
 class ShardReplica:
     """A copy in `directory`. It has no threads and no files before `open`."""
+
+    wants_replacement = is_damaged = differs = False
+    """Damaged segments are replaced one by one: another copy may be damaged elsewhere."""
+    needs_lead = False
 
     def __init__(
         self, host: Host, directory: str, name: str, *, on_start: Callable[[ShardReplica], None]
@@ -61,12 +58,10 @@ class ShardReplica:
         self.log: GroupLog
         self.scope = TaskScope(self._failed)
         """Its reads and its maintenance. They end with it."""
-        self.queued_bytes = 0
-        self.wants_replacement = False
-        """Damaged segments are replaced one by one: another copy may be damaged elsewhere."""
+        self.batcher: Batcher[Sequence[Command], Written]
         self.is_closed = False
         self._host = host
-        self._directory = directory
+        self.directory = directory
         self._on_broken: Callable[[BaseException], None] = host.fail
         self._applied = 0
         self._logged = 0
@@ -75,9 +70,7 @@ class ShardReplica:
         """The damaged segments that the node's damage log has."""
         self._is_installing = False
         self._outcomes: Sequence[Written] = ()
-        self._queue: deque[tuple[Sequence[Command], int, Answer]] = deque()
-        self._in_flight: deque[int] = deque()
-        self._is_scheduled = self._leads = self._is_flushing = False
+        self._leads = self._is_flushing = False
 
     @property
     def base(self) -> Base:
@@ -96,6 +89,12 @@ class ShardReplica:
             return _damage_in(*each)
         return "its copy is catching up" if self._is_installing else ""
 
+    @property
+    def last_write_ms(self) -> int:
+        """The time of the last entry in its log."""
+        entry = self.log.last_entry()
+        return decode_entry(entry).time_ms if entry else 0
+
     def report_damage(self) -> None:
         """Tell the node which segments are damaged now."""
         # A file that is missing at the start may be trimmed by an entry that is not applied yet.
@@ -112,7 +111,7 @@ class ShardReplica:
     async def open(self, founders: bytes) -> None:
         """Read the state file, or create it."""
         host = self._host
-        self.storage = ShardStorage(host.ports, self._directory, host.tuning.segment_bytes)
+        self.storage = ShardStorage(host.ports, self.directory, host.tuning.segment_bytes)
         try:
             await self.storage.open(founders)
         except BaseException as error:
@@ -128,6 +127,7 @@ class ShardReplica:
     def start(self, log: GroupLog, on_broken: Callable[[BaseException], None]) -> None:
         """Begin to serve."""
         self.log, self._on_broken = log, on_broken
+        self.batcher = Batcher(log, self)
         self._logged = max((index for index, _ in log.entries_after(self._applied)), default=0)
         self._on_start(self)
 
@@ -142,13 +142,13 @@ class ShardReplica:
         if self._leads and not self.log.leads:
             self.storage.shard.wake_all()
         self._leads = self.log.leads
-        self._propose_soon()
+        self.batcher.update()
 
     async def checkpoint(self, base: Base) -> int:
         """Move the tails into segments, and save the machine."""
         image = self.storage.shard.machine.capture()
         await self.storage.checkpoint(base, image)
-        self._propose_soon()
+        self.batcher.update()
         return len(image)
 
     async def export(self, write: Callable[[Iterable[bytes]], Result]) -> Result:
@@ -175,53 +175,34 @@ class ShardReplica:
     def close(self) -> None:
         """Fail what waits, and close the files."""
         self.is_closed = True
-        self._propose()
+        self.batcher.close()
         self.scope.cancel()
         self.storage.close()
 
-    def submit(self, commands: Sequence[Command], answer: Answer) -> None:
-        """Add commands to the next entry. `answer` gets their outcomes."""
+    def submit(self, commands: Sequence[Command], answer: Answer, *, is_own: bool = False) -> None:
+        """Add commands to the next entry. See `Batcher.submit`."""
         size = sum(size_of(each) + COMMAND_BYTES for each in commands)
-        self._queue.append((commands, size, answer))
-        self.queued_bytes += size
-        self._propose_soon()
+        self.batcher.submit(commands, answer, size=size, outcomes=len(commands), is_own=is_own)
 
-    def _propose_soon(self) -> None:
-        if self._queue and not self._is_scheduled:
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._propose)
+    def may_propose(self, write: Sequence[Command]) -> bool:
+        """Return False for batches while the tails are too large, and begin to flush these."""
+        if self.storage.shard.tail_bytes <= TAIL_BYTES_MAX or not any(map(size_of, write)):
+            return True
+        if not self._is_flushing:
+            self._is_flushing = True
+            self.scope.spawn(self._make_room(), "shard-flush")
+        return False
 
-    def _propose(self) -> None:
-        self._is_scheduled = False
-        queue = self._queue
-        if self.is_closed or not self.log.leads:
-            self.queued_bytes = 0
-            while queue:
-                queue.popleft()[2](
-                    ProposalFailed(RejectReason.NOT_LEADER, NOT_LEADER, placed=False)
-                )
-            return
-        is_busy = len(self._in_flight) >= IN_FLIGHT_MAX or sum(self._in_flight) > IN_FLIGHT_BYTES
-        if not queue or is_busy or self.log.has_waiting_proposal:
-            return
-        if self.storage.shard.tail_bytes > TAIL_BYTES_MAX and any(map(size_of, queue[0][0])):
-            if not self._is_flushing:
-                self._is_flushing = True
-                self.scope.spawn(self._make_room(), "shard-flush")
-            return
-        taken: list[tuple[Sequence[Command], int, Answer]] = []
-        size = 0
-        while queue and (not taken or size + queue[0][1] <= ENTRY_BYTES):
-            taken.append(queue.popleft())
-            size += taken[-1][1]
-        self.queued_bytes -= size
-        self._in_flight.append(size)
-        commands = [command for each in taken for command in each[0]]
+    def pack(self, writes: Sequence[Sequence[Command]]) -> bytes:
+        """Return the entry for the commands of some requests."""
+        commands = [command for each in writes for command in each]
         if not self.storage.shard.machine.is_upgraded and self.log.may_upgrade(SERVICE, VERSION):
             commands.append(Upgrade())
-        entry = encode_entry(Entry(self._host.ports.clock.wall() // 1_000_000, commands))
-        self.log.propose(entry, partial(self._answer, [(len(e[0]), e[2]) for e in taken]))
-        self._propose_soon()
+        return encode_entry(Entry(self._host.ports.clock.wall() // 1_000_000, commands))
+
+    def outcomes(self) -> Sequence[Written]:
+        """Return those of the entry that was applied last."""
+        return self._outcomes
 
     async def _make_room(self) -> None:
         """Flush the tails. Checkpoints follow new entries, so none may come while these wait."""
@@ -230,16 +211,7 @@ class ShardReplica:
         except (DiskFull, SnapshotDamaged):
             await asyncio.sleep(FLUSH_RETRY_SECONDS)
         self._is_flushing = False
-        self._propose_soon()
-
-    def _answer(self, waiting: Sequence[tuple[int, Answer]], failure: Any) -> None:
-        """Hand out the outcomes of the entry that was applied just now."""
-        self._in_flight.popleft()
-        at = 0
-        for count, answer in waiting:
-            answer(self._outcomes[at : at + count] if failure is None else failure)
-            at += count
-        self._propose_soon()
+        self.batcher.update()
 
     async def repair(self) -> bool:
         """Replace damaged segments. Return False if some are left that a member may still have."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from quorate.kv.accounts import Rights
@@ -40,6 +41,16 @@ def check_request(request: StreamRequest, rights: Rights) -> None:
             _check(partition.topic, rights, reads=reads)
     elif isinstance(request, CreateTopic | AlterTopic | DeleteTopic):
         _check(request.name, rights, reads=not isinstance(request, CreateTopic), writes=True)
+
+
+def check_recovery(topics: Iterable[str], rights: Rights) -> None:
+    """Raise `CommandRefusedError` unless the user may delete messages of all topics of a shard."""
+    for keys in map(_keys_of, topics):
+        if not (rights.readable.covers(*keys) and rights.writable.covers(*keys)):
+            raise permission_denied(
+                "a recovery needs the rights to read and write all topics of the shard: use the "
+                "role root"
+            )
 
 
 def may_use(name: str, rights: Rights | None) -> bool:

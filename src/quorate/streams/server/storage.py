@@ -106,7 +106,8 @@ class ShardStorage(SegmentReader):
                 self._files.sync_directory(self._directory.rpartition("/")[0])
             if state is None or (founders and not state.base.configuration):
                 state = state or ShardState()
-                state = ShardState(Base(configuration=founders), state.image, state.partitions)
+                base = Base(state.base.index, state.base.term, founders)
+                state = ShardState(base, state.image, state.partitions)
                 write_state(self._files, self._directory, encode_state(state, self._directory))
             for each in (segment for _, stored in state.partitions for segment in stored.segments):
                 if found.get(each.number):

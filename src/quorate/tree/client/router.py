@@ -8,11 +8,13 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.node_link import Make
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, OneNode, Retry
 from quorate.errors import UnsupportedByEngine
 from quorate.kv.requests import AskStatus, Status
 from quorate.tree.requests import (
+    NAME,
     PAGE_BYTES,
     SERVICE,
     PinnedPage,
@@ -20,6 +22,7 @@ from quorate.tree.requests import (
     PublishZnodes,
     ReadPinned,
     ReadZnode,
+    RecoverTree,
     StageZnodes,
     Subtree,
     TreeAnswer,
@@ -75,6 +78,13 @@ class TreeRouter:
             yield TreeSnapshot(pool, route.leader, pinned) if pinned.pin else None
         finally:
             await pool.close()  # this releases the pin
+
+    async def recover(self, *, force: bool) -> GroupRecovery | None:
+        """Do what `recover_group` says."""
+        remedy = "give it up with quorate znode delete --recursive /, and restore a backup"
+        return await recover_group(
+            self._pool, RecoverTree, NAME, title="the tree of znodes", remedy=remedy, force=force
+        )
 
     def load(self) -> TreeLoad:
         """Begin to send a subtree. That ends any other load of the cluster."""

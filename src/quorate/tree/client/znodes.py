@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded
 from quorate.store.arguments import checked
 from quorate.tree.acl import ADMIN, CREATE, DELETE, OPEN, READ, WRITE
@@ -91,6 +92,18 @@ class Znodes:
             lambda number: DeleteZnode(number, path, recursive),
             reads_first=path != ROOT,  # this also gives up a lost tree, which can't be read
         )
+
+    async def recover(self, *, force: bool = False) -> GroupRecovery:
+        """Bring the tree back from its best copy, after most of its copies were lost.
+
+        Without `force` it changes nothing, and only returns which copy it would take. All sessions
+        end, and writes that only the lost copies have are gone for good. It needs the role root.
+        Raises InvalidRequest if the tree has a majority, and Unavailable if no copy can be reached.
+        """
+        recovery = await self._router.recover(force=force)
+        if recovery is None:
+            raise InvalidRequest("the znodes have not lost their majority: they need no recovery")
+        return recovery
 
 
 def check_path(path: str) -> None:

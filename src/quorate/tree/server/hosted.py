@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import ClassVar, Final
+from typing import ClassVar, Final, TypeAlias
 
 from quorate.errors import QuorateError
 from quorate.hosting.groups.groups import Groups
-from quorate.hosting.groups.replica import GroupKind
+from quorate.hosting.groups.recovery.online import Seeded
+from quorate.hosting.groups.replica import Base, GroupKind
+from quorate.hosting.groups.routing import is_lost
+from quorate.hosting.groups.service import GroupService
 from quorate.hosting.host import Host
-from quorate.hosting.recovery import ServiceRecovery, Survivors
-from quorate.hosting.service import Caller, Service
-from quorate.hosting.status import ReplicaSet, ServiceStatus
+from quorate.hosting.service import Caller
 from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import invalid, limit_exceeded
 from quorate.kv.requests import Failed
-from quorate.runtime.host import ProposalFailed, ReadAnswer
+from quorate.runtime.host import ReadAnswer
 from quorate.runtime.prometheus import Metric, gauge
 from quorate.tree.commands import Administer, encode_batch
 from quorate.tree.data_tree import DataTree, new_znodes
 from quorate.tree.machine import Outcome
 from quorate.tree.requests import (
+    NAME,
     SERVICE,
     VERSION,
     DeleteZnode,
@@ -34,6 +36,7 @@ from quorate.tree.requests import (
     PutZnode,
     ReadPinned,
     ReadZnode,
+    RecoverTree,
     StageZnodes,
     TreeRequest,
     UnpinZnodes,
@@ -43,54 +46,64 @@ from quorate.tree.requests import (
 )
 from quorate.tree.server.messages import Forward, GiveUp, Renew, Renewed, TreeMessage
 from quorate.tree.server.reads import Pinned, read_znode
-from quorate.tree.server.recovery import recover_tree
+from quorate.tree.server.recovery import TreeFiles, write_seed
 from quorate.tree.server.replica import ReplicaListener, TreeReplica
 from quorate.tree.server.rights import check_request
 from quorate.tree.znodes import DATA_BYTES_MAX, ROOT, is_valid
 
-KIND: Final = GroupKind(SERVICE, 2, "tree", is_everywhere=True)
-NAME: Final = "znodes"
-"""Of the only group."""
+Routed: TypeAlias = ReadZnode | PinZnodes | WriteRequest
+"""The requests that go to the tree's leader."""
 PINS_MAX: Final = 16
 """Of one connection."""
 GIVE_UP_POLLS: Final = 20
 GIVE_UP_POLL_SECONDS: Final = 0.1
 PATH_BYTES_MAX: Final = 4096
 REMEDY: Final = (
-    "if its copies don't come back, stop the nodes and run quorate recover, which keeps the best "
-    "one; or give it up with quorate znode delete --recursive /, and restore it with quorate "
-    "backup restore PLACE --znode /"
+    "if its copies don't come back, run quorate znode recover, which keeps the best one; or give "
+    "it up with quorate znode delete --recursive /, and restore it with quorate backup restore "
+    "PLACE --znode /"
 )
 
 
-class Znodes(Service):
+class Znodes(GroupService[TreeReplica]):
     """The tree on one node. A gateway sets `listener`, and reads `replica`."""
 
     name = SERVICE
+    kind = GroupKind(SERVICE, 2, "tree", is_everywhere=True)
+    files = TreeFiles
     unit = "trees"
     version = VERSION
     requests: ClassVar[Mapping[type, str]] = dict.fromkeys(
         (
             *(ReadZnode, PutZnode, DeleteZnode, PinZnodes),
-            *(ReadPinned, UnpinZnodes, StageZnodes, PublishZnodes),
+            *(ReadPinned, UnpinZnodes, StageZnodes, PublishZnodes, RecoverTree),
         ),
         "",
     )
+    waiting_reads = (RecoverTree,)
     messages = (Forward, Renew, Renewed, GiveUp)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
         self.listener: ReplicaListener = ReplicaListener()
-        self.all = groups.define(KIND, partial(TreeReplica, listener=lambda: self.listener))
         self._pins: dict[object, dict[int, Pinned]] = {}
         self._pin_numbers = count(1)
+
+    def new_replica(self, host: Host, directory: str) -> TreeReplica:
+        """Return a copy that tells `listener` what happens."""
+        return TreeReplica(host, directory, lambda: self.listener)
 
     @property
     def replica(self) -> TreeReplica | None:
         """This node's copy, if it is open and a member of the group."""
-        place = self.all.places.get(NAME)
-        copy = None if place is None else self.all.hosted.get(place.group)
-        return None if copy is None or copy.trouble or copy.is_joining else copy.replica
+        copy = self.all.copy_of(NAME)
+        return copy.replica if copy is not None and copy.serves else None
+
+    async def seed(self, replica: TreeReplica, directory: str, base: Base) -> Seeded:
+        """Write the tree without its sessions."""
+        state, entries = replica.machine.capture(), replica.log.entries_after(replica.applied)
+        await self.host.bulk.run(write_seed, self.host.ports, state, entries, directory, base)
+        return Seeded()
 
     async def scrub(self) -> None:
         """Verify the file of this node's copy, and write it anew if it is damaged."""
@@ -119,15 +132,21 @@ class Znodes(Service):
 
     def received(self, sender: int, message: TreeMessage) -> None:
         """Handle a message of another node, or of this one's gateway."""
-        replica = self.replica
         if isinstance(message, Renewed):
             self.listener.renewed(message.number, message.index, message.refused)
         elif isinstance(message, GiveUp):
             with suppress(QuorateError):  # the sender sees that the group stays
                 self.all.delete(NAME, message.group, lambda _: None)
-        elif replica is None or replica.leader is None:
+        elif self.all.freshness.is_fresh() or isinstance(message, Renew):
+            self._lead(sender, message)
+        else:  # a recovery may have replaced the tree while this node was away
+            self.all.freshness.wait(partial(self._lead, sender, message), None)
+
+    def _lead(self, sender: int, message: Forward | Renew) -> None:
+        replica = self.replica
+        if replica is None or replica.leader is None:
             return
-        elif isinstance(message, Forward):
+        if isinstance(message, Forward):
             replica.leader.submit(message.batch)
         else:
             reply = self.received if sender == self.host.node_id else self.host.post
@@ -157,41 +176,29 @@ class Znodes(Service):
         elif isinstance(request, UnpinZnodes):
             self._pins.get(caller.client, {}).pop(request.pin, None)
             caller.reply(ZnodesChanged(request.id, 0))
+        elif isinstance(request, RecoverTree):
+            self.recovery.serve(request, caller)
         elif _deletes_all(request) and (group := self._stranded_group()):
             self.host.scope.spawn(self._give_up(request, caller, group), "give-up-tree")
-        elif (replica := self.replica) is None:
-            self.all.refresh(partial(self._serve_without_copy, request, caller))
-        elif replica.leader is None:
-            replica.log.wake()
-            _redirect(request, caller, replica.log.leader_address)
-        elif isinstance(request, ReadZnode | PinZnodes):
+        else:
             if isinstance(request, PinZnodes):
                 self._pins.setdefault(caller.client, {})  # gone again if the client is
+            self.route(NAME, request, caller)
+
+    def serve_here(self, request: Routed, replica: TreeReplica, caller: Caller) -> None:
+        """Carry out a request, if this node leads."""
+        if replica.leader is None:
+            replica.log.wake()
+            _redirect(request, caller, replica)
+        elif isinstance(request, ReadZnode | PinZnodes):
             replica.log.confirm(partial(self._read_confirmed, request, caller, replica))
         else:
             batch = encode_batch([Administer(request)])
-            replica.leader.submit(batch, partial(_answer_write, request, caller))
+            replica.leader.submit(batch, partial(_answer_write, request, caller, replica))
 
-    def _serve_without_copy(
-        self,
-        request: ReadZnode | PinZnodes | WriteRequest,
-        caller: Caller,
-        is_current: bool,  # noqa: FBT001  a callback
-    ) -> None:
-        host, place = self.host, self.all.places.get(NAME)
-        refuse = partial(_refuse, request, caller, RefusalCode.UNAVAILABLE)
-        if place is not None and any(map(host.address_of, place.nodes)):
-            others = (node for node in place.nodes if node != host.node_id)
-            _redirect(
-                request, caller, host.address_of(next(filter(host.peers.is_alive, others), 0))
-            )
-        elif not is_current:
-            refuse("the cluster has no leader now")
-        elif place is not None and _deletes_all(request):
-            host.scope.spawn(self._give_up(request, caller, place.group), "give-up-tree")
-        elif place is not None:
-            refuse(f"the tree of znodes is lost: {REMEDY}")
-        elif isinstance(request, ReadZnode):
+    def serve_missing(self, name: str, request: Routed, caller: Caller) -> None:  # noqa: ARG002  there is one
+        """Answer as for an empty tree. A write creates it."""
+        if isinstance(request, ReadZnode):
             caller.reply(read_znode(DataTree(new_znodes(), 0), request, caller.rights))
         elif isinstance(request, PinZnodes):
             caller.reply(ZnodesPinned(request.id, 0, 0))
@@ -200,7 +207,7 @@ class Znodes(Service):
         elif obstacle := self.obstacle():
             _refuse(request, caller, RefusalCode.INVALID_REQUEST, obstacle)
         else:
-            refuse("the tree of znodes is being created")
+            _refuse(request, caller, RefusalCode.UNAVAILABLE, "the tree of znodes is being created")
 
     def _stranded_group(self) -> int:
         """Return the tree's group if it may never commit again, else 0.
@@ -217,7 +224,7 @@ class Znodes(Service):
         is_hopeless = copy is not None and (
             copy.is_broken or (not copy.trouble and copy.is_long_leaderless)
         )
-        if is_hopeless and all(map(host.peers.is_alive, nodes)):
+        if is_lost(host, place) or (is_hopeless and all(map(host.peers.is_alive, nodes))):
             return place.group
         return 0 if all(map(host.address_of, nodes)) else place.group
 
@@ -244,7 +251,7 @@ class Znodes(Service):
     ) -> None:
         tree = replica.machine.tree
         if answer is not ReadAnswer.READY:
-            _redirect(request, caller, replica.log.leader_address)
+            _redirect(request, caller, replica)
         elif isinstance(request, ReadZnode):
             caller.reply(read_znode(tree, request, caller.rights))
         elif caller.client in self._pins:
@@ -257,22 +264,6 @@ class Znodes(Service):
     def on_client_lost(self, client: object) -> None:
         """Release the client's pins."""
         self._pins.pop(client, None)
-
-    def status(self) -> ServiceStatus:
-        """Return the state of this node's copy."""
-        return self.all.status()
-
-    async def replica_sets(self, statuses: Mapping[int, ServiceStatus]) -> Iterable[ReplicaSet]:
-        """Return the nodes of the tree."""
-        return list(self.all.replica_sets(statuses))
-
-    @classmethod
-    def recover(cls, survivors: Survivors) -> ServiceRecovery:
-        """Take the best copy, with the entries of its log."""
-        return recover_tree(survivors, KIND, NAME)
-
-    async def close(self) -> None:
-        """Do nothing: the node closes the group."""
 
     def title(self, name: str, count: int) -> str:  # noqa: ARG002  there is one
         """Return what messages call the tree."""
@@ -311,19 +302,22 @@ def _check_limits(request: TreeRequest) -> None:
         raise limit_exceeded("bytes in a znode", len(request.data), DATA_BYTES_MAX)
 
 
-def _answer_write(request: WriteRequest, caller: Caller, outcome: Outcome | ProposalFailed) -> None:
-    if isinstance(outcome, ProposalFailed):
-        code = RefusalCode.OUTCOME_UNKNOWN if outcome.placed else RefusalCode.NOT_LEADER
-        _refuse(request, caller, code, str(outcome))
-    elif isinstance(outcome, Refusal):
+def _answer_write(
+    request: WriteRequest,
+    caller: Caller,
+    replica: TreeReplica,
+    outcomes: Sequence[Outcome] | Refusal,
+) -> None:
+    if isinstance(outcomes, Refusal):
+        caller.reply(Failed(request.id, outcomes, replica.log.leader_address))
+    elif isinstance(outcome := outcomes[0], Refusal):
         caller.reply(Failed(request.id, outcome))
     else:
         caller.reply(ZnodesChanged(request.id, outcome))
 
 
-def _redirect(request: TreeRequest, caller: Caller, address: str) -> None:
-    refusal = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the tree of znodes")
-    caller.reply(Failed(request.id, refusal, address))
+def _redirect(request: TreeRequest, caller: Caller, replica: TreeReplica) -> None:
+    caller.reply(Failed(request.id, replica.log.not_leader, replica.log.leader_address))
 
 
 def _refuse(request: TreeRequest, caller: Caller, code: RefusalCode, message: str) -> None:

@@ -41,8 +41,10 @@ class TreeReplica:
     """A copy in `directory`. `listener()` returns who hears of it now."""
 
     fault = ""
-    wants_replacement = False
+    wants_replacement = is_damaged = differs = False
     """It has all in memory, so a checkpoint heals its file."""
+    needs_lead = False
+    """Gateways send the next leader what this one has not done."""
 
     def __init__(self, host: Host, directory: str, listener: Callable[[], ReplicaListener]) -> None:
         self.base = Base()
@@ -62,6 +64,12 @@ class TreeReplica:
     def size_bytes(self) -> int:
         """The size of its znodes."""
         return self.machine.tree.size_bytes
+
+    @property
+    def last_write_ms(self) -> int:
+        """The time of the last entry in its log."""
+        entry = self.log.last_entry()
+        return decode_entry(entry).time_ms if entry else 0
 
     async def open(self, founders: bytes) -> None:
         """Read the snapshot, or write the first one."""
@@ -89,7 +97,7 @@ class TreeReplica:
         found = self._files.read()
         base, state = found or (Base(), TreeState())
         if found is None or (founders and not base.configuration):
-            base = Base(configuration=founders)
+            base = Base(base.index, base.term, founders)
             self._files.write(base, state)
         return base, TreeMachine(state)
 
@@ -111,6 +119,8 @@ class TreeReplica:
             self._step_down()
         if self.leader is None and self.log.may_write:
             self.leader = TreeLeader(self._host, self.log, self.machine, lambda: self._outcomes)
+        if self.leader is not None:
+            self.leader.batcher.update()
         self._listener().updated()
 
     async def checkpoint(self, base: Base) -> int:

@@ -21,7 +21,7 @@ def check_request(request: TreeRequest, rights: Rights) -> None:
     elif isinstance(request, PutZnode | DeleteZnode):
         is_allowed = rights.writable.covers(*_keys_of(request.path))
     else:
-        raise permission_denied("only the role root may save and load the znodes")
+        raise permission_denied("only the role root may save, load and recover the znodes")
     if not is_allowed:
         verb = "read" if isinstance(request, ReadZnode) else "write"
         raise permission_denied(

@@ -1,0 +1,80 @@
+"""Asks a cluster to bring back a Raft group that has lost its majority, for all kinds of data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from quorate.engines.cluster.pool import LeaderOf, NodePool, Retry
+from quorate.errors import InvalidRequest, Unavailable
+from quorate.kv.requests import AskStatus, GroupRecovered, RecoverGroup, Status
+from quorate.kv.versions import HOSTING, RECOVERY_VERSION
+
+
+@dataclass(frozen=True)
+class GroupRecovery:
+    """What a recovery has done, or would do. `str` says it in sentences."""
+
+    title: str
+    """What was recovered, such as "shard 2"."""
+    source: str
+    """The address of the node with the best copy."""
+    last_write_ms: int
+    """When the last write of that copy was made, since 1970; 0 if this is unknown."""
+    lost: tuple[str, ...]
+    """The nodes whose copies can't be used. They may have later writes."""
+    is_done: bool = False
+    gaps: tuple[str, ...] = ()
+    """What the recovery has found damaged in that copy, in sentences."""
+
+    def __str__(self) -> str:
+        verb = "was recovered" if self.is_done else "can be recovered"
+        text = f"{self.title} {verb} from the copy on {self.source}"
+        if self.last_write_ms:
+            time = datetime.fromtimestamp(self.last_write_ms / 1000, UTC)
+            text += f", whose last write is of {time:%Y-%m-%d %H:%M:%S} UTC"
+        lost = ", ".join(node or "a removed node" for node in self.lost) or "other nodes"
+        text += f". Later writes that reached only {lost} are lost with that."
+        return text + "".join(f" Also, {each}." for each in self.gaps)
+
+
+async def recover_group(
+    pool: NodePool,
+    request: Callable[[int, str, bool, float], RecoverGroup],
+    name: str,
+    *,
+    title: str,
+    remedy: str,
+    force: bool,
+) -> GroupRecovery | None:
+    """Recover a group, or without `force` only find its best copy. None: it needs no recovery.
+
+    Raises InvalidRequest if a node runs an older release, and Unavailable with the `remedy` if no
+    copy can be reached.
+    """
+    for status in (await pool.call_all(AskStatus, until=_soon(pool))).values():
+        # It would only close the connection, again and again.
+        if isinstance(status, Status) and status.services.get(HOSTING, 0) < RECOVERY_VERSION:
+            raise InvalidRequest(
+                f"a recovery needs the new release on all nodes: upgrade {status.name} first"
+            )
+    # The call's time must last for the surveys of two nodes: any one, and that with the best copy.
+    answer: GroupRecovered = await pool.call(
+        LeaderOf(),
+        lambda number: request(number, name, force, pool.timeout / 4),
+        retry=Retry.SAFE if force else Retry.READ,
+        patient=True,
+    )
+    if answer.has_majority or not answer.exists:
+        return None
+    if not answer.source:
+        raise Unavailable(f"no copy of {title} can be reached: start one of its nodes, or {remedy}")
+    return GroupRecovery(
+        title, answer.source, answer.last_write_ms, answer.lost, force, answer.gaps
+    )
+
+
+def _soon(pool: NodePool) -> float:
+    """Return how long to wait for the status of nodes, some of which are gone."""
+    return pool.deadline() - pool.timeout * 0.75

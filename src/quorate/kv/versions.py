@@ -1,0 +1,16 @@
+"""The versions of what all services of a node share. Nodes announce theirs to peers and clients."""
+
+from __future__ import annotations
+
+from typing import Final
+
+HOSTING: Final = "hosting"
+"""Stands beside the names of the services."""
+MANAGED_VERSION: Final = 1
+"""Reports of health, the setting of copies, the deletion of groups, and scoped rights."""
+HEALING_VERSION: Final = 2
+"""Tables whose checksums cover the keys, and surveys of the links between nodes."""
+RECOVERY_VERSION: Final = 3
+"""Online recovery of all groups, and leaders that spread. NOT_LEADER means that nothing was done,
+also for databases."""
+HOSTING_VERSION: Final = RECOVERY_VERSION
