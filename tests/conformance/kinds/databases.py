@@ -57,4 +57,5 @@ DATABASE = Kind(
     "databases",
     restoring(Backups.restore_database),
     hold_database,
+    lambda client, name, force: client.database(name).recover(force=force),
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Any
 
 from quorate import Access, AsyncClient, Permission
 from quorate.backup.backups import Backups
@@ -31,6 +32,8 @@ class Kind:
     restore: Restore
     hold: Callable[[AsyncClient, str, bytes], Awaitable[object]] | None = None
     """Write in the way that makes others wait the longest, if that is not `write`."""
+    recover: Callable[[AsyncClient, str, bool], Awaitable[Any]] | None = None
+    """Bring it back after its Raft group has lost its majority; with False, only plan that."""
 
     @property
     def id(self) -> str:

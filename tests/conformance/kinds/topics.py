@@ -30,6 +30,11 @@ async def list_topics(client: AsyncClient) -> list[str]:
     return [each.name for each in await client.topics()]
 
 
+async def recover_topic(client: AsyncClient, name: str, force) -> object:
+    (recovery,) = await client.topic(name).recover(force=force)
+    return recovery
+
+
 TOPIC = Kind(
     "topic",
     write_topic,
@@ -40,4 +45,5 @@ TOPIC = Kind(
     partial(on_keys, "topics/"),
     "streams",
     restoring(Backups.restore_topic),
+    recover=recover_topic,
 )

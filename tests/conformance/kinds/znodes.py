@@ -43,4 +43,5 @@ ZNODES = Kind(
     lambda backups, name, to, replace: Backups.restore_znode(
         backups, f"/{name}", to=f"/{to}", replace=replace
     ),
+    recover=lambda client, _, force: client.znodes.recover(force=force),
 )

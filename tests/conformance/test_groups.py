@@ -1,0 +1,452 @@
+"""What all kinds of data in Raft groups do alike: routing, proposals, recovery and leaders."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+from tests.conformance.cluster import ROOT, Cluster, until, within
+from tests.conformance.kinds import KINDS, Kind
+
+from quorate import Access, AsyncClient, Credentials
+from quorate.engines.cluster.pool import NodePool
+from quorate.errors import (
+    InvalidRequest,
+    OutcomeUnknown,
+    PermissionDenied,
+    StorageFailed,
+    Unavailable,
+)
+from quorate.hosting.groups import batcher, leaders
+from quorate.hosting.groups.hosted_group import HostedGroup
+from quorate.hosting.groups.service import GroupService
+from quorate.hosting.recovery import Damage
+from quorate.kv.commands import RefusalCode
+from quorate.kv.requests import Failed
+from quorate.node.recovery import recover_cluster
+from quorate.node.services import SERVICES
+from quorate.simulation.cluster import DATA, SimulatedNode
+from quorate.simulation.disk import VirtualFiles
+from quorate.simulation.process import Process
+
+GROUP_SERVICES = {each.name: each for each in SERVICES if issubclass(each, GroupService)}
+GROUP_KINDS = [each for each in KINDS if each.service in GROUP_SERVICES]
+group_kinds = pytest.mark.parametrize("kind", GROUP_KINDS, ids=lambda kind: kind.id)
+
+
+def copies_on(node: SimulatedNode, kind: Kind) -> list[HostedGroup]:
+    if not node.serving:
+        return []
+    return list(node.node.service(GROUP_SERVICES[kind.service]).all.hosted.values())
+
+
+def holders(cluster: Cluster, kind: Kind) -> list[SimulatedNode]:
+    return [node for node in cluster.nodes if copies_on(node, kind)]
+
+
+async def break_copies(cluster: Cluster, node: SimulatedNode, kind: Kind) -> None:
+    async def stop() -> None:
+        for copy in copies_on(node, kind):
+            copy._broken(StorageFailed("its disk has failed"))
+
+    await cluster.run_on(node, stop())
+
+
+@pytest.fixture
+def refusals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Failed]]:
+    """The refusals that clients get, each with the address of its node."""
+    found, handle = [], NodePool._on_refusal
+
+    def note(pool, call, link, answer) -> None:
+        found.append((link.address, answer))
+        handle(pool, call, link, answer)
+
+    monkeypatch.setattr(NodePool, "_on_refusal", note)
+    return found
+
+
+async def lose_majority(
+    cluster: Cluster, client: AsyncClient, kind: Kind
+) -> tuple[SimulatedNode, list[SimulatedNode]]:
+    """Write "first", then "second" without one of three holders. Leave only that one up."""
+    for node in cluster.nodes[3:]:
+        await cluster.drain(client, node)
+    await kind.write(client, "thing", b"first")
+    await cluster.replicated(client)
+    await asyncio.sleep(1)  # virtual time, in which the last follower gets the entry
+    survivor, *lost = holders(cluster, kind)
+    survivor.kill()
+    await kind.write(client, "thing", b"second")
+    survivor.start()
+    for node in lost:
+        node.kill()
+    for node in cluster.nodes[3:]:
+        await cluster.store(client).place_node(cluster.id_of(node), weight=1)
+    return survivor, lost
+
+
+def test_every_kind_in_groups_can_be_recovered_online() -> None:
+    assert {each.service for each in GROUP_KINDS if each.recover} == set(GROUP_SERVICES)
+
+
+@group_kinds
+def test_a_broken_copy_names_a_node_that_has_a_good_one(kind: Kind, refusals) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await kind.write(client, "thing", b"1")
+            await cluster.replicated(client)
+            assert await kind.read(client, "thing") == b"1"
+            leader = await cluster.leader_of(kind.service)
+            leader.node.service(GROUP_SERVICES[kind.service]).all._pauses = lambda _: True
+            await break_copies(cluster, leader, kind)
+            refusals.clear()
+            await kind.write(client, "thing", b"2")
+            own = [answer for address, answer in refusals if address == leader.address]
+            assert own[0].refusal.code is RefusalCode.UNAVAILABLE
+            assert "its disk has failed" in own[0].refusal.message
+            assert own[0].leader in {each.address for each in cluster.nodes if each is not leader}
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_writes_that_wait_together_share_entries(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client, cluster.client() as other:
+            for each in (client, other):
+                await kind.write(each, "thing", b"0")
+            (copy,) = copies_on(await cluster.leader_of(kind.service), kind)
+            before = copy.group.applied_index
+            await asyncio.gather(
+                *(kind.write(e, "thing", b"%d" % n) for n in range(50) for e in (client, other))
+            )
+            assert copy.group.applied_index - before <= 25
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize(
+    "kind", [e for e in GROUP_KINDS if e.service != "databases"], ids=lambda kind: kind.id
+)
+def test_a_full_queue_of_writes_refuses_newcomers_and_they_try_again(
+    kind: Kind, refusals, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Databases have their own queue, of transactions."""
+    monkeypatch.setattr(batcher, "QUEUED_BYTES_MAX", 10_000)
+
+    async def write(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await kind.write(client, "thing", bytes(8_000))
+
+    async def test(cluster: Cluster) -> None:
+        await write(cluster)
+        leader = await cluster.leader_of(kind.service)
+        cluster.freeze(*(each for each in cluster.nodes if each is not leader), seconds=0.1)
+        await asyncio.gather(*(write(cluster) for _ in range(40)))
+        assert batcher.BUSY in [answer.refusal for _, answer in refusals]
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_a_write_whose_entry_may_yet_commit_is_refused_as_unknown(kind: Kind, refusals) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=5) as client:
+            await kind.write(client, "thing", b"1")
+            leader = await cluster.leader_of(kind.service)
+            (copy,) = copies_on(leader, kind)
+            propose = copy.group.machine.pack
+
+            def lose_the_others_first(*arguments):
+                cluster.freeze(*(each for each in cluster.nodes if each is not leader), seconds=20)
+                return propose(*arguments)
+
+            copy.group.machine.pack = lose_the_others_first
+            refusals.clear()
+            with pytest.raises(OutcomeUnknown):
+                await kind.write(client, "thing", b"2")
+            assert refusals[0][1].refusal.code is RefusalCode.OUTCOME_UNKNOWN
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_a_write_that_no_leader_has_taken_is_not_called_unknown(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=5) as client:
+            await kind.write(client, "thing", b"1")
+            leader = await cluster.leader_of(kind.service)
+            for node in (leader, next(each for each in cluster.nodes if each is not leader)):
+                node.kill()
+            await asyncio.sleep(10)  # virtual time, in which the client sees the connections end
+            with pytest.raises(Unavailable):
+                await kind.write(client, "thing", b"2")
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_a_lost_majority_is_recovered_online_and_its_old_copies_are_deleted(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client, cluster.client() as other:
+            survivor, lost = await lose_majority(cluster, client, kind)
+            with pytest.raises(Unavailable):
+                await kind.read(other, "thing")
+
+            plan = await kind.recover(client, "thing", False)
+            assert (plan.source, plan.is_done) == (survivor.address, False)
+            assert sorted(plan.lost) == sorted(each.address for each in lost)
+            assert not (await cluster.store(client).health()).available
+
+            assert (await kind.recover(client, "thing", True)).is_done
+            assert await kind.read(other, "thing") == b"first"
+            await kind.write(client, "thing", b"third")
+            for node in lost:
+                node.start()
+            survivor.cut_power()
+            assert await kind.read(other, "thing") == b"third"
+            survivor.start()
+            await cluster.replicated(client)
+            for node in cluster.nodes:
+                node.cut_power()
+                node.start()
+            await cluster.replicated(client)
+            assert await kind.read(other, "thing") == b"third"
+            groups = {copy.place.group for e in cluster.nodes for copy in copies_on(e, kind)}
+            assert len(groups) == 1
+
+    Cluster(5, copies=3).run(test)
+
+
+@group_kinds
+def test_an_online_recovery_takes_the_copy_with_the_newest_log(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=20) as client:
+            for node in cluster.nodes[4:]:
+                await cluster.drain(client, node)
+            await kind.write(client, "thing", b"first")
+            await cluster.replicated(client)
+            behind, best, *lost = holders(cluster, kind)
+            behind.kill()
+            await kind.write(client, "thing", b"second")
+            for node in lost:
+                node.kill()
+            await asyncio.sleep(5)  # virtual time, in which a leader without a majority gives up
+            behind.start()
+            assert (await kind.recover(client, "thing", True)).source == best.address
+            assert await kind.read(client, "thing") == b"second"
+
+    Cluster(5, copies=4).run(test)
+
+
+@group_kinds
+def test_a_group_with_a_majority_is_not_recovered(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await kind.write(client, "thing", b"1")
+            (await cluster.leader_of(kind.service)).kill()
+            with pytest.raises(InvalidRequest, match="no recovery"):
+                await kind.recover(client, "thing", True)
+            assert await kind.read(client, "thing") == b"1"
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_a_recovery_is_given_up_if_the_majority_comes_back_meanwhile(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=20) as client:
+            survivor, lost = await lose_majority(cluster, client, kind)
+            await kind.recover(client, "thing", False)
+            recovery = survivor.node.service(GROUP_SERVICES[kind.service]).recovery
+            seed = recovery._seed
+
+            async def seed_slowly(*arguments):
+                seeded = await seed(*arguments)
+                seeding.set()
+                await asyncio.sleep(10)
+                return seeded
+
+            seeding, recovery._seed = Flag(), seed_slowly
+            recovering = asyncio.create_task(kind.recover(client, "thing", True))
+            await until(seeding.is_set)
+            for node in lost:
+                node.start()
+            with pytest.raises(InvalidRequest, match="no recovery"):
+                await recovering
+            assert await kind.read(client, "thing") == b"second"
+
+    Cluster(5, copies=3).run(test)
+
+
+class Flag:
+    """Set in one process, and polled in another."""
+
+    value = False
+
+    def set(self) -> None:
+        self.value = True
+
+    async def is_set(self) -> bool:
+        return self.value
+
+
+@group_kinds
+def test_a_recovery_without_any_copy_says_what_else_helps(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for node in cluster.nodes[1:]:
+                await cluster.drain(client, node)
+            await kind.write(client, "thing", b"1")
+            cluster.nodes[0].kill()
+            with pytest.raises(Unavailable, match=r"no copy of .* can be reached.*backup"):
+                await kind.recover(client, "thing", True)
+
+    Cluster(3).run(test)
+
+
+@group_kinds
+def test_a_reader_may_not_recover(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.enable_accounts()
+        reader = Credentials(user="ann", password="secret")
+        async with cluster.client(login=ROOT) as root, cluster.client(login=reader) as client:
+            await kind.write(root, "thing", b"1")
+            await root.accounts.add_user(reader.user, reader.password)
+            await root.accounts.add_role("readers")
+            await root.accounts.grant_role(reader.user, "readers")
+            await root.accounts.grant_permission("readers", kind.permission("thing", Access.READ))
+            with pytest.raises(PermissionDenied):
+                await kind.recover(client, "thing", True)
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_an_offline_recovery_takes_files_that_are_older_than_the_log_and_says_so(
+    kind: Kind,
+) -> None:
+    directory = f"{DATA}/{kind.service}"
+
+    async def write_until_checkpoint(cluster: Cluster, value: bytes) -> None:
+        (node,) = cluster.nodes
+        async with cluster.client() as client:
+            await kind.write(client, "thing", value)
+            (copy,) = copies_on(node, kind)
+            written = copy.group.applied_index
+            while copy.group.raft.core.log.first_index <= written:
+                await kind.write(client, "thing", value)
+        node.kill()
+
+    async def test(cluster: Cluster) -> None:
+        (node,) = cluster.nodes
+        await write_until_checkpoint(cluster, b"older" * 4_000)
+        (copy,) = (f"{directory}/{e}" for e in node.files.list(directory) if e.isdigit())
+        older = VirtualFiles()
+        older.copy_from(node.files, copy, copy)
+        for value in (b"newer", b"newest"):
+            node.start()
+            await write_until_checkpoint(cluster, value * 4_000)
+        node.files.remove_tree(copy)
+        node.files.copy_from(older, copy, copy)
+
+        node.files.revive()
+        command = Process(cluster.world.network, "recover", 1, node.files)
+        result = recover_cluster(command.ports, DATA, name=node.name, address=node.address)
+        command.kill()
+        assert [(e.service, e.damage) for e in result.losses] == [
+            (kind.service, Damage.UNCONFIRMED)
+        ]
+        assert await read_after_start(node, cluster) == b"older" * 4_000
+
+    async def read_after_start(node: SimulatedNode, cluster: Cluster) -> bytes | None:
+        node.start()
+        async with cluster.client() as client:
+            return await kind.read(client, "thing")
+
+    Cluster(1, snapshot_entries=10, small=True).run(test)
+
+
+async def lead_elsewhere(cluster: Cluster, client: AsyncClient, kind: Kind) -> SimulatedNode:
+    """Restart the leader of a new thing, so that another node leads it."""
+    await kind.write(client, "thing", b"1")
+    await cluster.replicated(client)
+    await asyncio.sleep(3 * leaders.CHECK_SECONDS)
+    first = await cluster.leader_of(kind.service)
+    first.kill()
+    await kind.write(client, "thing", b"2")
+    first.start()
+    await cluster.replicated(client)
+    assert await cluster.leader_of(kind.service) is not first
+    return first
+
+
+@group_kinds
+def test_the_lead_goes_back_after_a_failover_and_no_write_fails_for_it(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            first = await lead_elsewhere(cluster, client, kind)
+            with within(4 * leaders.CHECK_SECONDS):
+                while await cluster.leader_of(kind.service) is not first:
+                    await kind.write(client, "thing", b"3")
+                    await asyncio.sleep(0.05)
+
+    Cluster().run(test)
+
+
+@group_kinds
+def test_the_lead_does_not_go_back_to_a_node_with_a_full_disk(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            first = await lead_elsewhere(cluster, client, kind)
+            await cluster.fill(client, first)
+            (copy,) = copies_on(await cluster.leader_of(kind.service), kind)
+            term = copy.group.raft.term
+            await asyncio.sleep(10 * leaders.CHECK_SECONDS)
+            assert copy.group.raft.term == term
+
+    Cluster().run(test)
+
+
+def test_a_database_keeps_its_leader_while_a_transaction_is_open() -> None:
+    (kind,) = (each for each in GROUP_KINDS if each.service == "databases")
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            first = await lead_elsewhere(cluster, client, kind)
+            async with client.database("thing").transaction() as transaction:
+                for _ in range(int(4 * leaders.CHECK_SECONDS)):
+                    await transaction.execute("UPDATE item SET value = x'33'")
+                    await asyncio.sleep(1)
+
+            async def is_back() -> bool:
+                return await cluster.leader_of(kind.service) is first
+
+            await until(is_back)
+            assert await kind.read(client, "thing") == b"3"
+
+    Cluster().run(test)
+
+
+def test_many_groups_are_led_evenly_again_after_all_but_one_node_were_restarted() -> None:
+    (kind,) = (each for each in GROUP_KINDS if each.service == "databases")
+
+    def leads(cluster: Cluster) -> list[int]:
+        return sorted(Counter(e.leader for e in copies_on(cluster.nodes[2], kind)).values())
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for number in range(12):
+                await kind.write(client, f"thing{number}", b"1")
+            for node in cluster.nodes[:2]:
+                node.kill()
+                for number in range(12):
+                    await kind.write(client, f"thing{number}", b"2")
+                node.start()
+                await cluster.replicated(client)
+            assert leads(cluster) != [4, 4, 4]
+            await asyncio.sleep(3 * leaders.CHECK_SECONDS)
+            assert leads(cluster) == [4, 4, 4]
+
+    Cluster().run(test)
