@@ -52,18 +52,11 @@ from quorate.sorting.guessing import header
 from quorate.sql import entry, local
 from quorate.sql import names as database_names
 from quorate.sql.requests import ROW_BYTES_MAX
-from quorate.sql.server import (
-    change_feed,
-    connection,
-    patterns,
-    private,
-    readers,
-    replica,
-    streams,
-    tables,
-    write_queue,
-    writer,
-)
+from quorate.sql.server.applying import replica
+from quorate.sql.server.capture import tables
+from quorate.sql.server.reading import change_feed, readers, streams
+from quorate.sql.server.statements import connection, patterns, private
+from quorate.sql.server.writing import write_queue, writer
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
 from quorate.streams.server import machine as shard

@@ -29,7 +29,7 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import WorkloadContext
 from quorate.simulation.world import World
 from quorate.sql.client.streams import read_parts
-from quorate.sql.server.group_replica import DatabaseReplica
+from quorate.sql.server.copies.group_replica import DatabaseReplica
 
 
 def files_of(node: SimulatedNode) -> list[Path]:

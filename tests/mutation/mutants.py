@@ -662,7 +662,7 @@ MUTANTS = (
     ),
     Mutant(
         "a repeated write to a database runs again",
-        SQL + "replica.py",
+        SQL + "applying/replica.py",
         "            outcome = known.outcomes.get(write.sequence)\n",
         "            outcome = None\n",
         CRASHES,
@@ -682,7 +682,7 @@ MUTANTS = (
     ),
     Mutant(
         "a database's file is not synced before the log lets entries go",
-        SQL + "replica.py",
+        SQL + "applying/replica.py",
         "                self._sync(path)\n        except (apsw.Error, OSError) as error:\n",
         "                self._sync(path + path)\n        except (apsw.Error, OSError) as error:\n",
         BLACKOUTS,

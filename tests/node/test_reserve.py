@@ -10,7 +10,7 @@ from tests.conformance.kinds import KINDS
 
 from quorate.errors import DiskFull
 from quorate.simulation.cluster import SimulatedNode
-from quorate.sql.server.growth import may_grow
+from quorate.sql.server.statements.growth import may_grow
 
 
 async def fill(*machines: SimulatedNode) -> None:

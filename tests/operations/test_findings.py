@@ -25,9 +25,9 @@ from quorate.hosting.groups.replica import Base
 from quorate.node.config import Tuning
 from quorate.protocol.raft.membership import Remove, bootstrap
 from quorate.simulation.local_disk import LocalDisk
+from quorate.sql.server.applying.replica import Replica as DatabaseFile
+from quorate.sql.server.applying.replica import write_base
 from quorate.sql.server.hosted import Databases
-from quorate.sql.server.replica import Replica as DatabaseFile
-from quorate.sql.server.replica import write_base
 from quorate.streams import offsets
 from quorate.streams.server.maintenance import Maintenance
 from quorate.transactions.enlisting.engines import part_name_in

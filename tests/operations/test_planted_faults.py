@@ -13,7 +13,7 @@ from quorate.dht.server.recovery import Source
 from quorate.files.server import recovery as file_recovery
 from quorate.hosting.status import ReplicaSet
 from quorate.runtime.ports import Background
-from quorate.sql.server import recovery as database_recovery
+from quorate.sql.server.copies import recovery as database_recovery
 
 SEEDS = range(10)
 

@@ -14,7 +14,7 @@ from tests.shared_servers import SharedServers
 import quorate
 from quorate.errors import Compacted, InvalidRequest, StatementFailed
 from quorate.sql.client.database import Database, Position
-from quorate.sql.server import change_feed
+from quorate.sql.server.reading import change_feed
 
 Told = tuple[str, dict[str, Any] | None, dict[str, Any] | None]
 

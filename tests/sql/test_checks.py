@@ -22,8 +22,8 @@ from quorate.errors import InvalidRequest, OutcomeUnknown, StorageFailed, Unavai
 from quorate.hosting.groups.replica import GroupLog
 from quorate.sql.client.database import Database
 from quorate.sql.entry import Digest
-from quorate.sql.server import comparison, group_replica
-from quorate.sql.server.checksums import connect
+from quorate.sql.server.copies import comparison, group_replica
+from quorate.sql.server.copies.checksums import connect
 from quorate.sql.server.hosted import Databases
 
 ROWS = [("apples", 10), ("pears", 3)]

@@ -23,8 +23,8 @@ from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.requests import BUSY
-from quorate.sql.server import private
-from quorate.sql.server.private import SILENCE_SECONDS
+from quorate.sql.server.statements import private
+from quorate.sql.server.statements.private import SILENCE_SECONDS
 from quorate.store.accounts import Access, Permission
 
 READ_SHOP = Permission(Access.READ, b"databases/shop/", b"databases/shop0")

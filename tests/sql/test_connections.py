@@ -21,7 +21,8 @@ import pytest
 import quorate.sql
 from quorate.drivers.dbapi import links
 from quorate.sql.client import spooled_rows
-from quorate.sql.server import table_diff, write_queue
+from quorate.sql.server.capture import table_diff
+from quorate.sql.server.writing import write_queue
 
 Connect = Callable[..., Any]
 
@@ -497,8 +498,8 @@ def test_a_cursor_keeps_a_large_result_out_of_memory(
 ) -> None:
     monkeypatch.setattr(spooled_rows, "MEMORY_BYTES", 100_000)
     if way != "one answer":
-        monkeypatch.setattr("quorate.sql.server.connection.RESULT_BYTES_MAX", 200_000)
-        monkeypatch.setattr("quorate.sql.server.connection.PART_BYTES", 200_000)
+        monkeypatch.setattr("quorate.sql.server.statements.connection.RESULT_BYTES_MAX", 200_000)
+        monkeypatch.setattr("quorate.sql.server.statements.connection.PART_BYTES", 200_000)
     connection, count = connect(isolation_level=None), 20_000
     connection.execute(
         f"CREATE TABLE t AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n "

@@ -25,9 +25,17 @@ from quorate.simulation.local_disk import LocalDisk
 from quorate.sql.client.database import Database
 from quorate.sql.entry import ENTRY_FORMAT, Chunk, Entry, encode_entry
 from quorate.sql.plain_file import find_damage
-from quorate.sql.server import checksums
-from quorate.sql.server.checked_copy import CopyDamaged, write_checked
-from quorate.sql.server.checksums import (
+from quorate.sql.server.applying.replica import (
+    Replica,
+    copy_with_spool,
+    file_in,
+    read_parts,
+    write_copy,
+)
+from quorate.sql.server.applying.spool import SPOOL
+from quorate.sql.server.copies import checksums
+from quorate.sql.server.copies.checked_copy import CopyDamaged, write_checked
+from quorate.sql.server.copies.checksums import (
     SEAL,
     SUMS,
     add_checksums,
@@ -35,10 +43,8 @@ from quorate.sql.server.checksums import (
     has_checksums,
     lacks_checksums,
 )
-from quorate.sql.server.group_replica import DatabaseReplica
+from quorate.sql.server.copies.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
-from quorate.sql.server.replica import Replica, copy_with_spool, file_in, read_parts, write_copy
-from quorate.sql.server.spool import SPOOL
 
 
 @pytest.fixture

@@ -16,11 +16,13 @@ from tests.sql.test_replicas import Copies, sync
 from quorate.sql.entry import Chunk, decode_entry
 from quorate.sql.plain_file import find_damage
 from quorate.sql.requests import End, RunInTransaction, Statement
-from quorate.sql.server import entry_maker, table_diff, table_writer, touched_rows
-from quorate.sql.server.connection import NeedsTurnError
-from quorate.sql.server.digests import digests_of
-from quorate.sql.server.replica import CopyDiffers, Replica, copy_with_spool
-from quorate.sql.server.writer import Group, Write
+from quorate.sql.server.applying import table_writer
+from quorate.sql.server.applying.replica import CopyDiffers, Replica, copy_with_spool
+from quorate.sql.server.capture import table_diff, touched_rows
+from quorate.sql.server.copies.digests import digests_of
+from quorate.sql.server.statements.connection import NeedsTurnError
+from quorate.sql.server.writing import entry_maker
+from quorate.sql.server.writing.writer import Group, Write
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})"
 SHAPES = (

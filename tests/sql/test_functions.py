@@ -8,7 +8,7 @@ from typing import Any
 import apsw
 import pytest
 
-from quorate.sql.server.functions import add_functions
+from quorate.sql.server.statements.functions import add_functions
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from tests.conformance.cluster import Cluster
 from tests.sql.test_checks import ROWS, rows_of, stock
 from tests.sql.test_drawn_files import copies_of
 
-from quorate.sql.server import group_replica
-from quorate.sql.server.group_replica import TICK_SECONDS
+from quorate.sql.server.copies import group_replica
+from quorate.sql.server.copies.group_replica import TICK_SECONDS
 
 IDLE = 4 * TICK_SECONDS
 

@@ -21,8 +21,10 @@ from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.database import Transaction
 from quorate.sql.local import open_local
-from quorate.sql.server import connection, readers, write_queue, writer
+from quorate.sql.server.reading import readers
 from quorate.sql.server.service import DatabaseService
+from quorate.sql.server.statements import connection
+from quorate.sql.server.writing import write_queue, writer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 

@@ -13,7 +13,7 @@ from apsw import sqlite_extra
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.sql.server.functions import add_functions
+from quorate.sql.server.statements.functions import add_functions
 
 ATOMS = (
     *(r"\w", r"\W", r"\d", r"\D", r"\s", r"\S", r"\b", r"\B", r"\A", r"\Z", "^", "$", ".", r"\n"),

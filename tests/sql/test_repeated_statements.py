@@ -12,8 +12,8 @@ from tests.sql.test_replicas import Copies, query_of
 
 from quorate.kv.commands import Refusal
 from quorate.sql.requests import Statement
-from quorate.sql.server.readers import Reader
-from quorate.sql.server.writer import Write
+from quorate.sql.server.reading.readers import Reader
+from quorate.sql.server.writing.writer import Write
 
 TEXTS = (
     "CREATE TABLE t(a, b)",

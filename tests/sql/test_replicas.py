@@ -20,9 +20,9 @@ from quorate.sql.requests import (
     Statement,
     decode_results,
 )
-from quorate.sql.server.readers import Query
-from quorate.sql.server.replica import Base, Replica, copy_to, read_parts, write_parts
-from quorate.sql.server.writer import Group, Write, Writer
+from quorate.sql.server.applying.replica import Base, Replica, copy_to, read_parts, write_parts
+from quorate.sql.server.reading.readers import Query
+from quorate.sql.server.writing.writer import Group, Write, Writer
 from quorate.store.types import ReadConsistency
 
 sync = RealLocalFiles().sync

@@ -13,8 +13,8 @@ from tests.conformance.cluster import Cluster
 from quorate.cli.health import describe_data
 from quorate.errors import DiskFull, InvalidRequest, Unavailable
 from quorate.sql.client import saving, source_file
-from quorate.sql.server import pins
-from quorate.sql.server.replica import copy_from
+from quorate.sql.server.applying.replica import copy_from
+from quorate.sql.server.reading import pins
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])

@@ -24,8 +24,8 @@ from quorate.sql.requests import (
     Statement,
     decode_results,
 )
-from quorate.sql.server import write_queue
 from quorate.sql.server.service import DatabaseService
+from quorate.sql.server.writing import write_queue
 from quorate.store.types import ReadConsistency
 
 

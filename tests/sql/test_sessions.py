@@ -8,7 +8,7 @@ import pytest
 from tests.conformance.cluster import Cluster
 
 from quorate.sql.client import database
-from quorate.sql.server import replica
+from quorate.sql.server.applying import replica
 
 
 def test_a_client_that_only_read_for_long_can_still_write(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,8 +18,8 @@ from quorate.files.memory import InlineBackground
 from quorate.kv.commands import Refusal
 from quorate.sql.client.database import Database
 from quorate.sql.requests import Statement
-from quorate.sql.server import streams
-from quorate.sql.server.readers import Reader
+from quorate.sql.server.reading import streams
+from quorate.sql.server.reading.readers import Reader
 
 NUMBERS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT {}) "
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT max(x) FROM n"

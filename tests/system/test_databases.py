@@ -15,7 +15,7 @@ import pytest
 import quorate
 from quorate.cli.local_cluster import LocalCluster
 from quorate.sql.client.router import ClusterRouter
-from quorate.sql.server.checksums import connect
+from quorate.sql.server.copies.checksums import connect
 
 pytestmark = pytest.mark.system
 ACCOUNTS = 10

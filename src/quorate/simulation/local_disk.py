@@ -12,7 +12,7 @@ from typing import Final
 
 import apsw
 
-from quorate.sql.server.checksums import open_file
+from quorate.sql.server.copies.checksums import open_file
 
 FAST: Final = "/dev/shm"  # noqa: S108  a directory in memory
 LOG: Final = "-wal"

@@ -56,12 +56,12 @@ from quorate.sql.requests import (
     UnpinState,
     WriteUpload,
 )
+from quorate.sql.server.applying.replica import Replica, remove
+from quorate.sql.server.copies.uploads import Upload
 from quorate.sql.server.missing import MissingDatabases
-from quorate.sql.server.pins import Pins
-from quorate.sql.server.replica import Replica, remove
+from quorate.sql.server.reading.pins import Pins
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.uploads import Upload
-from quorate.sql.server.write_queue import STILL_THERE, Tell
+from quorate.sql.server.writing.write_queue import STILL_THERE, Tell
 
 logger = logging.getLogger("quorate.client")
 RECENT_MAX: Final = 1_000

@@ -15,8 +15,8 @@ import apsw
 
 from quorate.errors import InvalidRequest
 from quorate.sql.names import quoted
-from quorate.sql.server.checksums import connect
-from quorate.sql.server.functions import add_functions
+from quorate.sql.server.copies.checksums import connect
+from quorate.sql.server.statements.functions import add_functions
 
 STATEMENT_ERRORS: Final = (
     apsw.SQLError,

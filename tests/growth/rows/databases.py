@@ -11,8 +11,8 @@ from tests.sql.test_damaged_copies import scrub
 
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
-from quorate.sql.server import change_feed
 from quorate.sql.server.hosted import Databases
+from quorate.sql.server.reading import change_feed
 
 PACKAGES = ("sql",)
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT ?1 UNION ALL SELECT i + 1 FROM n WHERE i < ?2 - 1)"

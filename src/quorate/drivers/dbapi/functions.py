@@ -115,7 +115,7 @@ class DefinedFunctions:
 
 
 def _allow(name: str, function: Function | None) -> None:
-    from quorate.sql.server.allowed_functions import ALLOWED
+    from quorate.sql.server.statements.allowed_functions import ALLOWED
 
     ALLOWED.allow(name, function)
 

@@ -17,7 +17,7 @@ from quorate.runtime.real_ports import real_ports
 from quorate.sql.client.database import Database
 from quorate.sql.client.router import Make, SqlRouter
 from quorate.sql.requests import StatementsRan, decode_results
-from quorate.sql.server.connection import RESULT_BYTES_MAX, VALUE_BYTES
+from quorate.sql.server.statements.connection import RESULT_BYTES_MAX, VALUE_BYTES
 
 SMALL_BYTES: Final = 1024
 """A smaller answer is no part of a large result."""

@@ -30,7 +30,7 @@ from quorate.sql.client.connection import INTERRUPTED, DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.client.syntax import CHANGES, CONTROLS, QUERIES, control_of, pragma_of, verb_of
 from quorate.sql.requests import Rows, Statement
-from quorate.sql.server.describe import DESCRIBE, FUNCTION
+from quorate.sql.server.statements.describe import DESCRIBE, FUNCTION
 from quorate.sql.settings import DEFAULTS
 
 READ_ONLY: Final = re.compile(r"BEGIN\s+(?:TRANSACTION\s+)?READONLY\s*;?\s*", re.IGNORECASE)

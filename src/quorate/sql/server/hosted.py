@@ -57,21 +57,21 @@ from quorate.sql.requests import (
     UnpinState,
     WriteUpload,
 )
-from quorate.sql.server.allowed_functions import ALLOWED
 from quorate.sql.server.branch_rights import BranchRights
-from quorate.sql.server.group_replica import DatabaseReplica
-from quorate.sql.server.growth import may_grow
-from quorate.sql.server.kept_copies import kept_files, kept_path
-from quorate.sql.server.legacy import export_copy, inspect_copy, revive_abandoned
-from quorate.sql.server.loads import Loads
+from quorate.sql.server.copies.group_replica import DatabaseReplica
+from quorate.sql.server.copies.kept_copies import kept_files, kept_path
+from quorate.sql.server.copies.loads import Loads
+from quorate.sql.server.copies.recovery import DatabaseFiles, write_seed
+from quorate.sql.server.copies.uploads import SEED
+from quorate.sql.server.legacy.recovery import export_copy, inspect_copy, revive_abandoned
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.missing import MissingDatabases
-from quorate.sql.server.pins import Pins
-from quorate.sql.server.recovery import DatabaseFiles, write_seed
+from quorate.sql.server.reading.pins import Pins
 from quorate.sql.server.rights import check_request, may_read, may_write
 from quorate.sql.server.service import refuse_write
-from quorate.sql.server.uploads import SEED
-from quorate.sql.server.write_queue import SERVICE
+from quorate.sql.server.statements.allowed_functions import ALLOWED
+from quorate.sql.server.statements.growth import may_grow
+from quorate.sql.server.writing.write_queue import SERVICE
 from quorate.store.types import ReadConsistency
 
 Routed: TypeAlias = DatabaseRequest | PinState | CheckCopies

@@ -26,12 +26,12 @@ from quorate.sql.requests import (
     StatementsRan,
     StreamPart,
 )
-from quorate.sql.server.connection import EMPTY
-from quorate.sql.server.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.readers import Outcome, Query, Readers
-from quorate.sql.server.streams import Streams
-from quorate.sql.server.write_queue import Tell, rolled_back
-from quorate.sql.server.writer import not_prepared, prepared_names
+from quorate.sql.server.reading.readers import Outcome, Query, Readers
+from quorate.sql.server.reading.streams import Streams
+from quorate.sql.server.statements.connection import EMPTY
+from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
+from quorate.sql.server.writing.write_queue import Tell, rolled_back
+from quorate.sql.server.writing.writer import not_prepared, prepared_names
 
 POLL_SECONDS: Final = 0.2
 """How long a request for changes waits. Then its client asks again, and may find the database."""

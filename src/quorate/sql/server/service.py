@@ -39,15 +39,15 @@ from quorate.sql.requests import (
     SqlResponse,
     StatementsRan,
 )
-from quorate.sql.server.change_feed import ChangeFeed
-from quorate.sql.server.checked_copy import CopyDamaged, write_checked
-from quorate.sql.server.comparison import Alone, Comparison, Digests, Voters
-from quorate.sql.server.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.readers import Outcome, Query, Readers
-from quorate.sql.server.replica import CopyDiffers, Replica, copy_with_spool
-from quorate.sql.server.streams import OnCheck, Streams
-from quorate.sql.server.write_queue import FULL, SERVICE, Log, Tell, WriteQueue, ignore
-from quorate.sql.server.writer import Writer
+from quorate.sql.server.applying.replica import CopyDiffers, Replica, copy_with_spool
+from quorate.sql.server.copies.checked_copy import CopyDamaged, write_checked
+from quorate.sql.server.copies.comparison import Alone, Comparison, Digests, Voters
+from quorate.sql.server.reading.change_feed import ChangeFeed
+from quorate.sql.server.reading.readers import Outcome, Query, Readers
+from quorate.sql.server.reading.streams import OnCheck, Streams
+from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
+from quorate.sql.server.writing.write_queue import FULL, SERVICE, Log, Tell, WriteQueue, ignore
+from quorate.sql.server.writing.writer import Writer
 from quorate.store.types import ReadConsistency
 
 FULL_RETRY_SECONDS: Final = 2.0

@@ -1,0 +1,1 @@
+"""A follower applies the entries of the log to its file, row by row, and verifies them."""

@@ -1,0 +1,1 @@
+"""Any copy answers queries, streams results and files, and reports changed rows."""

@@ -1,0 +1,1 @@
+"""What users' statements may do on any connection of SQLite: rules and functions."""

@@ -1,0 +1,514 @@
+"""Runs the writes of users on the leader's copy of a database, and makes log entries of them.
+
+Many writes share an entry, as one SQLite transaction. It stays open until the entry is committed:
+`commit` then ends it, and `roll_back` takes everything back if the entry is lost. A large
+transaction takes several entries, each made by `go_on` when the one before is committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import Any, Final
+
+import apsw
+import msgspec
+
+from quorate.errors import DiskFull, InvalidRequest, QuorateError, StatementFailed
+from quorate.kv.commands import Refusal
+from quorate.sql.entry import (
+    ENTRY_FORMAT,
+    Check,
+    Chunk,
+    Decided,
+    Digest,
+    Effect,
+    Entry,
+    Part,
+    Prepared,
+    Receipt,
+    SequenceRows,
+    Upgrade,
+    decode_effect,
+    encode_entry,
+    entry_format,
+)
+from quorate.sql.requests import (
+    End,
+    Rows,
+    RunInTransaction,
+    Statement,
+    decode_results,
+    encode_results,
+)
+from quorate.sql.server.applying.effects import read_sequences
+from quorate.sql.server.applying.replica import Replica, explained
+from quorate.sql.server.capture.capture import Capture, statistics
+from quorate.sql.server.capture.tables import Layouts
+from quorate.sql.server.copies.checksums import PageDamaged
+from quorate.sql.server.legacy import rowids
+from quorate.sql.server.statements.connection import (
+    NEVER,
+    Stop,
+    UserConnection,
+    is_of_the_file,
+    refusal_of_sql,
+)
+from quorate.sql.server.statements.private import PrivateConnection
+from quorate.sql.server.statements.rules import STATE_TABLE
+from quorate.sql.server.writing.entry_maker import first_effects, in_chunks, too_large
+from quorate.sql.settings import PRIVATE_MARK
+
+OUTCOME_BYTES_KEPT: Final = 1_024
+"""A retried write gets its result only if that is not larger."""
+LOCK: Final = f"DELETE FROM main.{STATE_TABLE} WHERE false"  # noqa: S608  a constant
+"""Turns a transaction into one that writes, unless others have written since it began to read."""
+CAREFUL_GROUPS: Final = 100
+"""After a write has failed, each write of so many groups gets a savepoint. Else none does, which is
+faster, and the group of one that fails runs again without it."""
+GROUP_STEPS: Final = 2_000_000
+"""After so many steps of SQLite's machine a group ends early, so that other clients get a turn."""
+LOST: Final = b"lost"
+"""The outcome of a transaction that was not committed and never will be."""
+
+
+class Write(msgspec.Struct, frozen=True):
+    """A client's numbered transaction. The outcome of `number` is still empty.
+
+    Without statements it settles the fate of that number: if it was not committed, it never will.
+    """
+
+    statements: tuple[Statement, ...]
+    number: Receipt
+    stop: Stop = NEVER
+    private: PrivateConnection | None = None
+    """Its client's own connection. Such a write is alone in its group."""
+
+
+class Group(msgspec.Struct, frozen=True):
+    """What a group of writes led to: each one's results or refusal, in order.
+
+    The last writes have none if they have not run, because those before them were slow.
+    `entry` is encoded, and empty if nothing was changed.
+    """
+
+    outcomes: list[bytes | Refusal]
+    entry: bytes
+    is_open: bool = True
+    """Whether the file has an open transaction with the changes of the entry."""
+    goes_on: bool = False
+    """Whether the entry is a chunk. The outcomes come with the last entry."""
+
+
+class _Large(msgspec.Struct, frozen=True):
+    """A transaction whose entries are being made."""
+
+    parts: Iterator[Part]
+    outcomes: list[bytes | Refusal]
+    receipts: tuple[Receipt, ...]
+
+
+class PreparedTransactionWaitsError(Exception):
+    """Nobody can write until a prepared transaction is committed or rolled back."""
+
+
+class _WithoutError(Exception):
+    """A write has spoiled the transaction of its group, which has to run again without it."""
+
+    def __init__(self, place: int, refusal: Refusal) -> None:
+        super().__init__(refusal.message)
+        self.place = place
+        self.refusal = refusal
+
+
+class Writer:
+    """The connection that writes. All methods block, and one thread uses them."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._connection = self._shared = UserConnection(replica.path, foreign_keys=True)
+        self._private: PrivateConnection | None = None
+        """What `_connection` is from, if it is not the shared one."""
+        self._entry: Entry | None = None
+        """The entry whose transaction is open."""
+        self._effects: Generator[Effect, None, None] | None = None
+        self._large: _Large | None = None
+        self._upgrades = False
+        self._careful_groups = 0
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether the log has had its `Upgrade`. Any thread may ask."""
+        return self._replica.is_upgraded
+
+    def upgrade(self, after: int, wall_ms: int) -> Group:
+        """Begin the transaction that brings all copies to the current format. Raises as `run`."""
+        self._check_position(after)
+        self._check_prepared()
+        if self.is_upgraded:
+            return Group([], b"")
+        self._connection.own("BEGIN IMMEDIATE")
+        self._upgrades = True
+        return self._make_entry(self._upgrade_effects(), [], [], wall_ms)
+
+    def _upgrade_effects(self) -> Generator[Effect, None, None]:
+        sqlite = self._connection.sqlite
+        if not self._connection.own(rowids.FIND):
+            yield from rowids.all_rowids(sqlite)
+        yield from statistics(Layouts(sqlite))
+        yield SequenceRows(tuple(read_sequences(sqlite).values()), clears=True)
+        yield Upgrade()
+
+    def note(self, part: Check | Digest, after: int, wall_ms: int) -> Group:
+        """Return the entry for a step of a comparison. Raises DiskFull as `run`."""
+        self._check_position(after)
+        return Group([], self._encoded((part,), (), wall_ms)[1], is_open=False)
+
+    def go_on(self, after: int, wall_ms: int) -> Group:
+        """Return the next entry of the large transaction. Raises as `run`."""
+        large = self._large
+        if large is None or self._replica.index != after:
+            raise DiskFull("the leader's disk had no room for a large write: make room on it")
+        try:
+            with self._connection.trusted():
+                part = next(large.parts)
+        except apsw.Error as error:
+            raise explained(error, self._replica.path) from error
+        goes_on = isinstance(part, Chunk)
+        self._entry, encoded = self._encoded((part,), () if goes_on else large.receipts, wall_ms)
+        return Group(large.outcomes, encoded, goes_on=goes_on)
+
+    def run(self, writes: Sequence[Write], after: int, wall_ms: int) -> Group:
+        """Run a group of writes. The ones that fail change nothing, and the others don't notice.
+
+        The transaction stays open if there is an entry. Raises DiskFull, StorageFailed, and
+        LimitExceeded if they change too much for older nodes. Raises DiskFull, too, if the file
+        has not reached the entry `after`.
+        """
+        self._check_position(after)
+        self._check_prepared()
+        self._careful_groups -= self._careful_groups > 0
+        refused: dict[int, Refusal] = {}
+        while True:
+            try:
+                return self._run(writes, refused, wall_ms)
+            except _WithoutError as without:
+                self.roll_back()
+                refused[without.place] = without.refusal
+            except (apsw.Error, QuorateError) as error:
+                self.roll_back()
+                raise explained(error, self._replica.path) from error
+
+    def serve(
+        self,
+        request: RunInTransaction,
+        number: Receipt,
+        after: int,
+        wall_ms: int,
+        stop: Stop = NEVER,
+        private: PrivateConnection | None = None,
+    ) -> bytes | Refusal | Group:
+        """Carry out one request in the open transaction. A group means that it is to be committed.
+
+        The first request begins the transaction on the entry `after`; the others have -1 there. As
+        in SQLite, a statement that fails changes nothing, and the transaction stays open.
+
+        Raises LimitExceeded if the transaction changes too much, StorageFailed for a damaged page,
+        and DiskFull, also if the file has not reached `after`. Then it has to be rolled back.
+        """
+        if after >= 0:
+            self._check_position(after)
+            self._check_prepared()
+            self._begin(private, goes_on=bool(request.private and request.private.in_transaction))
+            self._connection.has_savepoints = True
+        try:
+            if private is not None and self._private is None:
+                self._give_to(private)
+            results = self._connection.run_all(request.statements, stop)
+            if request.end in (End.COMMIT, End.PREPARE):
+                self._check_foreign_keys()
+        except (apsw.Error, QuorateError) as error:
+            # Another node may do better.
+            if isinstance(error, apsw.FullError | apsw.IOError | PageDamaged):
+                raise explained(error, self._replica.path) from error
+            return refusal_of_sql(error)
+        if request.end is End.ROLL_BACK:
+            self.roll_back()
+        if request.end not in (End.COMMIT, End.PREPARE):
+            return results
+        if self._private is None:
+            self._connection.drop_temporary()
+        capture = self._connection.capture
+        assert capture is not None
+        if request.end is End.PREPARE:
+            return self._prepare(request.name, capture, number, wall_ms)
+        return self._make_entry(capture.finish(), [results], [_receipt(number, results)], wall_ms)
+
+    def _prepare(self, name: str, capture: Capture, number: Receipt, wall_ms: int) -> Group:
+        """Let the open transaction wait for its decision in the log instead of in the file.
+
+        The result has a row if there is anything to decide.
+        """
+        self._effects = capture.finish()
+        with self._connection.trusted():
+            taken, is_all = first_effects(self._effects)
+        self.roll_back()
+        if not is_all:
+            raise too_large("for one over several databases")
+        if not taken:
+            # Like a commit that changes nothing, it has to wait until the leadership is confirmed.
+            return Group([prepared_names([])], b"")
+        # All copies apply these effects later, this one too. None would have a way around them.
+        effects = tuple(map(decode_effect, taken))
+        self._replica.try_out(effects)
+        return self._closed_group(
+            Prepared(name, effects), (), prepared_names([name]), number, wall_ms
+        )
+
+    def decide(
+        self, name: str, number: Receipt, after: int, wall_ms: int, *, commit: bool
+    ) -> bytes | Refusal | Group:
+        """Commit a prepared transaction, or roll it back. This may be repeated.
+
+        A refusal means that it had to be committed, and is neither prepared nor committed.
+        """
+        self._check_position(after)
+        prepared = self._replica.prepared
+        if prepared is not None and prepared.name == name:
+            effects = prepared.parts if commit else ()
+            return self._closed_group(
+                Decided(name, commit), effects, prepared_names([]), number, wall_ms
+            )
+        if commit and name not in self._replica.committed:
+            return not_prepared(name)
+        return prepared_names([])
+
+    def list_prepared(self) -> bytes:
+        """Return the name of the prepared transaction as a result, if there is one."""
+        prepared = self._replica.prepared
+        return prepared_names([] if prepared is None else [prepared.name])
+
+    def _closed_group(
+        self,
+        last: Prepared | Decided,
+        effects: tuple[Effect, ...],
+        outcome: bytes,
+        number: Receipt,
+        wall_ms: int,
+    ) -> Group:
+        """Return an entry that this node applies like all others."""
+        _, encoded = self._encoded((*effects, last), (_receipt(number, outcome),), wall_ms)
+        return Group([outcome], encoded, is_open=False)
+
+    def _check_prepared(self) -> None:
+        if self._replica.prepared is not None:
+            raise PreparedTransactionWaitsError
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open. Some conflict clauses of SQL end it."""
+        return self._connection.sqlite.in_transaction
+
+    def interrupt(self) -> None:
+        """Make the statement that runs now fail. Any thread may call this."""
+        self._connection.interrupt()
+
+    def end(self) -> None:
+        """Make this statement and all long ones that follow fail. Any thread may call this."""
+        self._shared.end()
+        self._connection.end()
+
+    def commit(self, index: int) -> None:
+        """Note that the entry was committed at `index`. Unless it is a chunk, the transaction ends.
+
+        Raises DiskFull and StorageFailed. Nothing was changed then.
+        """
+        assert self._entry is not None
+        entry, self._entry = self._entry, None
+        try:
+            if entry.parts and isinstance(chunk := entry.parts[0], Chunk):
+                self._replica.spool(index, chunk)
+                return
+            self._replica.save(self._connection.own, index, entry, upgrades=self._upgrades)
+            self._connection.own("COMMIT")
+            self.roll_back()
+            self._replica.shorten_log()
+        except (apsw.Error, OSError) as error:
+            if self._private is not None:
+                self._private.is_spoiled = True  # the entry is applied without its temporary rows
+            self.roll_back()
+            self._replica.reload()
+            raise explained(error, self._replica.path) from error
+
+    def roll_back(self) -> None:
+        """Take the open transaction back, if there is one."""
+        self._entry = self._large = None
+        self._upgrades = False
+        if self._effects is not None:
+            self._effects.close()
+            self._effects = None
+        connection, self._connection, self._private = self._connection, self._shared, None
+        connection.roll_back()
+        if connection is self._shared and connection.has_other_like:
+            self._connection = self._shared = UserConnection(self._replica.path, foreign_keys=True)
+            connection.close()
+
+    def close(self) -> None:
+        """Roll back, and close the connection."""
+        self.roll_back()
+        self._connection.close()
+
+    def _begin(self, private: PrivateConnection | None, *, goes_on: bool = False) -> Capture:
+        """Begin a transaction, or take over the one that a private connection `goes_on` with."""
+        if private is None:
+            self._connection.own("BEGIN IMMEDIATE")
+        else:
+            self._check_private()
+            connection = private.enter(in_transaction=goes_on)
+            if not goes_on:
+                self._connection, self._private = connection, private
+                connection.own("BEGIN")
+            connection.own(LOCK)
+            self._connection, self._private = connection, private
+        return self._connection.begin_capture(self._replica.layouts if self.is_upgraded else None)
+
+    def _give_to(self, private: PrivateConnection) -> None:
+        """Let the connection of the open transaction stay with its client."""
+        self._check_private()
+        self._shared = UserConnection(self._replica.path, foreign_keys=True)
+        private.adopt(self._connection)
+        self._private = private
+
+    def _check_private(self) -> None:
+        if not self.is_upgraded:
+            raise InvalidRequest(
+                f"writes have no setting {PRIVATE_MARK!r}, which temporary tables need, until all "
+                "nodes are upgraded"
+            )
+
+    def _run(self, writes: Sequence[Write], refused: dict[int, Refusal], wall_ms: int) -> Group:
+        capture = self._begin(None if refused else writes[0].private)
+        outcomes: list[bytes | Refusal] = []
+        receipts: dict[tuple[int, int], Receipt] = {}
+        last_step = self._connection.steps + GROUP_STEPS
+        for place, write in enumerate(writes):
+            if self._connection.steps > last_step:
+                break
+            number = (write.number.session, write.number.sequence)
+            if place in refused:
+                outcomes.append(refused[place])
+            elif number in receipts:  # repeated within the group
+                outcomes.append(receipts[number].outcome)
+            else:
+                outcome = self._run_one(place, write, capture)
+                outcomes.append(outcome)
+                if isinstance(outcome, bytes):
+                    kept = outcome if write.private is None else _without_temporary(outcome)
+                    receipts[number] = _receipt(write.number, kept)
+        return self._make_entry(capture.finish(), outcomes, list(receipts.values()), wall_ms)
+
+    def _make_entry(
+        self,
+        effects: Generator[Effect, None, None],
+        outcomes: list[bytes | Refusal],
+        receipts: Sequence[Receipt],
+        wall_ms: int,
+    ) -> Group:
+        """Turn the open transaction into an entry, or end it if it has changed nothing."""
+        self._effects = effects
+        with self._connection.trusted():
+            parts, is_all = first_effects(effects)
+        if not is_all:
+            if not self.is_upgraded and not self._upgrades:
+                raise too_large("until all nodes are upgraded")
+            self._large = _Large(in_chunks(parts, effects), outcomes, tuple(receipts))
+            return self.go_on(self._replica.index, wall_ms)
+        settles = any(receipt.outcome == LOST for receipt in receipts)
+        if not parts and not settles:
+            if self._private is not None:
+                self._connection.own("COMMIT")  # for its temporary objects
+            self.roll_back()
+            return Group(outcomes, b"")
+        # Once the log is upgraded, nothing here needs to know what the effects are.
+        decode: Callable[[bytes], Any] = msgspec.Raw if self.is_upgraded else decode_effect
+        self._entry, encoded = self._encoded(tuple(map(decode, parts)), tuple(receipts), wall_ms)
+        return Group(outcomes, encoded)
+
+    def _encoded(
+        self, parts: tuple[Part, ...], receipts: tuple[Receipt, ...], wall_ms: int
+    ) -> tuple[Entry, bytes]:
+        """Return the next entry."""
+        version = ENTRY_FORMAT if self.is_upgraded or self._upgrades else entry_format(parts)
+        time_ms = max(wall_ms, self._replica.state.time_ms)
+        entry = Entry(version, self._replica.index, time_ms, parts, receipts)
+        return entry, encode_entry(entry)
+
+    def _run_one(self, place: int, write: Write, capture: Capture) -> bytes | Refusal:
+        """Run one write within the transaction of its group."""
+        connection = self._connection
+        changes = capture.schema_changes
+        saves = self._careful_groups > 0
+        if saves:
+            connection.own("SAVEPOINT one")
+        try:
+            known = self._replica.recall(write.number)
+            if known is not None:
+                return known
+            # Without statements, it asks about a transaction that may have been lost.
+            results = connection.run_all(write.statements, write.stop) if write.statements else LOST
+            self._check_foreign_keys()
+        except (apsw.Error, QuorateError) as error:
+            if is_of_the_file(error):
+                raise
+            refusal = refusal_of_sql(error)
+            # Some conflict clauses end the whole transaction. And the capture can't take back
+            # what it has recorded with a change of the schema.
+            is_open = connection.sqlite.in_transaction
+            self._careful_groups = CAREFUL_GROUPS
+            if not (saves and is_open) or capture.schema_changes != changes:
+                raise _WithoutError(place, refusal) from error
+            connection.own("ROLLBACK TO one")
+            return refusal
+        finally:
+            if saves and connection.sqlite.in_transaction:
+                connection.own("RELEASE one")
+            connection.end_deferral()
+        return results
+
+    def _check_foreign_keys(self) -> None:
+        """Raise StatementFailed if a deferred foreign key has no parent."""
+        unresolved, _ = self._connection.sqlite.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)
+        if unresolved:
+            raise StatementFailed(
+                "FOREIGN KEY constraint failed", apsw.SQLITE_CONSTRAINT_FOREIGNKEY
+            )
+
+    def _check_position(self, after: int) -> None:
+        if self._replica.index != after:
+            raise DiskFull("the leader's disk had no room for earlier writes: make room on it")
+
+
+def prepared_names(names: list[str]) -> bytes:
+    """Return names of prepared transactions as an encoded result."""
+    return encode_results([Rows((("name", None),), [(name,) for name in names], 0, 0)])
+
+
+def _receipt(number: Receipt, outcome: bytes) -> Receipt:
+    kept = outcome if len(outcome) <= OUTCOME_BYTES_KEPT else b""
+    return msgspec.structs.replace(number, outcome=kept)
+
+
+def _without_temporary(outcome: bytes) -> bytes:
+    """Return results without the copy of temporary objects, which is not for the log."""
+    if len(outcome) <= OUTCOME_BYTES_KEPT:
+        return outcome
+    *others, last = decode_results(outcome)
+    if last.aftermath is None:
+        return outcome
+    aftermath = msgspec.structs.replace(last.aftermath, temporary=None)
+    return encode_results([*others, msgspec.structs.replace(last, aftermath=aftermath)])
+
+
+def not_prepared(name: str) -> Refusal:
+    """Return the refusal of a commit for a transaction that nobody has prepared."""
+    error = StatementFailed(f"no transaction {name!r} is prepared", apsw.SQLITE_NOTFOUND)
+    return refusal_of_sql(error)
