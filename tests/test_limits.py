@@ -43,7 +43,7 @@ from quorate.hosting.groups import staging
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
 from quorate.kv.scans import WRITE_VISITS_MAX
-from quorate.node import client_requests, scan_queue
+from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues

@@ -10,8 +10,8 @@ import pytest
 
 from quorate.kv.commands import BATCH_FORMAT, Batch, Envelope, encode_batch, encode_commands
 from quorate.kv.machine import KeyValueMachine
-from quorate.node import data_directory
-from quorate.node.identity import Identity, load_identity, save_identity
+from quorate.node.disk import data_directory
+from quorate.node.disk.identity import Identity, load_identity, save_identity
 from quorate.node.recovery import read_stopped_node
 from quorate.protocol.raft.membership import Member, bootstrap, encode_configuration
 from quorate.protocol.raft.messages import Entry, EntryKind, HardState

@@ -29,7 +29,7 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.hosting.damage import DamageLog
 from quorate.node import Node, NodeConfig
-from quorate.node.metrics import of_damage, of_health
+from quorate.node.monitoring.metrics import of_damage, of_health
 from quorate.runtime.ports import File
 from quorate.runtime.prometheus import samples_of
 from quorate.runtime.real_files import RealFiles

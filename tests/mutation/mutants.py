@@ -257,7 +257,7 @@ MUTANTS = (
     ),
     Mutant(
         "a keep-alive is answered without a quorum round",
-        "node/client_requests.py",
+        "node/clients/client_requests.py",
         "        self._confirmed(\n            connection,\n            request.id,\n"
         "            lambda: self._leadership.renew(\n                request.leases,\n"
         "                lambda ttls: self.send(connection, KeptAlive(request.id, tuple(ttls))),\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.admission import Admission, AdmissionInfo
+from quorate.node.members.admission import Admission, AdmissionInfo
 
 NEW = AdmissionInfo.TOLD | AdmissionInfo.EMPTY
 USED = AdmissionInfo.TOLD

@@ -10,7 +10,7 @@ from tests.engines.virtual_time import VirtualClock, run
 
 from quorate.errors import TransportError
 from quorate.kv.requests import SnapshotPart, decode_response
-from quorate.node.client_streams import STALLED_SECONDS, TURN_BYTES, BackupStreams
+from quorate.node.clients.client_streams import STALLED_SECONDS, TURN_BYTES, BackupStreams
 from quorate.runtime.transport.connection import Connection, FrameReader
 from quorate.runtime.transport.handshake import ConnectionLimits
 

@@ -14,7 +14,7 @@ from tests.node.conversation import serving
 from quorate import LimitExceeded
 from quorate.engines.cluster.store import ClusterStore
 from quorate.kv import scans
-from quorate.node import scan_queue
+from quorate.node.clients import scan_queue
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Put, Range, RangeOrder
 
 KEYS = 5_000

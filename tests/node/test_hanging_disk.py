@@ -12,8 +12,9 @@ import pytest
 from tests.node.procedures import Cluster, until, with_cluster
 
 from quorate.hosting import log_care
-from quorate.node import Node, hanging_disk
-from quorate.node.survey import DISK_HANGS
+from quorate.node import Node
+from quorate.node.disk import hanging_disk
+from quorate.node.monitoring.survey import DISK_HANGS
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from quorate.engines.cluster import ClusterStore
 from quorate.hosting.host import STORE_GROUP
 from quorate.kv.machine import KeyValueMachine
 from quorate.node import Node, NodeConfig
-from quorate.node.data_directory import SNAPSHOTS, WAL
-from quorate.node.identity import FORMAT, Identity, save_identity
+from quorate.node.disk.data_directory import SNAPSHOTS, WAL
+from quorate.node.disk.identity import FORMAT, Identity, save_identity
 from quorate.node.recovery import read_stopped_node
 from quorate.protocol.raft import Entry, EntryKind, HardState, Member, bootstrap
 from quorate.protocol.raft.membership import encode_configuration

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from quorate.errors import ConfigurationError
-from quorate.node.json_files import COPY, read_json, repair_json, write_json
+from quorate.node.disk.json_files import COPY, read_json, repair_json, write_json
 from quorate.simulation.disk import VirtualFiles
 
 PATH = "/data/members.json"

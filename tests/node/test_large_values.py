@@ -14,7 +14,7 @@ from tests.runtime.transport.places import Desk, listening
 from tests.runtime.transport.test_peer_links import Links
 
 from quorate import MapConsistency, MapWrites
-from quorate.node.peer_outbox import PeerOutbox
+from quorate.node.members.peer_outbox import PeerOutbox
 from quorate.node.wire import decode_messages
 from quorate.protocol.leaderless import Fetched
 from quorate.runtime.transport.connection import Connection

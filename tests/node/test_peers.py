@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.node.peers import KnownPeers
+from quorate.node.members.peers import KnownPeers
 from quorate.protocol.raft import Member
 
 ONE, TWO, THREE = (Member(node, f"n{node}", f"n{node}:7400") for node in (1, 2, 3))

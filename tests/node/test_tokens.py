@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import (
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from quorate.errors import Unauthenticated
-from quorate.node.auth import Tokens
+from quorate.node.clients.auth import Tokens
 
 NOW = 1_800_000_000
 HOUR = 3600

@@ -15,7 +15,7 @@ from quorate.kv.commands import BATCH_FORMAT
 from quorate.kv.requests import ReadAll, ReadDone
 from quorate.kv.snapshot import SNAPSHOT_FORMAT
 from quorate.node import Node, NodeConfig
-from quorate.node.identity import FORMAT as IDENTITY_FORMAT
+from quorate.node.disk.identity import FORMAT as IDENTITY_FORMAT
 from quorate.runtime.wal.records import FORMAT as LOG_FORMAT
 from quorate.store.types import Get, KeyValue, Range, RangeResult, ReadConsistency
 

@@ -19,7 +19,7 @@ from quorate.engines.cluster.login import DelegatedLogin
 from quorate.engines.cluster.probe import probe, read_at
 from quorate.errors import ConfigurationError, HandshakeRefused, TransportError, Unauthenticated
 from quorate.node import Node, NodeConfig
-from quorate.node.peers import names_member
+from quorate.node.members.peers import names_member
 from quorate.protocol.raft import Member
 from quorate.protocol.raft.membership import AddLearner, Promote
 from quorate.runtime.network import RealNetwork

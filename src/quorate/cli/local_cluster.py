@@ -22,7 +22,7 @@ from quorate.engines.cluster.probe import probe
 from quorate.errors import ConfigurationError, QuorateError, Unavailable
 from quorate.gateways.table import GATEWAYS, Gateway
 from quorate.kv.requests import Status
-from quorate.node.identity import load_identity
+from quorate.node.disk.identity import load_identity
 from quorate.runtime.real_files import RealFiles
 
 HTTP_OFFSET: Final = 100

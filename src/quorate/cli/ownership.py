@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import ConfigurationError
-from quorate.node.data_directory import BUILDING, BUILT
-from quorate.node.identity import FILE
+from quorate.node.disk.data_directory import BUILDING, BUILT
+from quorate.node.disk.identity import FILE
 
 ROOT: Final = 0
 MADE_BY_MKFS: Final = "lost+found"

@@ -32,7 +32,7 @@ from quorate.gateways.host import GatewayHost
 from quorate.gateways.table import GATEWAYS, addresses_of
 from quorate.loading import LazyModule
 from quorate.node.config import NodeConfig, load_config
-from quorate.node.http import LazyPages
+from quorate.node.monitoring.http import LazyPages
 from quorate.node.node import Node
 from quorate.node.start_errors import address_error
 from quorate.runtime.collector import Collector

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.doctor.finding import Finding, State, fine, problem, warning
 from quorate.errors import ConfigurationError
-from quorate.node.peers import names_member
+from quorate.node.members.peers import names_member
 from quorate.protocol.raft import Member
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.certificates import (

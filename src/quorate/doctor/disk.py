@@ -15,7 +15,7 @@ from typing import Final
 
 from quorate.doctor.finding import Finding, fine, problem, readable, warning
 from quorate.hosting.host import STORE_GROUP
-from quorate.node.data_directory import SNAPSHOTS
+from quorate.node.disk.data_directory import SNAPSHOTS
 from quorate.node.start_errors import directory_error
 
 ABOUT: Final = "disk"

@@ -14,8 +14,8 @@ from quorate.doctor.ports import examine_ports
 from quorate.doctor.settings import examine_program, examine_settings
 from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
-from quorate.node.data_directory import WAL
-from quorate.node.identity import load_identity
+from quorate.node.disk.data_directory import WAL
+from quorate.node.disk.identity import load_identity
 from quorate.runtime.real_files import RealFiles
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials

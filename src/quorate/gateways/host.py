@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.gateways.table import Gateway
 from quorate.gateways.user_clients import UserClients
-from quorate.node.http import Closeable, LazyServer
+from quorate.node.monitoring.http import Closeable, LazyServer
 from quorate.node.node import Node
 from quorate.runtime.network import open_listener
 from quorate.runtime.transport.address import split_address

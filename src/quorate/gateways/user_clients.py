@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
 from quorate.errors import LimitExceeded, Unauthenticated
 from quorate.gateways.own_node import ports_of
-from quorate.node.auth import Tokens
-from quorate.node.http import Closeable
+from quorate.node.clients.auth import Tokens
+from quorate.node.monitoring.http import Closeable
 from quorate.node.node import Node
 from quorate.store.credentials import Credentials
 

@@ -34,44 +34,45 @@ from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import AskHealth, AskRing, ChangeMembers, PlaceNode, SetCopies, Status
 from quorate.kv.versions import HOSTING, MANAGED_VERSION
 from quorate.kv.watch_hub import WatchHub
-from quorate.node import data_directory, metrics
-from quorate.node.addresses import HAS_MOVED, Addresses
-from quorate.node.admission import (
-    AdmissionInfo,
-    known_of,
-    versions_of,
-)
-from quorate.node.auth import AccountRequests, ClientAuthenticator, Tokens
-from quorate.node.client_requests import ClientRequests
-from quorate.node.cluster_requests import ClusterRequests
+from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Tokens
+from quorate.node.clients.client_requests import ClientRequests
+from quorate.node.clients.cluster_requests import ClusterRequests
+from quorate.node.clients.request_metrics import RequestMetrics
 from quorate.node.config import NodeConfig, Tuning
-from quorate.node.counters import NodeCounters
-from quorate.node.data_directory import SNAPSHOTS, WAL, restored
-from quorate.node.gossip import Gossiped, NodeGossip
-from quorate.node.hanging_disk import stop_if_disk_hangs
-from quorate.node.health import Health
-from quorate.node.http import HttpServer
-from quorate.node.identity import (
+from quorate.node.disk import data_directory
+from quorate.node.disk.data_directory import SNAPSHOTS, WAL, restored
+from quorate.node.disk.hanging_disk import stop_if_disk_hangs
+from quorate.node.disk.identity import (
     Identity,
     corrected_identity,
     identify,
 )
+from quorate.node.disk.reserve import DiskIsFull, Reserve
+from quorate.node.disk.store_care import StoreCare
+from quorate.node.disk.store_files import open_store_log
 from quorate.node.leadership import Leadership
-from quorate.node.link_check import LinkProbe
-from quorate.node.participation import Participation
-from quorate.node.peer_inbox import PeerInbox
-from quorate.node.peer_outbox import PeerOutbox
-from quorate.node.peers import KnownPeers, PeerAuthenticator
+from quorate.node.members.addresses import HAS_MOVED, Addresses
+from quorate.node.members.admission import (
+    AdmissionInfo,
+    known_of,
+    versions_of,
+)
+from quorate.node.members.gossip import Gossiped, NodeGossip
+from quorate.node.members.participation import Participation
+from quorate.node.members.peer_inbox import PeerInbox
+from quorate.node.members.peer_outbox import PeerOutbox
+from quorate.node.members.peers import KnownPeers, PeerAuthenticator
+from quorate.node.monitoring import metrics
+from quorate.node.monitoring.counters import NodeCounters
+from quorate.node.monitoring.health import Health
+from quorate.node.monitoring.http import HttpServer
+from quorate.node.monitoring.link_check import LinkProbe
+from quorate.node.monitoring.survey import DISK_FULL, DISK_HANGS, AskReport, Reported
+from quorate.node.monitoring.timeline import Timeline
 from quorate.node.prepared import PreparedTransactions
-from quorate.node.request_metrics import RequestMetrics
-from quorate.node.reserve import DiskIsFull, Reserve
 from quorate.node.services import SERVICES, Databases
 from quorate.node.start_errors import address_error, directory_error
-from quorate.node.store_care import StoreCare
-from quorate.node.store_files import open_store_log
 from quorate.node.store_machine import HostedMachine
-from quorate.node.survey import DISK_FULL, DISK_HANGS, AskReport, Reported
-from quorate.node.timeline import Timeline
 from quorate.node.wire import VERSIONS
 from quorate.protocol.gossip import MemberState
 from quorate.protocol.placement import View

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any
 
 from quorate.hosting.host import Host
-from quorate.node.auth import Tokens
+from quorate.node.clients.auth import Tokens
 from quorate.store.accounts import ROOT
 from quorate.store.credentials import Credentials
 

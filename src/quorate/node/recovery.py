@@ -36,12 +36,12 @@ from quorate.kv.commands import (
     internal_envelope,
 )
 from quorate.kv.machine import QUOTA, KeyValueMachine
-from quorate.node import data_directory
 from quorate.node.config import NodeConfig
-from quorate.node.data_directory import SNAPSHOTS, WAL
-from quorate.node.identity import FORMAT, Identity, first_identity, load_identity
-from quorate.node.json_files import read_json, write_json
-from quorate.node.lineage import share_history
+from quorate.node.disk import data_directory
+from quorate.node.disk.data_directory import SNAPSHOTS, WAL
+from quorate.node.disk.identity import FORMAT, Identity, first_identity, load_identity
+from quorate.node.disk.json_files import read_json, write_json
+from quorate.node.members.lineage import share_history
 from quorate.node.services import SERVICES
 from quorate.protocol.placement import PlacedNode, decode_view, encode_view, first_view
 from quorate.protocol.raft.membership import Configuration, Member, bootstrap, decode_configuration

@@ -16,10 +16,10 @@ from quorate.hosting.groups.messages import GroupMessage
 from quorate.hosting.placement import RingMessage
 from quorate.kv.requests import Request
 from quorate.kv.versions import HOSTING, HOSTING_VERSION
-from quorate.node.gossip import Gossiped
-from quorate.node.reserve import DiskIsFull
+from quorate.node.disk.reserve import DiskIsFull
+from quorate.node.members.gossip import Gossiped
+from quorate.node.monitoring.survey import SurveyMessage
 from quorate.node.services import SERVICES
-from quorate.node.survey import SurveyMessage
 from quorate.protocol.raft import Message
 from quorate.protocol.raft.messages import SnapshotChunk
 

@@ -13,7 +13,7 @@ from tests.simulation.workloads.mixes import CALLERS
 from quorate.gateways.etcd import kv
 from quorate.gateways.etcd.txn import plan_transaction
 from quorate.kv import accounts, authorization, machine
-from quorate.node import client_requests
+from quorate.node.clients import client_requests
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.world import World
 

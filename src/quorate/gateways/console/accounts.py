@@ -8,7 +8,7 @@ from quorate.client.async_client import AsyncClient
 from quorate.dht.server.rights import MAPS
 from quorate.errors import InvalidRequest
 from quorate.gateways.console.calls import Call
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.sql.server.rights import DATABASES
 from quorate.store.accounts import Access, Permission
 from quorate.store.types import prefix_end

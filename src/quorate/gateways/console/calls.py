@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from quorate.client.async_client import AsyncClient
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 
 WHOLE_NUMBER_MAX = 2**53
 """JavaScript loses digits of larger ones."""

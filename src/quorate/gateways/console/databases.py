@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.gateways.console.calls import Call, told
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.sql.client.result import Result
 from quorate.sql.requests import STREAMS_ONLY_READ
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorate.client.async_client import AsyncClient
 from quorate.files.client.files import PathInfo
 from quorate.gateways.console.calls import Call
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 
 PAGE: Final = 500
 

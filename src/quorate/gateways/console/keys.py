@@ -8,7 +8,7 @@ from quorate.client.async_client import AsyncClient
 from quorate.errors import Compacted, FutureRevision
 from quorate.gateways.console.calls import Call
 from quorate.gateways.console.readable import readable_ranges
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.store.compare import mod_revision
 from quorate.store.types import Content, Delete, KeyValue, Put, Range, ReadConsistency, prefix_end
 

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore
 from quorate.gateways.console.calls import Call
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 
 
 class ListMaps(Call, frozen=True):

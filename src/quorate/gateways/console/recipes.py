@@ -11,7 +11,7 @@ from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.gateways.console.calls import Call
 from quorate.gateways.console.readable import readable_ranges
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.recipes.claim import claimant_of
 from quorate.recipes.uses import use_of
 from quorate.store.compare import create_revision

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 from quorate.client.async_client import AsyncClient
 from quorate.codecs.kafka import batches
 from quorate.gateways.console.calls import Call, shown_text, told
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.streams.client.outcomes import error_of, inspect_all
 from quorate.streams.commands import Code
 from quorate.streams.requests import Read

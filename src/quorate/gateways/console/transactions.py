@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.gateways.console.calls import Call
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 
 
 class ListTransactions(Call, frozen=True):

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from quorate.client.async_client import AsyncClient
 from quorate.gateways.console.calls import Call, shown_text
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.tree.client.znodes import acl_texts
 from quorate.tree.znodes import CONTAINER
 

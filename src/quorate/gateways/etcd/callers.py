@@ -18,7 +18,7 @@ from quorate.errors import LimitExceeded, Unauthenticated
 from quorate.gateways.etcd.errors import refuse
 from quorate.gateways.grpc.methods import Call
 from quorate.gateways.user_clients import UserPool
-from quorate.node.http import Closeable
+from quorate.node.monitoring.http import Closeable
 from quorate.runtime.tasks import TaskScope
 from quorate.store.credentials import Credentials
 

@@ -21,7 +21,7 @@ from quorate.kv.commands import Alarm, AlarmKind, Refusal, RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Status
 from quorate.node.config import NodeConfig
-from quorate.node.counters import NodeCounters
+from quorate.node.monitoring.counters import NodeCounters
 from quorate.node.node import Node
 from quorate.runtime.host.raft_group import ReadAnswer
 from quorate.runtime.process import resident_bytes

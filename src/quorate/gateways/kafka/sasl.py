@@ -14,7 +14,7 @@ from quorate.errors import Unauthenticated, Unavailable
 from quorate.gateways.kafka.callers import Caller, root_client
 from quorate.gateways.s3.access_keys import find_key
 from quorate.gateways.user_clients import UserClients
-from quorate.node.auth import Tokens
+from quorate.node.clients.auth import Tokens
 from quorate.runtime.real_ports import real_ports
 from quorate.store.credentials import Credentials
 

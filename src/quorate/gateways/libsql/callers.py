@@ -17,7 +17,7 @@ from quorate.gateways.libsql.errors import overloaded
 from quorate.gateways.libsql.stream import Stream, StreamState
 from quorate.gateways.s3.access_keys import find_key
 from quorate.gateways.user_clients import UserClients
-from quorate.node.auth import Tokens
+from quorate.node.clients.auth import Tokens
 from quorate.node.node import Node
 from quorate.runtime.real_ports import real_ports
 from quorate.sql.client.database import Database

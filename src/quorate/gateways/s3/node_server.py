@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from quorate.gateways.s3 import server
 from quorate.gateways.s3.callers import NodeCallers
 from quorate.gateways.user_clients import UserClients
-from quorate.node.http import Closeable, Runner
+from quorate.node.monitoring.http import Closeable, Runner
 from quorate.runtime.transport.address import split_address
 
 

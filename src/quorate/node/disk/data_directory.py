@@ -17,8 +17,8 @@ import msgspec
 from quorate.errors import ConfigurationError, StorageError
 from quorate.hosting.host import STORE_GROUP
 from quorate.kv.machine import KeyValueMachine
-from quorate.node.identity import FILE, Identity, save_identity
-from quorate.node.json_files import COPY, read_json, write_json
+from quorate.node.disk.identity import FILE, Identity, save_identity
+from quorate.node.disk.json_files import COPY, read_json, write_json
 from quorate.protocol.raft import Raft, RaftConfig, SnapshotIdentity
 from quorate.protocol.raft.membership import decode_configuration, encode_configuration
 from quorate.protocol.raft.messages import HardState

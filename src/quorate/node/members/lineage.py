@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 
 from quorate.errors import MembershipRefused
-from quorate.node.admission import has_entries, is_empty
-from quorate.node.json_files import read_json, write_json
+from quorate.node.disk.json_files import read_json, write_json
+from quorate.node.members.admission import has_entries, is_empty
 from quorate.protocol.raft import Raft
 from quorate.runtime.ports import Files, Ports
 from quorate.runtime.transport.handshake import Origin

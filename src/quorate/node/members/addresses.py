@@ -20,8 +20,8 @@ import msgspec
 
 from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
-from quorate.node.identity import Identity
-from quorate.node.json_files import read_json, write_json
+from quorate.node.disk.identity import Identity
+from quorate.node.disk.json_files import read_json, write_json
 from quorate.protocol.raft import Raft
 from quorate.protocol.raft.membership import UpdateAddresses
 from quorate.runtime.ports import Files

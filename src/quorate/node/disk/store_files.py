@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.host import STORE_GROUP
 from quorate.hosting.log_care import Groups, open_log
-from quorate.node.identity import Identity
+from quorate.node.disk.identity import Identity
 from quorate.protocol.raft import EntryKind
 from quorate.protocol.raft.healing import after_loss
 from quorate.protocol.raft.membership import decode_configuration

@@ -14,7 +14,7 @@ from quorate.engines.cluster.login import CertificateLogin, DelegatedLogin
 from quorate.errors import ConfigurationError, PermissionDenied, Unauthenticated
 from quorate.kv.requests import Members
 from quorate.node.config import NodeConfig
-from quorate.node.json_files import read_json, write_json
+from quorate.node.disk.json_files import read_json, write_json
 from quorate.protocol.raft.membership import Configuration, Member, bootstrap
 from quorate.runtime.ports import Files, Ports
 from quorate.store.accounts import ROOT

@@ -12,7 +12,7 @@ from typing import Final
 from quorate.errors import StorageFailed
 from quorate.hosting.host import Host
 from quorate.hosting.log_care import POLL_SECONDS
-from quorate.node.survey import DISK_FULL, Survey
+from quorate.node.monitoring.survey import DISK_FULL, Survey
 from quorate.protocol.quorum import quorum_size
 
 STOP_AFTER_SECONDS: Final = 15

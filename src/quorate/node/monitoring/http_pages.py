@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.kv.requests import Status
-from quorate.node.http import LazyPages
+from quorate.node.monitoring.http import LazyPages
 from quorate.runtime.http_site import HttpSite
 from quorate.runtime.prometheus import Metric, page_of
 

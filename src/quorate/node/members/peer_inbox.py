@@ -10,8 +10,8 @@ import msgspec
 
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.host import STORE_GROUP
-from quorate.node.admission import CountedVoters, lacks_acknowledged
-from quorate.node.peer_outbox import PeerOutbox
+from quorate.node.members.admission import CountedVoters, lacks_acknowledged
+from quorate.node.members.peer_outbox import PeerOutbox
 from quorate.node.wire import decode_messages
 from quorate.protocol.raft.messages import AppendRequest, Heartbeat
 from quorate.runtime.host import Journal, RaftGroup

@@ -18,7 +18,7 @@ from quorate.hosting.host import Host
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
-from quorate.node.survey import DISK_FULL, SURVEY_SECONDS, NodeReport, Reports, Survey
+from quorate.node.monitoring.survey import DISK_FULL, SURVEY_SECONDS, NodeReport, Reports, Survey
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.quorum import quorum_size
 from quorate.store.backup_keys import LAST, RESTORING, RESTORING_ONE

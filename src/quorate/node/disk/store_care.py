@@ -9,9 +9,10 @@ from typing import Final
 from quorate.hosting.host import Host
 from quorate.hosting.log_care import LogCare
 from quorate.hosting.scrub import paced
-from quorate.node import addresses, admission, identity, lineage
-from quorate.node.data_directory import WAL
-from quorate.node.json_files import repair_json
+from quorate.node.disk import identity
+from quorate.node.disk.data_directory import WAL
+from quorate.node.disk.json_files import repair_json
+from quorate.node.members import addresses, admission, lineage
 from quorate.runtime.host.snapshots import GroupSnapshots
 from quorate.store.health import STORE
 

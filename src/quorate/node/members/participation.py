@@ -12,19 +12,19 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from quorate.errors import MembershipRefused
-from quorate.node.admission import (
+from quorate.node.config import NodeConfig
+from quorate.node.disk.identity import (
+    FILE,
+    Identity,
+)
+from quorate.node.disk.json_files import COPY
+from quorate.node.members.admission import (
     Admission,
     AdmissionInfo,
     CountedVoters,
     is_empty,
 )
-from quorate.node.config import NodeConfig
-from quorate.node.identity import (
-    FILE,
-    Identity,
-)
-from quorate.node.json_files import COPY
-from quorate.node.lineage import UNNAMED, Lineage, different_histories, second_history
+from quorate.node.members.lineage import UNNAMED, Lineage, different_histories, second_history
 from quorate.node.start_errors import directory_error
 from quorate.protocol.raft import Member, Raft
 from quorate.runtime.ports import Ports

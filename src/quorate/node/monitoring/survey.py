@@ -18,7 +18,7 @@ from quorate.hosting.host import Host
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, LACKS_ENTRIES, ServiceStatus
 from quorate.kv.versions import HOSTING
-from quorate.node.link_check import LinkCheck, LinkProbe
+from quorate.node.monitoring.link_check import LinkCheck, LinkProbe
 from quorate.store.health import STORE, DiskHealth
 
 SURVEY_SECONDS: Final = 2.0

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from quorate.node.cluster_event import ClusterEvent
+from quorate.node.monitoring.cluster_event import ClusterEvent
 from quorate.runtime.ports import Clock
 
 KEPT: Final = 200

@@ -58,12 +58,12 @@ from quorate.kv.requests import (
 )
 from quorate.kv.scans import visits_of_range, visits_of_write
 from quorate.kv.watch_hub import WatchHub
-from quorate.node.auth import AccountRequests
-from quorate.node.auth import Answer as AccountAnswer
-from quorate.node.client_streams import BackupStreams, WatchStreams
+from quorate.node.clients.auth import AccountRequests
+from quorate.node.clients.auth import Answer as AccountAnswer
+from quorate.node.clients.client_streams import BackupStreams, WatchStreams
+from quorate.node.clients.request_metrics import RequestMetrics
+from quorate.node.clients.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
 from quorate.node.leadership import Leadership
-from quorate.node.request_metrics import RequestMetrics
-from quorate.node.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
 from quorate.node.wire import decode_request
 from quorate.protocol.raft import Configuration, Role
 from quorate.protocol.raft.membership import encode_configuration

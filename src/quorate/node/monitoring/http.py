@@ -108,7 +108,7 @@ class HttpServer(LazyServer):
                 tls = ReloadingContext.for_server(config.tls, is_mutual=is_mutual)
             return Runner(await module.serve(listeners, status, metrics, self.pages, tls))
 
-        super().__init__("quorate.node.http_pages", serve)
+        super().__init__("quorate.node.monitoring.http_pages", serve)
 
     async def close(self) -> None:
         """Stop listening."""

@@ -27,8 +27,8 @@ from quorate.kv.requests import (
     RingView,
     SetCopies,
 )
-from quorate.node.health import Health
-from quorate.node.peers import read_change
+from quorate.node.members.peers import read_change
+from quorate.node.monitoring.health import Health
 from quorate.protocol.raft import Role
 from quorate.protocol.raft.membership import Change, Remove
 from quorate.protocol.raft.step import RejectReason

@@ -8,7 +8,7 @@ has used.
 Invariant: a node with an empty disk takes part when all other members answered that they never
 relied on it. Two answers are enough earlier: a majority has empty disks (the cluster is new), or
 the node has no vote. Even then it first hears every member that can be reached. If the cluster only
-seemed new, `quorate.node.lineage` keeps the two histories apart.
+seemed new, `quorate.node.members.lineage` keeps the two histories apart.
 
 An older copy of the disk, such as a restored backup, is noticed by the first heartbeat of a leader
 that knows what the node has acknowledged.
@@ -20,7 +20,7 @@ import enum
 from collections.abc import Collection
 from typing import Any, Final
 
-from quorate.node.json_files import read_json, write_json
+from quorate.node.disk.json_files import read_json, write_json
 from quorate.protocol.raft import Raft
 from quorate.protocol.raft.messages import (
     AppendReply,

@@ -19,7 +19,7 @@ import msgspec
 from quorate.errors import ConfigurationError, FrameInvalid
 from quorate.kv.requests import GossipMember, GossipMembers, Status
 from quorate.node.config import NodeConfig
-from quorate.node.timeline import Timeline
+from quorate.node.monitoring.timeline import Timeline
 from quorate.protocol.gossip import (
     Datagram,
     Gossip,

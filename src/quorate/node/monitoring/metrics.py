@@ -16,9 +16,9 @@ from typing import Final
 from quorate.hosting.damage import DamageLog
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import Status
-from quorate.node.gossip import NodeGossip
-from quorate.node.peer_inbox import PeerInbox
-from quorate.node.peer_outbox import PeerOutbox
+from quorate.node.members.gossip import NodeGossip
+from quorate.node.members.peer_inbox import PeerInbox
+from quorate.node.members.peer_outbox import PeerOutbox
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import Journal, RaftGroup
 from quorate.runtime.ports import Files

@@ -1,0 +1,1 @@
+"""What a node does for clients: it authenticates them, and answers their requests."""

@@ -1,0 +1,1 @@
+"""A node among the other members: their addresses, messages, gossip, and who may take part."""

@@ -1,0 +1,1 @@
+"""What a node tells operators: health, metrics, the timeline, and its pages over HTTP."""
