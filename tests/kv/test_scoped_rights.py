@@ -21,8 +21,8 @@ from quorate.kv.commands import (
     decode_batch,
     encode_commands,
 )
-from quorate.kv.file_index import extent_id
 from quorate.kv.machine import KeyValueMachine
+from quorate.kv.scopes.file_index import extent_id
 from quorate.node.store_machine import HostedMachine
 from quorate.store.accounts import Access, Permission
 from quorate.store.port import Limits

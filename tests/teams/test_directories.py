@@ -21,7 +21,7 @@ from quorate.files import entries, quotas
 from quorate.files.checksums import sums_of
 from quorate.files.entries import Entry, Kind, encode_entry, key_of
 from quorate.files.requests import DropChunks, ReadChunk, WriteChunk
-from quorate.kv import directory_rules, file_index
+from quorate.kv.scopes import directory_rules, file_index
 from quorate.store.types import Delete, DeleteRange, Operation, Put, prefix_range
 
 pytestmark = pytest.mark.system

@@ -11,7 +11,7 @@ from tests.teams.teams import Team
 import quorate
 from quorate import Access, AsyncClient, Permission, PermissionDenied
 from quorate.errors import TransactionMissing
-from quorate.kv import transaction_rules
+from quorate.kv.scopes import transaction_rules
 from quorate.protocol.commit import PartState, Phase
 from quorate.store.types import prefix_range
 from quorate.transactions import Plan, Step

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from quorate.kv.commands import Enqueue, decode_commands
-from quorate.kv.file_index import ENTRIES, KEPT, OPEN, QUOTAS, TRASH
+from quorate.kv.scopes.file_index import ENTRIES, KEPT, OPEN, QUOTAS, TRASH
 from quorate.store.types import Commit, Put
 
 _REMOVALS: Final = tuple(ENTRIES + each for each in (TRASH, KEPT, OPEN, QUOTAS))

@@ -50,8 +50,6 @@ from quorate.kv.commands import (
     encode_outcomes,
 )
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
-from quorate.kv.directory_rules import DirectoryRules
-from quorate.kv.file_index import FileIndex
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
 from quorate.kv.refusals import (
@@ -64,8 +62,10 @@ from quorate.kv.refusals import (
     limit_exceeded,
     quota_exceeded,
 )
-from quorate.kv.scoped_authorization import check_scoped
-from quorate.kv.scoped_reads import check_watch
+from quorate.kv.scopes.commands import check_scoped
+from quorate.kv.scopes.directory_rules import DirectoryRules
+from quorate.kv.scopes.file_index import FileIndex
+from quorate.kv.scopes.reads import check_watch
 from quorate.kv.sessions import SessionTable
 from quorate.kv.state import State
 from quorate.store.port import Limits

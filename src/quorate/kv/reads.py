@@ -16,8 +16,8 @@ from quorate.kv.authorization import corrupt
 from quorate.kv.commands import AlarmKind, Refusal
 from quorate.kv.history import History
 from quorate.kv.refusals import CommandRefusedError, check_revision, empty_key
-from quorate.kv.scope_rules import Visible
-from quorate.kv.scoped_reads import read_view
+from quorate.kv.scopes.reads import read_view
+from quorate.kv.scopes.rules import Visible
 from quorate.kv.state import State
 from quorate.store.port import Limits
 from quorate.store.types import Content, Direction, Get, KeyValue, Range, RangeOrder, RangeResult

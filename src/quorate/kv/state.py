@@ -8,9 +8,9 @@ from __future__ import annotations
 from quorate.kv.accounts import Accounts
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import Alarm
-from quorate.kv.file_index import FileIndex
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
+from quorate.kv.scopes.file_index import FileIndex
 from quorate.kv.sessions import SessionTable
 from quorate.store.types import KeyValue
 

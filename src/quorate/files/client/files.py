@@ -51,7 +51,7 @@ from quorate.files.entries import (
     top_in,
 )
 from quorate.files.quotas import UNLIMITED, Limits
-from quorate.kv.file_index import NONCE_BYTES, extent_id
+from quorate.kv.scopes.file_index import NONCE_BYTES, extent_id
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.changes import Changes
 from quorate.runtime.ports import Ports

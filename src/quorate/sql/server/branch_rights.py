@@ -13,7 +13,7 @@ from typing import Final
 from quorate.kv.accounts import Rights
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import permission_denied
-from quorate.kv.transaction_rules import OPEN, STORE, may_use, name_in
+from quorate.kv.scopes.transaction_rules import OPEN, STORE, may_use, name_in
 from quorate.sql.requests import End, RunInTransaction, SqlRequest
 
 PREPARERS_KEPT: Final = 10_000

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.errors import PermissionDenied, QuorateError
-from quorate.kv.transaction_rules import owners_of
+from quorate.kv.scopes.transaction_rules import owners_of
 from quorate.recipes.claim import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.store.accounts import HasAccounts

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from quorate.kv import transaction_rules
 from quorate.kv.accounts import Rights
 from quorate.kv.authorization import check_readable
-from quorate.kv.directory_rules import DirectoryRules
-from quorate.kv.file_index import ENTRIES, OPEN, WRITERS, read_entry, removed_from
 from quorate.kv.refusals import check_revision, permission_denied
-from quorate.kv.scope_rules import ScopeRules, Visible, is_within, nothing
+from quorate.kv.scopes import transaction_rules
+from quorate.kv.scopes.directory_rules import DirectoryRules
+from quorate.kv.scopes.file_index import ENTRIES, OPEN, WRITERS, read_entry, removed_from
+from quorate.kv.scopes.rules import ScopeRules, Visible, is_within, nothing
 from quorate.kv.state import State
 
 

@@ -14,7 +14,9 @@ import re
 from typing import Final
 
 from quorate.kv.accounts import Rights
-from quorate.kv.file_index import (
+from quorate.kv.history import History
+from quorate.kv.refusals import CommandRefusedError, permission_denied
+from quorate.kv.scopes.file_index import (
     DIRECTORY,
     ENTRIES,
     FILE,
@@ -37,9 +39,7 @@ from quorate.kv.file_index import (
     read_entry,
     removed_from,
 )
-from quorate.kv.history import History
-from quorate.kv.refusals import CommandRefusedError, permission_denied
-from quorate.kv.scope_rules import Visible, Writes, is_within, nothing
+from quorate.kv.scopes.rules import Visible, Writes, is_within, nothing
 from quorate.store.types import Put, prefix_end
 
 CHUNK_BYTES: Final = 64 * 1024 * 1024

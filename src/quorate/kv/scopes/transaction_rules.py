@@ -18,7 +18,7 @@ import msgspec
 from quorate.kv.accounts import Rights
 from quorate.kv.history import History
 from quorate.kv.refusals import CommandRefusedError, permission_denied
-from quorate.kv.scope_rules import Visible, Writes, is_within
+from quorate.kv.scopes.rules import Visible, Writes, is_within
 from quorate.store.types import Put, prefix_end
 
 ROOT: Final = b"quorate.transactions/"

@@ -12,8 +12,8 @@ from quorate.kv.authorization import check_readable, check_rights
 from quorate.kv.commands import Command, Enqueue, RevokeLease
 from quorate.kv.commits import holds
 from quorate.kv.refusals import permission_denied
-from quorate.kv.scope_rules import ScopeRules
-from quorate.kv.scoped_reads import check_whole, rules_for
+from quorate.kv.scopes.reads import check_whole, rules_for
+from quorate.kv.scopes.rules import ScopeRules
 from quorate.kv.state import State
 from quorate.store.types import Commit, Delete, DeleteRange, Get, Operation, Put, Range
 
