@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import struct
 from contextlib import suppress
 
 import pytest
@@ -82,4 +83,40 @@ def test_tls_asks_for_a_certificate_unless_it_is_set_to_server(tmp_path, mode) -
     finally:
         kazoo.stop()
         kazoo.close()
+        nodes.kill_all()
+
+
+def test_each_frame_has_a_tls_record_of_its_own(tmp_path) -> None:
+    """kazoo reads one frame and then calls select(), which can't see the rest of a record."""
+    tls = certificate(trustme.CA(), tmp_path, "node1")
+    nodes = Nodes(tmp_path / "nodes", 1)
+    host, port = nodes.hosts.split(":")
+    hello = struct.pack(">iiqiqi16s?", 45, 0, 0, 40_000, 0, 16, bytes(16), False)
+    exists = [struct.pack(">iiii1s?", 14, xid, Op.EXISTS, 1, b"/", False) for xid in range(1, 6)]
+    close = struct.pack(">iii", 8, 6, -11)
+
+    def records(requests: list[bytes]) -> list[bytes]:
+        with (
+            suppress(OSError),
+            socket.create_connection((host, int(port)), 60) as plain,
+            tls.client_context().wrap_socket(plain, server_hostname=host) as secure,
+        ):
+            secure.sendall(hello)
+            if secure.recv(4096):
+                secure.sendall(b"".join(requests))
+                # One call returns one record at most.
+                return list(iter(lambda: secure.recv(4096), b""))
+        return []
+
+    def check(requests: list[bytes]) -> bool:
+        found = records(requests)
+        heads = [struct.unpack_from(">ii", each) for each in found]
+        assert heads == [(len(each) - 4, xid) for xid, each in enumerate(found, 1)]
+        return len(found) == len(requests)
+
+    files = (f"--tls-certificate={tls.certificate}", f"--tls-key={tls.key}")
+    nodes.cluster.nodes[0].start(*files, f"--tls-authority={tls.authority}")
+    try:
+        until(lambda: check([*exists, close]))
+    finally:
         nodes.kill_all()

@@ -87,11 +87,12 @@ class Connection(asyncio.Protocol):
         self._began_at = self._progress_at = self._answered_since = frontend.now()
         self._is_blocked = self._is_paused = self._is_closed = self._is_scheduled = False
         self._takes_requests = True
-        self._closes_after_output = False
+        self._closes_after_output = self._has_tls = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the handshake."""
         self._transport = cast("asyncio.Transport", transport)
+        self._has_tls = transport.get_extra_info("ssl_object") is not None
         host, port, *_ = transport.get_extra_info("peername") or ("", 0)
         self.peer = f"{host}:{port}"
         self.identities = (("ip", host.removeprefix("::ffff:")),)
@@ -112,7 +113,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Stay open for the answer to a four-letter word. TLS has no such state."""
-        return self._has_word() and self._transport.get_extra_info("ssl_object") is None
+        return self._has_word() and not self._has_tls
 
     def pause_writing(self) -> None:
         """Begin no more requests until the client takes its replies."""
@@ -196,7 +197,7 @@ class Connection(asyncio.Protocol):
         self._answered_since = request.received_at
         self._reply(request.xid, self._reply_to(request, result))
         if request.opcode == jute.CLOSE_SESSION:
-            self._finish(b"".join(self._output))
+            self._finish(*self._output)
             return
         # The last reads can wait for `go_on`. Those before a write can't: it may be applied next.
         while len(self.pending) > self._pending_reads and self.pending[0].operation is None:
@@ -459,14 +460,22 @@ class Connection(asyncio.Protocol):
         frontend.traffic.sent += len(output)
         self._output, self._output_bytes = [], 0
         if self._closes_after_output:
-            self._finish(b"".join(output))
+            self._finish(*output)
         else:
-            self._transport.write(b"".join(output))
+            self._write(output)
         return True
 
-    def _finish(self, last: bytes) -> None:
+    def _write(self, frames: Sequence[bytes]) -> None:
+        if self._has_tls:
+            # kazoo reads one frame and then calls select(), which can't see the rest of a TLS
+            # record. The TLS layers of asyncio and uvloop encrypt each item by itself.
+            self._transport.writelines(frames)
+        else:
+            self._transport.write(b"".join(frames))
+
+    def _finish(self, *last: bytes) -> None:
         self._end()
-        self._transport.write(last)
+        self._write(last)
         self._transport.close()
 
     def _drop(self, reason: str) -> None:
