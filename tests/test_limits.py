@@ -47,6 +47,7 @@ from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
+from quorate.runtime import stalls
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
 from quorate.sorting.guessing import header
 from quorate.sql import entry, local
@@ -109,6 +110,9 @@ WRITTEN: Final = {
     "the result of one call": [connection.RESULT_BYTES_MAX],
     "the changes of a transaction over several databases": [entry.ENTRY_BYTES_MAX],
     "streams of a database, on one node": [streams.STREAMS_MAX],
+    "an HTTP client that takes nothing of a response: of S3, the console, libSQL, or etcd's JSON": [
+        stalls.STALL_SECONDS
+    ],
     "silence of a stream's reader": [streams.SILENCE_SECONDS],
     "silence of a client that loads a file": [staging.CHECK_SECONDS * staging.CHECKS_MAX],
     "silence within a transaction, while others wait": [write_queue.IDLE_SECONDS],

@@ -31,6 +31,7 @@ class Acceptor:
     """Gives each connection of a bound socket a protocol from the factory. Raises OSError.
 
     With `takes_peers`, the protocol must turn away the clients among the budget's guests.
+    `on_open` gets the transport of each connection, after its TLS handshake.
     """
 
     def __init__(
@@ -41,7 +42,9 @@ class Acceptor:
         *,
         handshake_seconds: float = HANDSHAKE_SECONDS,
         takes_peers: bool = False,
+        on_open: Callable[[asyncio.BaseTransport], object] = lambda _: None,
     ) -> None:
+        self._on_open = on_open
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._connect = partial(
@@ -105,6 +108,8 @@ class Acceptor:
 
     async def _open(self, admitted: socket.socket) -> None:
         try:
-            await self._connect(admitted)
+            transport, _ = await self._connect(admitted)
         except OSError as error:  # its transport closes the socket
             logger.debug("a connection to port %d failed at once: %r", self._port, error)
+        else:
+            self._on_open(transport)

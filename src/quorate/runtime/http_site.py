@@ -1,4 +1,4 @@
-"""Lets aiohttp serve a port within the process's budget of connections."""
+"""Lets aiohttp serve a port within the process's budget of connections, and drops stalled ones."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import ssl
 from aiohttp import web
 
 from quorate.runtime.acceptor import Acceptor
+from quorate.runtime.stalls import StallWatch
 
 
 class HttpSite(web.BaseSite):
@@ -18,7 +19,7 @@ class HttpSite(web.BaseSite):
     ) -> None:
         super().__init__(runner)
         assert runner.server is not None, "the runner is set up"
-        self._acceptor = Acceptor(listener, runner.server, tls)
+        self._acceptor = Acceptor(listener, runner.server, tls, on_open=StallWatch)
 
     @property
     def name(self) -> str:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import mimetypes
 import secrets
 import time
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from typing import Final
@@ -145,10 +145,14 @@ class Console:
                 reader = await client.files.reader(path)
                 answer = web.StreamResponse(headers=_download_headers(path))
                 answer.content_length = reader.size
-                await answer.prepare(request)
-                async with aclosing(reader.pieces()) as pieces:
-                    async for piece in pieces:
-                        await answer.write(piece)
+                try:
+                    with suppress(ConnectionError):  # the browser has left, or was dropped
+                        await answer.prepare(request)
+                        async with aclosing(reader.pieces()) as pieces:
+                            async for piece in pieces:
+                                await answer.write(piece)
+                finally:
+                    reader.release()
                 return answer
         except PathMissing as error:
             raise web.HTTPNotFound(text=str(error)) from error

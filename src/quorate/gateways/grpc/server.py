@@ -21,6 +21,7 @@ from quorate.gateways.grpc.methods import MethodTable, StreamMethod, UnaryMethod
 from quorate.runtime.network import RealNetwork
 from quorate.runtime.pacer import Pacer
 from quorate.runtime.ports import Listening, Network
+from quorate.runtime.stalls import StallWatch
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 
 HEAD_BYTES: Final = 64 * 1024
@@ -75,6 +76,7 @@ class ProtocolSniffer(asyncio.Protocol):
         elif PREFACE.startswith(early):
             return
         elif _HEAD_END in early or len(early) > HEAD_BYTES:
+            StallWatch(self._transport)
             self._hand_over(self._door.http1, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
