@@ -47,7 +47,7 @@ from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
-from quorate.runtime import stalls
+from quorate.runtime import silences, stalls
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
 from quorate.sorting.guessing import header
 from quorate.sql import entry, local
@@ -112,6 +112,9 @@ WRITTEN: Final = {
     "streams of a database, on one node": [streams.STREAMS_MAX],
     "an HTTP client that takes nothing of a response: of S3, the console, libSQL, or etcd's JSON": [
         stalls.STALL_SECONDS
+    ],
+    "silence of a client that has a snapshot, because its process or its event loop is stopped": [
+        silences.SILENCE_SECONDS
     ],
     "silence of a stream's reader": [streams.SILENCE_SECONDS],
     "silence of a client that loads a file": [staging.CHECK_SECONDS * staging.CHECKS_MAX],

@@ -28,6 +28,7 @@ VOTES: Final = 4
 """The version in which equal copies outvote the others in a comparison."""
 
 ANY_GROUP: Final = -1
+NO_PIN: Final = -1
 
 CORRUPT: Final = 11
 """SQLITE_CORRUPT. Its extended codes can come from statements, and be the same in all copies."""
@@ -293,6 +294,11 @@ class PinState(msgspec.Struct, array_like=True, frozen=True, tag=311):
     database: str
     pin: int
     """A random number that names the state."""
+    shows_life: bool = False
+    """Whether the client sends signs of life, so that the node may let go if they stop.
+
+    Clients of earlier releases send none, and nodes of earlier releases ignore the field.
+    """
 
 
 class SavePinned(msgspec.Struct, array_like=True, frozen=True, tag=312):
@@ -305,7 +311,7 @@ class SavePinned(msgspec.Struct, array_like=True, frozen=True, tag=312):
 
 
 class UnpinState(msgspec.Struct, array_like=True, frozen=True, tag=313):
-    """Releases a pinned state."""
+    """Releases a pinned state. With `NO_PIN` it is a sign of life, which all releases answer."""
 
     id: int
     database: str

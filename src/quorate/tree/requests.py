@@ -16,6 +16,7 @@ SERVICE: Final = "znodes"
 NAME: Final = "znodes"
 """That of the only group."""
 VERSION: Final = 1
+NO_PIN: Final = 0
 PAGE_BYTES: Final = 1024 * 1024
 """A page of names or znodes takes no further one beyond this size."""
 
@@ -54,6 +55,12 @@ class DeleteZnode(_Message, frozen=True, tag=602):
 class PinZnodes(_Message, frozen=True, tag=603):
     """Keep the tree's present state for this connection, until `UnpinZnodes` or its end."""
 
+    shows_life: bool = False
+    """Whether the client sends signs of life, so that the node may let go if they stop.
+
+    Clients of earlier releases send none, and nodes of earlier releases ignore the field.
+    """
+
 
 class ReadPinned(_Message, frozen=True, tag=604):
     """Read a page of a pinned state: all but the ephemerals, below the root, in any order."""
@@ -63,7 +70,7 @@ class ReadPinned(_Message, frozen=True, tag=604):
 
 
 class UnpinZnodes(_Message, frozen=True, tag=605):
-    """Release a pinned state."""
+    """Release a pinned state. With `NO_PIN` it is a sign of life, which all releases answer."""
 
     pin: int
 

@@ -267,7 +267,7 @@ class Database:
         """
         await self._require_loads("a snapshot of a database")
         pin = self._randomness.bits(62)
-        make = partial(PinState, database=self.name, pin=pin)
+        make = partial(PinState, database=self.name, pin=pin, shows_life=self._router.shows_life)
         node = await self._router.find_node(self.name, make)
         return DatabaseSnapshot(self._router, self.name, node, pin)
 

@@ -9,6 +9,7 @@ from typing import Final, Protocol, TypeAlias
 
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import LeaderOf, NodePool, OneNode, Retry
+from quorate.engines.cluster.signs_of_life import show_life
 from quorate.errors import (
     CLIENT_CLOSED,
     InvalidRequest,
@@ -66,6 +67,8 @@ class SqlRouter(Protocol):
     """How long a request may take in all, in seconds."""
     is_upgraded: bool = False
     """Whether all nodes were found to have the version `LOADS`."""
+    shows_life: bool = False
+    """Whether `show_life` sends anything. Within one process, nobody freezes alone."""
 
     async def ask(
         self,
@@ -102,6 +105,10 @@ class SqlRouter(Protocol):
 
     async def find_node(self, database: str, make: Make) -> str:
         """Send a request that may be repeated like `ask`, and return the node that served it."""
+
+    def show_life(self, address: str, make: Make) -> Callable[[], object]:  # noqa: ARG002  a default
+        """Send one node a request again and again, until the result is called."""
+        return lambda: None
 
     async def line_to(self, address: str, make: Make) -> tuple[StreamLink, SqlAnswer]:
         """Ask one node like `open_line`. Raises its refusal, and Unavailable."""
@@ -140,6 +147,7 @@ class ClusterRouter(SqlRouter):
     """Sends SQL requests to the nodes of a cluster."""
 
     ANSWERS: Final = SqlAnswer
+    shows_life = True
 
     def __init__(self, pool: NodePool) -> None:
         self.timeout = pool.timeout
@@ -209,6 +217,10 @@ class ClusterRouter(SqlRouter):
         route = LeaderOf(self._routes[database].leader)
         await self._pool.call(route, make)
         return route.leader
+
+    def show_life(self, address: str, make: Make) -> Callable[[], object]:
+        """Send one node a request again and again, until the result is called."""
+        return show_life(self._pool, address, make)
 
     async def line_to(self, address: str, make: Make) -> tuple[StreamLink, SqlAnswer]:
         """Ask one node over a connection of its own, and return that with the answer."""

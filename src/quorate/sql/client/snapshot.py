@@ -11,13 +11,14 @@ from quorate.errors import InvalidRequest, QuorateError
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.client.saving import save_file
 from quorate.sql.client.streams import read_from_node
-from quorate.sql.requests import SavePinned, UnpinState
+from quorate.sql.requests import NO_PIN, SavePinned, UnpinState
 
 
 class DatabaseSnapshot:
     """One state of a database, from `Database.snapshot`. It ends with `close`, or with its client.
 
-    Until then its node keeps all later changes twice on its disk.
+    Until then its node keeps all later changes twice on its disk. The node lets it go if the
+    client's event loop stands still for a minute.
     """
 
     def __init__(self, router: SqlRouter, name: str, node: str, pin: int) -> None:
@@ -28,13 +29,14 @@ class DatabaseSnapshot:
         """The address of the node that holds it."""
         self._pin = pin
         self._closed = False
+        self._stop_signs = router.show_life(node, lambda number: UnpinState(number, name, NO_PIN))
 
     async def save(
         self, path: str | PathLike[str], on_progress: Callable[[int, int], object] | None = None
     ) -> int:
         """Write this state to a SQLite file like `Database.save`, and return its size in bytes.
 
-        Raises Unavailable if its node or the connection to it was lost, InvalidRequest after
+        Raises Unavailable if its node was lost or has let it go, InvalidRequest after
         `close`, StatementFailed if the node's copy is damaged, DiskFull and StorageFailed.
         """
         if self._closed:
@@ -53,6 +55,7 @@ class DatabaseSnapshot:
         """Release the state. This may be repeated, and raises nothing."""
         closed, self._closed = self._closed, True
         if not closed:
+            self._stop_signs()
             with suppress(QuorateError):  # a lost connection has released it
                 await self._router.ask_node(
                     self.node, lambda request: UnpinState(request, self.name, self._pin)

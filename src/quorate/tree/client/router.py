@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -11,10 +12,12 @@ import msgspec
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.node_link import Make
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, OneNode, Retry
+from quorate.engines.cluster.signs_of_life import show_life
 from quorate.errors import UnsupportedByEngine
 from quorate.kv.requests import AskStatus, Status
 from quorate.tree.requests import (
     NAME,
+    NO_PIN,
     PAGE_BYTES,
     SERVICE,
     PinnedPage,
@@ -26,6 +29,7 @@ from quorate.tree.requests import (
     StageZnodes,
     Subtree,
     TreeAnswer,
+    UnpinZnodes,
     ZnodeRead,
     ZnodesChanged,
     ZnodesPinned,
@@ -74,7 +78,9 @@ class TreeRouter:
         try:
             await self._check_supported(until)
             route = LeaderOf(self._leader.leader)
-            pinned: ZnodesPinned = await pool.call(route, PinZnodes, until=until)
+            pin = partial(PinZnodes, shows_life=True)
+            pinned: ZnodesPinned = await pool.call(route, pin, until=until)
+            show_life(pool, route.leader, partial(UnpinZnodes, pin=NO_PIN))
             yield TreeSnapshot(pool, route.leader, pinned) if pinned.pin else None
         finally:
             await pool.close()  # this releases the pin

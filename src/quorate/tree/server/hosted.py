@@ -23,6 +23,7 @@ from quorate.kv.refusals import invalid, limit_exceeded
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.prometheus import Metric, gauge
+from quorate.runtime.silences import SILENCE_SECONDS, Silences
 from quorate.tree.commands import Administer, encode_batch
 from quorate.tree.data_tree import DataTree, new_znodes
 from quorate.tree.machine import Outcome
@@ -55,6 +56,10 @@ Routed: TypeAlias = ReadZnode | PinZnodes | WriteRequest
 """The requests that go to the tree's leader."""
 PINS_MAX: Final = 16
 """Of one connection."""
+NOT_PINNED: Final = Refusal(
+    RefusalCode.UNAVAILABLE,
+    f"the connection that pinned the znodes has ended, or was silent for {SILENCE_SECONDS:g} s",
+)
 GIVE_UP_POLLS: Final = 20
 GIVE_UP_POLL_SECONDS: Final = 0.1
 PATH_BYTES_MAX: Final = 4096
@@ -88,6 +93,7 @@ class Znodes(GroupService[TreeReplica]):
         self.listener: ReplicaListener = ReplicaListener()
         self._pins: dict[object, dict[int, Pinned]] = {}
         self._pin_numbers = count(1)
+        self._silences = Silences(self.on_client_lost)
 
     def new_replica(self, host: Host, directory: str) -> TreeReplica:
         """Return a copy that tells `listener` what happens."""
@@ -167,12 +173,10 @@ class Znodes(GroupService[TreeReplica]):
     def serve(self, request: TreeRequest, caller: Caller) -> None:
         """Carry out a client's request here, or say where it has to go."""
         _check_limits(request)
+        self._silences.heard(caller.client)
         if isinstance(request, ReadPinned):
             pinned = self._pins.get(caller.client, {}).get(request.pin)
-            gone = Refusal(
-                RefusalCode.UNAVAILABLE, "the connection that pinned the znodes has ended"
-            )
-            caller.reply(pinned.page(request) if pinned else Failed(request.id, gone))
+            caller.reply(pinned.page(request) if pinned else Failed(request.id, NOT_PINNED))
         elif isinstance(request, UnpinZnodes):
             self._pins.get(caller.client, {}).pop(request.pin, None)
             caller.reply(ZnodesChanged(request.id, 0))
@@ -257,6 +261,8 @@ class Znodes(GroupService[TreeReplica]):
         elif caller.client in self._pins:
             pins, pin = self._pins[caller.client], next(self._pin_numbers)
             pins[pin] = Pinned(tree.znodes)
+            if request.shows_life:
+                self._silences.watch(caller.client)
             if len(pins) > PINS_MAX:
                 del pins[next(iter(pins))]
             caller.reply(ZnodesPinned(request.id, pin, tree.zxid))
@@ -264,6 +270,7 @@ class Znodes(GroupService[TreeReplica]):
     def on_client_lost(self, client: object) -> None:
         """Release the client's pins."""
         self._pins.pop(client, None)
+        self._silences.forget(client)
 
     def title(self, name: str, count: int) -> str:  # noqa: ARG002  there is one
         """Return what messages call the tree."""

@@ -2,7 +2,7 @@
 
 A pin is an open read transaction: it copies nothing, but SQLite keeps its own log from then on. It
 has the file open, so it outlives the node's copy, for example if the database is dropped. All pins
-of a node share one thread.
+of a node share one thread. A client that has promised signs of life loses its pins without them.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.ports import Background
 from quorate.runtime.private_files import make_private_directory
+from quorate.runtime.silences import SILENCE_SECONDS, Silences
 from quorate.sql.requests import PinState, ReadStream, SavePinned, StatementsRan, UnpinState
 from quorate.sql.server.applying.replica import copy_from
 from quorate.sql.server.copies.checked_copy import CopyDamaged
@@ -29,7 +30,9 @@ from quorate.sql.server.reading.streams import ENDED, OnCheck, Part, Stream, rea
 from quorate.sql.server.writing.write_queue import Tell, ignore
 
 NOT_PINNED: Final = Refusal(
-    RefusalCode.UNAVAILABLE, "the snapshot was lost with the connection to its node: take another"
+    RefusalCode.UNAVAILABLE,
+    "the snapshot was lost with the connection to its node, or because its client was silent for "
+    f"{SILENCE_SECONDS:g} s: take another",
 )
 
 
@@ -81,6 +84,7 @@ class Pins:
         """The stream of each client, with the name of its database."""
         self._owners: set[object] = set()
         self._numbers = count()
+        self._silences = Silences(self._release_all)
 
     def expect(self, owner: object) -> None:
         """Note that a client has asked for a pin."""
@@ -96,6 +100,8 @@ class Pins:
         key = request.database, request.pin
         self._release(key)
         pin = self._pins[key] = _Pin(path, owner, on_check)
+        if request.shows_life:
+            self._silences.watch(owner)
 
         def opened(_: object, error: BaseException | None) -> None:
             if error is not None and self._pins.get(key) is pin:
@@ -111,6 +117,7 @@ class Pins:
         self, request: SavePinned | UnpinState | ReadStream, tell: Tell, owner: object
     ) -> None:
         """Carry out a request about a pin, or for the next part of a file."""
+        self._silences.heard(owner)
         if isinstance(request, ReadStream):
             self._streams[owner][1].read(request.id, request.seconds, tell)
         elif isinstance(request, UnpinState):
@@ -152,12 +159,13 @@ class Pins:
         if owner not in self._owners:
             return
         self._owners.remove(owner)
-        for key in [key for key, pin in self._pins.items() if pin.owner is owner]:
-            self._release(key)
+        self._silences.forget(owner)
+        self._release_all(owner)
 
     def close(self) -> None:
         """Release everything."""
-        self._owners.clear()
+        while self._owners:
+            self._silences.forget(self._owners.pop())
         for owner in list(self._streams):
             self.end_stream(owner)
         for key in list(self._pins):
@@ -165,6 +173,10 @@ class Pins:
         if self._thread is not None:
             self._thread.close()
             self._thread = None
+
+    def _release_all(self, owner: object) -> None:
+        for key in [key for key, pin in self._pins.items() if pin.owner is owner]:
+            self._release(key)
 
     def _release(self, key: tuple[str, int]) -> None:
         if pin := self._pins.pop(key, None):
