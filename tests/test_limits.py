@@ -55,7 +55,7 @@ from quorate.sql import names as database_names
 from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.applying import replica
 from quorate.sql.server.capture import tables
-from quorate.sql.server.reading import change_feed, readers, streams
+from quorate.sql.server.reading import change_feed, log_limit, readers, streams
 from quorate.sql.server.statements import connection, patterns, private
 from quorate.sql.server.writing import write_queue, writer
 from quorate.store.port import Limits
@@ -115,6 +115,15 @@ WRITTEN: Final = {
     ],
     "silence of a client that has a snapshot, because its process or its event loop is stopped": [
         silences.SILENCE_SECONDS
+    ],
+    "SQLite's log of a database, unless that is larger itself": [log_limit.LOG_BYTES_MAX],
+    "the wait of a new reader while that log is too long": [
+        log_limit.HOLD_SECONDS,
+        log_limit.QUERY_HOLD_SECONDS,
+    ],
+    "silence of a reader while that log is too long": [
+        log_limit.SILENCE_SECONDS,
+        log_limit.STREAM_SILENCE_SECONDS,
     ],
     "silence of a stream's reader": [streams.SILENCE_SECONDS],
     "silence of a client that loads a file": [staging.CHECK_SECONDS * staging.CHECKS_MAX],

@@ -69,6 +69,10 @@ POSITION: Final = "SELECT quorate_position()"
 """Returns a value that changes with each entry of the database's log."""
 DEFER: Final = "PRAGMA defer_foreign_keys = 1"
 LOST: Final = "the transaction was lost: roll it back, and run it again"
+STATE_LOST: Final = (
+    f"{LOST}. Its node has given up the state that it was reading, because it was silent while "
+    "others wrote, or because the node or the connection to it failed"
+)
 OUTDATED: Final = (
     "database is locked: others have written since this transaction began to read, so roll it "
     "back, and run it again; BEGIN IMMEDIATE would have made them wait"
@@ -703,7 +707,7 @@ class DatabaseConnection:
             transaction.position = aftermath.position
         elif aftermath.in_transaction and aftermath.position != transaction.position:
             transaction.is_lost = True
-            raise StatementFailed(LOST, ROLLED_BACK)
+            raise StatementFailed(STATE_LOST, ROLLED_BACK)
         return results
 
     async def _begin_reading(

@@ -43,6 +43,7 @@ from quorate.sql.server.applying.replica import CopyDiffers, Replica, copy_with_
 from quorate.sql.server.copies.checked_copy import CopyDamaged, write_checked
 from quorate.sql.server.copies.comparison import Alone, Comparison, Digests, Voters
 from quorate.sql.server.reading.change_feed import ChangeFeed
+from quorate.sql.server.reading.log_limit import LogLimit
 from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
@@ -106,6 +107,7 @@ class DatabaseService:
         self._readers = Readers(replica.path, new_thread)
         self._privates = PrivateConnections(replica.path, new_thread)
         self._streams = Streams(replica.path, new_thread)
+        self._log_limit = LogLimit(replica, thread, self._readers, self._privates, self._streams)
         self._arrived: list[tuple[int, bytes]] = []
         """Committed entries that are not in the file yet."""
         self.is_damaged = False
@@ -175,11 +177,12 @@ class DatabaseService:
         self.checked(CopyDamaged(finding))
 
     def when_current(
-        self, request: PinState, tell: Tell, run: Callable[[str, OnCheck], None]
+        self, request: PinState, tell: Tell, run: Callable[[str, OnCheck], Callable[[], bool]]
     ) -> None:
         """Call `run` with the path of the file once it has all that is committed, or refuse.
 
         Only the leader does: the pages of copies differ, and backups share equal blocks.
+        `run` returns a function that tells whether the state is still pinned.
         """
 
         def ready() -> None:
@@ -187,7 +190,7 @@ class DatabaseService:
                 refusal = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
                 tell(Failed(request.id, refusal, self._log.leader_address))
             elif not self._redirects(request, tell):
-                run(self._replica.path, self.checked)
+                self._log_limit.note_pin(run(self._replica.path, self.checked))
 
         self._when_readable(request, tell, ready)
 
@@ -206,6 +209,7 @@ class DatabaseService:
             return
         if self._writes.commit(entry):
             self._thread.start(partial(self._committed, index, entry), self._writer.commit, index)
+            self._log_limit.committing()
         else:
             self._arrived.append((index, entry))
             self._apply_soon()
@@ -299,6 +303,7 @@ class DatabaseService:
         self._replica.end()
         self._thread.start(ignore, self._writer.close)
         self._privates.close(self._thread)
+        self._log_limit.close()
         self._thread.start(ignore, self._replica.close)
         self._thread.close()
 
@@ -516,7 +521,10 @@ class DatabaseService:
                 private.close()
             tell(response)
 
-        self._when_readable(request, refuse, partial(private.submit, request, answered))
+        submit = partial(private.submit, request, answered)
+        if wanted.begins is not None and not wanted.in_transaction:
+            submit = partial(self._log_limit.admit, submit)
+        self._when_readable(request, refuse, submit)
 
     def _find_private(
         self, request: RunStatements | RunInTransaction, tell: Tell, owner: object
@@ -652,6 +660,7 @@ class DatabaseService:
         self._applies = True
         entries, self._arrived = self._arrived, []
         self._thread.start(partial(self._applied, entries), self._run_entries, entries)
+        self._log_limit.committing()
 
     def _run_entries(self, entries: Sequence[tuple[int, bytes]]) -> None:
         self._writer.roll_back()

@@ -384,9 +384,28 @@ class Replica:
     @property
     def has_log(self) -> bool:
         """Whether SQLite's own log may have pages."""
+        return self.log_bytes > 0
+
+    @property
+    def log_bytes(self) -> int:
+        """What SQLite's own log takes on the disk."""
         with suppress(OSError):
-            return Path(f"{self.path}-wal").stat().st_size > 0
-        return False
+            return Path(f"{self.path}-wal").stat().st_size
+        return 0
+
+    def restart_log(self, wait_ms: int) -> bool:
+        """Empty SQLite's own log if its readers end within this time. Return whether they did.
+
+        Raises as `mark`.
+        """
+        self.sqlite.set_busy_timeout(wait_ms)
+        try:
+            self.empty_log()
+        finally:
+            self.sqlite.set_busy_timeout(0)
+        if self.has_log:
+            self.mark(self.base)  # the file may have a part of the log now, as in `shorten_log`
+        return not self.has_log
 
     def empty_log(self) -> None:
         """Move all from SQLite's own log to the file, as far as possible. Then `close` is quick."""

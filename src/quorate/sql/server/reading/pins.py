@@ -92,11 +92,14 @@ class Pins:
 
     def pin(
         self, request: PinState, tell: Tell, owner: object, path: str, on_check: OnCheck
-    ) -> None:
-        """Hold the current state of the file `path`, until the expected `owner` is gone."""
+    ) -> Callable[[], bool]:
+        """Hold the current state of the file `path`, until the expected `owner` is gone.
+
+        Return a function that tells whether it is still held.
+        """
         if owner not in self._owners:  # it has left while the request waited
             tell(Failed(request.id, CLOSED))
-            return
+            return lambda: False
         key = request.database, request.pin
         self._release(key)
         pin = self._pins[key] = _Pin(path, owner, on_check)
@@ -112,6 +115,7 @@ class Pins:
 
         self._thread = self._thread or self._new_thread()
         self._thread.start(opened, pin.open)
+        return lambda: self._pins.get(key) is pin
 
     def serve(
         self, request: SavePinned | UnpinState | ReadStream, tell: Tell, owner: object

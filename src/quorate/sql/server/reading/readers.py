@@ -175,7 +175,7 @@ class Readers:
         """The queries that have exceeded the first limit, and also the second."""
         self._deadlines: dict[Query, asyncio.TimerHandle] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._scheduled = False
+        self._scheduled = self._is_held = False
         self._closed = False
 
     @property
@@ -201,6 +201,11 @@ class Readers:
         for query in (*self._quick, *self._medium, *self._slow, *running):
             if query.owner is owner and (notice is None or is_named(query.request, notice)):
                 self._stop(query)
+
+    def hold_slow(self, *, is_held: bool) -> None:
+        """Let the queries wait that have exceeded the first limit, or let them go on."""
+        self._is_held = is_held
+        self._next()
 
     def close(self) -> None:
         """Stop all readers."""
@@ -254,7 +259,7 @@ class Readers:
     def _start_slow(self) -> bool:
         """Start a query that has exceeded a limit, and return whether there was room for one."""
         busy = [each for each in self._readers if each.queries]
-        if len(busy) >= READERS_MAX:
+        if len(busy) >= READERS_MAX or self._is_held:
             return False
         slow = Counter(each.queries[0].owner for each in busy if not each.steps)
         barred = {owner for owner, count in slow.items() if count >= CLIENT_SLOW_MAX}

@@ -219,6 +219,9 @@ class Stream:
         self._timer: asyncio.TimerHandle | None = None
         self._end: Refusal | None = None
         """Why there are no more parts."""
+        self._answered_at = self._loop.time()
+        self._is_file = False
+        """Whether it sends a copy of the file, which needs nothing of SQLite's log."""
 
     @property
     def is_open(self) -> bool:
@@ -237,6 +240,12 @@ class Stream:
         elif not self._works:
             self._works = True
             self._thread.start(self._made, next, self._parts)
+
+    def end_if_silent(self, seconds: float) -> None:
+        """End the stream if its client has not asked for a part for so long."""
+        is_silent = self._waiting is None and self._loop.time() - self._answered_at >= seconds
+        if is_silent and not self._is_file:
+            self._give_up(f"{seconds:g} s while others wrote much")
 
     def close(self, reason: Refusal) -> None:
         """End the stream. Later requests are refused for this reason."""
@@ -272,21 +281,25 @@ class Stream:
     def _answer(self, part: Part) -> None:
         assert self._waiting is not None
         (request, tell), self._waiting = self._waiting, None
-        self._part = None
+        self._part, self._is_file = None, part.size > 0
         tell(StreamPart(request, part.content, part.ends, part.size))
         if part.ends:
             self.close(ENDED)
         else:
-            self._set_timer(SILENCE_SECONDS, self._give_up)
+            self._await_client()
 
     def _show_life(self) -> None:
         assert self._waiting is not None
         (request, tell), self._waiting = self._waiting, None
         tell(StreamPart(request, b"", ends=False, size=0))
-        self._set_timer(SILENCE_SECONDS, self._give_up)
+        self._await_client()
 
-    def _give_up(self) -> None:
-        reason = f"its reader was silent for {SILENCE_SECONDS:g} s: read it again, and faster"
+    def _await_client(self) -> None:
+        self._answered_at = self._loop.time()
+        self._set_timer(SILENCE_SECONDS, partial(self._give_up, f"{SILENCE_SECONDS:g} s"))
+
+    def _give_up(self, silence: str) -> None:
+        reason = f"its reader was silent for {silence}: read it again, and faster"
         self.close(Refusal(RefusalCode.UNAVAILABLE, f"the stream was closed, because {reason}"))
 
     def _set_timer(self, seconds: float, function: Callable[[], None]) -> None:
@@ -344,6 +357,11 @@ class Streams:
             tell(Failed(request.id, ENDED))
         else:
             stream.read(request.id, request.seconds, tell)
+
+    def end_silent(self, seconds: float) -> None:
+        """End the streams of rows whose clients have been silent for so long."""
+        for stream in self._streams.values():
+            stream.end_if_silent(seconds)
 
     def left(self, owner: object) -> None:
         """End the stream of a client that is gone."""

@@ -63,11 +63,22 @@ class PrivateConnection:
         self._running: tuple[RunStatements, Stop] | None = None
         self._loans = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._silent_since = 0.0
 
     @property
     def is_lent(self) -> bool:
         """Whether the writer's thread may be using it."""
         return self._loans > 0
+
+    @property
+    def silent_seconds(self) -> float:
+        """How long its open transaction has waited for the client; 0 if it has none."""
+        return asyncio.get_running_loop().time() - self._silent_since if self._timer else 0.0
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether it runs a statement or has a transaction, other than for the writer."""
+        return self._running is not None or self._timer is not None
 
     def submit(self, request: RunStatements, tell: Callable[[Outcome], None]) -> None:
         """Run statements without the right to write."""
@@ -156,7 +167,9 @@ class PrivateConnection:
             self._running = request, Stop()
             self.thread.start(partial(self._ran, tell), self._run, *self._running)
         elif self.connection is not None and self.connection.sqlite.in_transaction:
-            self._timer = asyncio.get_running_loop().call_later(SILENCE_SECONDS, self.close)
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(SILENCE_SECONDS, self.close)
+            self._silent_since = loop.time()
 
     def _ran(
         self, tell: Callable[[Outcome], None], outcome: Outcome, error: BaseException | None
@@ -209,6 +222,16 @@ class PrivateConnections:
     def is_idle(self) -> bool:
         """Whether no client has one."""
         return not self._all
+
+    @property
+    def has_transactions(self) -> bool:
+        """Whether any of them is reading."""
+        return any(each.is_reading for each in self._all)
+
+    def end_silent(self, seconds: float) -> None:
+        """Close the connections whose transactions have been silent for so long."""
+        for each in [each for each in self._all if each.silent_seconds >= seconds]:
+            each.close()
 
     def find(self, owner: object, wanted: PrivateConnectionId) -> PrivateConnection:
         """Return a client's connection, or a new one. Raises LimitExceeded and StatementFailed."""
