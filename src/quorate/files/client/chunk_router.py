@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from quorate.engines.cluster.node_link import WithData
 from quorate.engines.cluster.pool import AnyNode, NodePool, OneNode
 from quorate.errors import InvalidRequest, Unavailable
+from quorate.files.client.late_nodes import LateNodes
 from quorate.files.requests import (
     SERVICE,
     ChunkWritten,
@@ -70,6 +71,9 @@ class ChunkRouter(Protocol):
     def is_silent(self, node: int) -> bool:
         """Return True if the node neither answers nor refuses, so a request would only wait."""
 
+    def note_late(self, node: int) -> None:
+        """Let a node count as silent for a while, because it was far slower than the others."""
+
     def is_near(self, node: int) -> bool:
         """Return False if the node is known to be on another machine."""
 
@@ -89,6 +93,7 @@ class NodeRouter(ChunkRouter):
         """The address of each node, by its id."""
         self._failed: dict[int, None] = {}
         """The nodes whose last request has failed: they may have moved."""
+        self._late = LateNodes()
         self._view: View | None = None
         self._encoded_view = b""
         self._view_until = 0.0
@@ -153,11 +158,15 @@ class NodeRouter(ChunkRouter):
 
     def is_usable(self, node: int) -> bool:
         """Return False if the node failed a moment ago."""
-        return self._pool.nodes.is_usable(self._addresses.get(node, ""))
+        return node not in self._late and self._pool.nodes.is_usable(self._addresses.get(node, ""))
 
     def is_silent(self, node: int) -> bool:
         """Return True if the node neither answers nor refuses, so a request would only wait."""
-        return self._pool.is_silent(self._addresses.get(node, ""))
+        return self._pool.is_silent(self._addresses.get(node, "")) or node in self._late
+
+    def note_late(self, node: int) -> None:
+        """Let a node count as silent for a while, because it was far slower than the others."""
+        self._late.add(node)
 
     def is_near(self, node: int) -> bool:
         """Return False if the node is known to be on another machine."""

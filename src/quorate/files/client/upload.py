@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from typing import Final
 from weakref import WeakSet
 
@@ -15,6 +15,7 @@ from quorate.errors import DiskFull, PermissionDenied, QuorateError, Unavailable
 from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import Place, fetch
+from quorate.files.client.late_nodes import Grace
 from quorate.files.client.replay_buffer import ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
@@ -283,16 +284,6 @@ class Upload:
             place = self.file, chunk.number, offset
             return WriteChunk(number, *place, sums, ends, permit.number, permit.birth)
 
-        async def send(node: int) -> None:
-            self._nodes[node] = None
-            try:
-                told = await self._router.write(node, make, data)
-                self._told = max(self._told, told)
-            except QuorateError as error:
-                # The others go on. A new copy is made later.
-                self._trouble = error
-                holders.pop(node, None)
-
         holders, loop = chunk.holders, asyncio.get_running_loop()
         until = loop.time() + self._router.timeout / 2
         known = {*holders, *spares}
@@ -305,9 +296,9 @@ class Upload:
             while spares and (count := lacking()):
                 others, spares = spares[:count], spares[count:]
                 holders.update(dict.fromkeys(others))
-                await asyncio.gather(*map(send, others))
+                await self._write_to(others, chunk, make, data)
 
-        await asyncio.gather(*map(send, holders))
+        await self._write_to(tuple(holders), chunk, make, data)
         await fill_up(spares)
         if not offset and lacking():
             # The nodes that failed may have left the cluster since this client asked for its ring.
@@ -319,6 +310,45 @@ class Upload:
                     await fill_up([node for node in nodes if node not in holders])
         if ends and len(holders) >= chunk.enough:
             chunk.pieces.clear()
+
+    async def _write_to(
+        self, nodes: Sequence[int], chunk: _Chunk, make: Callable[[int], WriteChunk], data: bytes
+    ) -> None:
+        """Send a piece to some holders. Those that fail or are late are no holders afterwards."""
+        holders = chunk.holders
+        waiting: dict[int, asyncio.Timeout] = {}
+
+        def are_enough() -> bool:
+            return len(holders.keys() - waiting.keys()) >= chunk.enough
+
+        def leave_behind() -> None:
+            # Another piece may have lost a holder meanwhile, and then the late ones are needed.
+            if are_enough():
+                for node, limit in waiting.items():
+                    holders.pop(node, None)
+                    self._router.note_late(node)
+                    limit.reschedule(0)
+
+        async def send(node: int) -> None:
+            self._nodes[node] = None
+            try:
+                async with waiting[node]:
+                    told = await self._router.write(node, make, data)
+                self._told = max(self._told, told)
+            except QuorateError as error:
+                # The others go on. A new copy is made later.
+                self._trouble = error
+                holders.pop(node, None)
+            except TimeoutError:
+                holders.pop(node, None)
+            finally:
+                del waiting[node]
+            if waiting and are_enough():
+                grace.begin()
+
+        waiting.update((node, asyncio.timeout(None)) for node in nodes)
+        with closing(Grace(leave_behind)) as grace:
+            await asyncio.gather(*map(send, nodes))
 
     def _error(self, chunk: _Chunk) -> QuorateError:
         if isinstance(self._trouble, PermissionDenied):
