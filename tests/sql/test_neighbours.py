@@ -24,6 +24,7 @@ from quorate.sql.local import open_local
 from quorate.sql.server.reading import readers
 from quorate.sql.server.service import DatabaseService
 from quorate.sql.server.statements import connection
+from quorate.sql.server.statements.turns import Turns
 from quorate.sql.server.writing import write_queue, writer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -123,7 +124,7 @@ def test_a_client_with_many_slow_writes_takes_turns_with_the_others(
 def test_any_number_of_writes_may_pass_a_slow_query_of_their_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in ("client.database", "server.replica"):
+    for module in ("client.database", "server.applying.replica"):
         monkeypatch.setattr(f"quorate.sql.{module}.SESSION_WINDOW", 8)
 
     async def test() -> None:
@@ -213,3 +214,36 @@ def test_a_stored_value_above_that_limit_can_be_moved_and_deleted(
         shop.execute("ALTER TABLE t RENAME TO u")
         shop.execute("DELETE FROM u WHERE length(x) > 2000000; INSERT INTO u VALUES (1)")
         assert list(shop.execute("SELECT x FROM u")) == [(1,)]
+
+
+def test_many_slow_queries_take_turns_and_all_end(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running: list[int] = []
+
+    class Counted(Turns):
+        def _admit(self) -> None:
+            super()._admit()
+            running.append(len(self._running))
+
+    monkeypatch.setattr(connection, "TURNS", Counted(2, now=lambda: 0.0))
+
+    async def test() -> None:
+        async with service_in(tmp_path) as service:
+            greedy, scan = Client(service), f"{NUMBERS.format(50_000)} SELECT count(*) FROM n"
+            endless = [asyncio.create_task(quietly(greedy.run(ENDLESS))) for _ in range(3)]
+            found = await asyncio.gather(*(Client(service, 2).run(scan) for _ in range(8)))
+            assert [each.rows for (each,) in found] == [[(50_000,)]] * 8
+            service.left(greedy)
+            await asyncio.gather(*endless)
+
+    asyncio.run(test())
+    assert (max(running, default=None), running[-1:]) == (2, [0])
+
+
+def test_a_query_that_is_stuck_in_one_step_loses_its_turn() -> None:
+    seconds = iter([0.0, 0.0, 1.0])
+    turns = Turns(1, now=lambda: next(seconds))
+    turns.take("stuck", lambda: False)
+    turns.take("next", lambda: False)
+    assert not list(seconds)

@@ -150,7 +150,7 @@ class Reader:
             if shares:
                 connection.own("BEGIN")
             connection.limit(steps)
-            return connection.run_all(statements, query.stop)
+            return connection.read_all(statements, query.stop)
         except NeedsTurnError:
             return None
         except TooSlowError as slow:

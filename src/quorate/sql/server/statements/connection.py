@@ -35,6 +35,7 @@ from quorate.sql.server.legacy.changeset_capture import ChangesetCapture
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 from quorate.sql.server.statements.functions import add_functions
 from quorate.sql.server.statements.rules import KEY_TRIGGER, OUTDATED, STATE_TABLE, Kind, Rules
+from quorate.sql.server.statements.turns import TURNS
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
 
@@ -128,6 +129,7 @@ class UserConnection:
         self.sqlite.pragma("wal_autocheckpoint", 0)
         self.sqlite.pragma("journal_size_limit", LOG_BYTES_KEPT)
         self.capture: Capture | None = None
+        self._takes_turns = False
         self.has_savepoints = False
         """Whether the open transaction is one client's, over several requests."""
         self.private = 0
@@ -165,6 +167,15 @@ class UserConnection:
         self._layouts = Layouts(self.sqlite)
         self._key_triggers: KeyTriggers | None = None
         self._has_equal_rowids = False
+
+    def read_all(self, statements: Sequence[Statement], stop: Stop) -> bytes:
+        """Do as `run_all`, but take turns with other slow queries. The writer must not wait so."""
+        self._takes_turns = True
+        try:
+            return self.run_all(statements, stop)
+        finally:
+            self._takes_turns = False
+            TURNS.leave(self)
 
     def run_all(self, statements: Sequence[Statement], stop: Stop = NEVER) -> bytes:
         """Run statements up to the first that fails, and return their encoded results.
@@ -586,6 +597,11 @@ class UserConnection:
 
     def _is_unwanted(self) -> bool:
         self.steps += END_STEPS
+        if self._takes_turns:
+            TURNS.take(self, self._is_stopped)
+        return self._is_stopped()
+
+    def _is_stopped(self) -> bool:
         return self._is_ended or self._stop.is_set
 
     def _give_up(self) -> bool:

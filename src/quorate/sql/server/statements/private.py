@@ -189,9 +189,9 @@ class PrivateConnection:
         if connection.has_savepoints:
             for statement in private.begins or ():
                 connection.run(statement)
-            return connection.run_all(request.statements, stop)
+            return connection.read_all(request.statements, stop)
         try:
-            results = connection.run_all(request.statements, stop)
+            results = connection.read_all(request.statements, stop)
             if connection.sqlite.in_transaction:
                 connection.own("COMMIT")
         except NeedsTurnError:
