@@ -17,6 +17,8 @@ from django.db import IntegrityError, connection, models, transaction
 from django.db.models import Avg, Count, F, StdDev
 from django.db.models.functions import TruncMonth
 
+from quorate import TlsConfig
+
 URL = f"memory:{uuid4().hex}/shop"
 settings.configure(
     DATABASES={"default": {"ENGINE": "quorate.sql.django", "NAME": URL}},
@@ -122,6 +124,16 @@ def test_the_shell_gets_the_login_by_its_environment(settings: dict[str, str]) -
     arguments, environment = connection.client.settings_to_cmd_args_env(settings, [])
     assert arguments == ["quorate", "sql", "shop", "--url", "quorate://127.0.0.1:7400"]
     assert (environment["QUORATE_USER"], environment["QUORATE_PASSWORD"]) == ("ann", "Xy7/Zq8")
+
+
+def test_the_shell_gets_the_files_for_tls_by_its_environment() -> None:
+    options = {"tls": TlsConfig("ann.pem", "ann.key", "authority.pem")}
+    settings = {"NAME": "quorate://127.0.0.1:7400/shop", "OPTIONS": options}
+    assert connection.client.settings_to_cmd_args_env(settings, [])[1] == {
+        "QUORATE_TLS_CERTIFICATE": "ann.pem",
+        "QUORATE_TLS_KEY": "ann.key",
+        "QUORATE_TLS_AUTHORITY": "authority.pem",
+    }
 
 
 def test_the_name_of_a_test_database_is_shown_without_its_password() -> None:

@@ -41,6 +41,13 @@ class Link(Protocol):
         """Give up the connection. Its transaction is rolled back."""
 
 
+def tls_for(url: DatabaseUrl, given: TlsConfig | None) -> TlsConfig | None:
+    """Return the given files for TLS; without them, those of the environment for a cluster."""
+    if given is None and resolve_url(url.store).startswith("quorate:"):
+        return TlsConfig.of_environment()
+    return given
+
+
 class SharedClient:
     """A client for all connections of this process to one store."""
 
@@ -106,7 +113,12 @@ class ThreadLink(Link):
         timeout: float | None = None,
     ) -> None:
         with _locked():
-            made_with = (resolve_url(url.store), credentials, tls, client_timeout(timeout))
+            made_with = (
+                resolve_url(url.store),
+                credentials,
+                tls_for(url, tls),
+                client_timeout(timeout),
+            )
             key = (os.getpid(), id(self) if url.is_private else 0, *made_with)
             client = _clients.get(key)
             if client is None:

@@ -18,6 +18,7 @@ import quorate.drivers.dbapi
 from quorate.client.async_client import split_login
 from quorate.client.sync_client import Client
 from quorate.drivers.dbapi.connections import Connection, Cursor
+from quorate.drivers.dbapi.links import tls_for
 from quorate.drivers.dbapi.urls import parse_url
 from quorate.store.credentials import Credentials, without_password
 
@@ -137,7 +138,8 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _access(self) -> dict[str, Any]:
         given = self.connection.get_connection_params()
-        return {name: given[name] for name in ("credentials", "tls") if name in given}
+        tls = tls_for(parse_url(self.connection.settings_dict["NAME"]), given.get("tls"))
+        return {"credentials": given.get("credentials"), "tls": tls}
 
 
 class DatabaseClient(client.DatabaseClient):
@@ -157,11 +159,16 @@ class DatabaseClient(client.DatabaseClient):
             store = f"quorate://{hosts}"
         login = login or _login_of(settings_dict)
         place = ["--url", store] if store else []
-        environment = login and {
-            "QUORATE_USER": login.user,
-            "QUORATE_PASSWORD": login.password,
-            "QUORATE_TOKEN": "",
-        }
+        environment: dict[str, str] = {}
+        if login:
+            environment = {
+                "QUORATE_USER": login.user,
+                "QUORATE_PASSWORD": login.password,
+                "QUORATE_TOKEN": "",
+            }
+        if tls := settings_dict.get("OPTIONS", {}).get("tls"):
+            for name in tls.__struct_fields__:
+                environment[f"QUORATE_TLS_{name.upper()}"] = str(getattr(tls, name))
         return [cls.executable_name, "sql", url.name, *place, *parameters], environment or None
 
 
