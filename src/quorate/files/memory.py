@@ -161,6 +161,9 @@ class LocalRouter(ChunkRouter):
         """Return True."""
         return bool(node)
 
+    def note_late(self, node: int) -> None:
+        """Do nothing: the only node is always needed."""
+
     def is_silent(self, node: int) -> bool:
         """Return False."""
         return not node
