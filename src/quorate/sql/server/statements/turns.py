@@ -1,7 +1,7 @@
-"""Lets the slow queries of a process take turns, so that only one for each core runs at a time.
+"""Lets the slow queries of a process take turns, so that they leave a core to the event loop.
 
-More would leave the event loop waiting: for a core, and for Python's lock, which a query takes for
-each page that it reads. A lower priority does not help, since such a thread holds that lock longer.
+Otherwise the loop would wait for a core, and for Python's lock, which a query takes for each page
+that it reads. A lower priority does not help, since such a thread holds that lock longer.
 """
 
 from __future__ import annotations
@@ -54,5 +54,5 @@ class Turns:
             self._waiting.pop(who).set()
 
 
-TURNS: Final = Turns(len(os.sched_getaffinity(0)))
+TURNS: Final = Turns(max(len(os.sched_getaffinity(0)) - 1, 1))
 """It belongs to the process, as the cores do."""
