@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import ssl
+import weakref
 from collections.abc import Callable
 from pathlib import Path
 
@@ -47,10 +49,12 @@ def test_a_download_that_is_not_read_lets_go_of_its_object(
         raise ConnectionError
 
     async def test() -> None:
-        released = asyncio.Event()
+        released, readers = asyncio.Event(), weakref.WeakSet()
         async with quorate.AsyncClient("memory:") as client:
             await client.files.write("bucket/big", bytes(SIZE))
-            monkeypatch.setattr(FileReader, "release", lambda _: released.set())
+            monkeypatch.setattr(
+                FileReader, "release", lambda one: (readers.add(one), released.set())
+            )
             listener = socket.create_server(("127.0.0.1", 0))
             context = tls.server_context() if has_tls else None
             runner = await serve([listener], OneUser(client.files), context)
@@ -62,9 +66,14 @@ def test_a_download_that_is_not_read_lets_go_of_its_object(
                         await asyncio.to_thread(read_all, frozen)
             finally:
                 await runner.cleanup()
+            assert not readers, "its buffers wait for the garbage collector"
 
-    with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(test())
+    gc.disable()
+    try:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(test())
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])

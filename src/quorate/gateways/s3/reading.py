@@ -180,6 +180,8 @@ async def _send(
             raise
         if isinstance(error, QuorateError):  # otherwise the client has left
             logger.warning("sending %s broke off: %s", reader.info.path, error)
+        # The error is in a cycle with its frames, whose pieces would wait for the collector.
+        error.__traceback__ = None
         # The client has to notice that something is missing. An error would look like data.
         if call.request.transport is not None:
             call.request.transport.abort()
