@@ -6,6 +6,7 @@ import asyncio
 import errno
 import logging
 from contextlib import aclosing
+from datetime import UTC, datetime
 from random import Random
 
 import pytest
@@ -163,6 +164,60 @@ def test_two_copies_of_a_segment_with_different_bad_blocks_repair_each_other(mon
     small(2).run(test)
 
 
+async def leave_no_room_for_a_repair(cluster: Cluster) -> None:
+    """Let another program take all space, also what the nodes give back."""
+    for _ in range(3):
+        await asyncio.sleep(4)
+        for node in cluster.nodes:
+            node.files.capacity = node.files.used + 10_000
+
+
+@pytest.mark.parametrize("damaged", [1, 3], ids=["the leader", "each in another place"])
+def test_full_disks_serve_damaged_messages_from_another_copy(monkeypatch, damaged: int) -> None:
+    monkeypatch.setattr(segments, "BLOCK_BYTES", 1)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await send(client, range(50))
+            await leave_no_room_for_a_repair(cluster)
+            assert await numbers_in(client) == list(range(50))
+            nodes = sorted(cluster.nodes, key=lambda each: each is not leader_of(cluster))
+            for node, position in zip(nodes[:damaged], (800, 20_000, 40_000), strict=False):
+                node.files.flip(first_segment(node), position)
+            assert await numbers_in(client) == list(range(50))
+            since = client.topic("t").consume(start=datetime.fromtimestamp(1, UTC), wait=False)
+            assert len([each async for each in since]) == 50
+            problems = (await cluster.store(client).health()).problems
+            assert any("is damaged at the offsets 0 to" in each.text for each in problems)
+
+            for node in cluster.nodes:
+                node.files.capacity = None
+            await until(lambda: asyncio.sleep(0, not replica_on(nodes[0]).fault))
+
+    Cluster(snapshot_entries=10).run(test)
+
+
+def test_full_disks_report_what_all_copies_have_lost_and_keep_their_leader(monkeypatch) -> None:
+    monkeypatch.setattr(segments, "BLOCK_BYTES", 1)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await send(client, range(50))
+            await leave_no_room_for_a_repair(cluster)
+            assert await numbers_in(client) == list(range(50))
+            log = replica_on(leader_of(cluster)).log
+            term = log.term
+            for node in cluster.nodes:
+                node.files.flip(first_segment(node), 24_000)
+            with pytest.raises(FileDamaged, match="partition 0 of the topic 't'"):
+                await numbers_in(client)
+            found = client.topic("t").consume(wait=False, skip_lost=True)
+            assert [each.offset async for each in found] == [0, *range(2, 50)]
+            assert log.term == term
+
+    Cluster(snapshot_entries=10).run(test)
+
+
 def test_a_move_and_a_backup_lose_only_the_bad_block(monkeypatch) -> None:
     monkeypatch.setattr(segments, "BLOCK_BYTES", 1)
 
@@ -278,7 +333,7 @@ def test_lists_name_an_unavailable_topic_and_show_the_others() -> None:
 
 def files_of(node: SimulatedNode) -> list[str]:
     """Return the files of a node's only shard."""
-    return [e for e in node.files.paths() if e.startswith(f"{replica_on(node)._directory}/")]
+    return [e for e in node.files.paths() if e.startswith(f"{replica_on(node).directory}/")]
 
 
 def harm(node: SimulatedNode, kind: str, how: str) -> None:

@@ -15,10 +15,10 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.codecs.kafka.batches import split
-from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged
+from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged, Unavailable
 from quorate.streams.server.machine import ShardMachine
 from quorate.streams.server.messages import AskRange, RangeSent
-from quorate.streams.server.partition_log import PartitionLog
+from quorate.streams.server.partition_log import PartitionLog, window
 from quorate.streams.server.segments import RangeDamaged, Segment
 from quorate.streams.server.storage import Extension, ShardStorage
 from quorate.streams.topics import Partition
@@ -78,6 +78,26 @@ class Backfill:
         waiting = self._answers.pop(sent.number, None)
         if waiting is not None and not waiting.done():
             waiting.set_result(sent)
+
+    async def borrow(
+        self, partition: Partition, offset: int, limit: int, max_bytes: int
+    ) -> tuple[bytes, int]:
+        """Read as `Shard.read` does, but from another member where this copy is damaged.
+
+        Nothing is written. Raises RangeDamaged if the members that are up have lost the batches
+        too, and Unavailable if none has sent them for another reason.
+        """
+        try:
+            return await self._shard.read(partition, offset, limit, max_bytes)
+        except RangeDamaged as error:
+            sent = await self._fetch(partition, offset, limit)
+            if sent.reached > offset:
+                data, reached = window(sent.batches, offset, limit, max_bytes)
+                return data, sent.reached if reached is None else reached
+            if not sent.damaged_until:
+                raise Unavailable(f"no member has sent {partition}") from error
+            end = min(error.end or limit, sent.damaged_until)
+            raise RangeDamaged(str(error), end) from error
 
     async def catch_up(self, machine: ShardMachine) -> None:
         """Fetch all batches of a later state. After DiskFull or SnapshotDamaged, call it again."""

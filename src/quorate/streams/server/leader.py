@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
 
+from quorate.errors import Unavailable
 from quorate.hosting.groups.batcher import BUSY, QUEUED_BYTES_MAX
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
@@ -229,25 +231,51 @@ class ShardLeader:
                 return None
             results = await shard.fetch(request)
         if any(each.code is Code.STORAGE for each in results):
-            is_known = await self._replica.repair()
-            before, results = results, await shard.fetch(request)
-            # Only what no member has is reported, since a consumer may then skip it.
-            for old, new in zip(before, results, strict=True):
-                if new.code is Code.STORAGE and not (is_known and old.message == new.message):
-                    if is_known:  # a repair has not helped, so the disk itself fails
-                        self._replica.log.step_aside()
-                    return Failed(request.id, DAMAGED)
+            again = await self._fetch_despite_damage(request, results)
+            if again is None:
+                return Failed(request.id, DAMAGED)
+            results = again
         self.fetched_bytes += sum(len(each.batches) for each in results)
         unknown = Fetched(Code.UNKNOWN_PARTITION, message=UNKNOWN)
         return FetchDone(request.id, self._only_existing(request, results, unknown))
 
-    async def _inspect(self, request: Inspect) -> Inspected | None:
+    async def _fetch_despite_damage(
+        self, request: Fetch, before: Sequence[Fetched]
+    ) -> list[Fetched] | None:
+        """Fetch again, with the help of the other members. Return None if the client must retry.
+
+        Only what no member has is reported as damaged, since a consumer may then skip it.
+        """
+        replica = self._replica
+        is_known = not replica.lacks_room_to_repair and await replica.repair()
+        if replica.lacks_room_to_repair:
+            # Another leader would be no way out: its copy may be damaged as well.
+            with suppress(Unavailable):
+                results = await self._shard.fetch(request, replica.backfill.borrow)
+                if replica.are_all_up or all(each.code is not Code.STORAGE for each in results):
+                    return results
+            return None
+        results = await self._shard.fetch(request)
+        for old, new in zip(before, results, strict=True):
+            if new.code is Code.STORAGE and not (is_known and old.message == new.message):
+                if is_known:  # a repair has not helped, so the disk itself fails
+                    replica.log.step_aside()
+                return None
+        return results
+
+    async def _inspect(self, request: Inspect) -> Inspected | Failed | None:
         if not await self._is_confirmed():
             return None
         results = await self._shard.inspect(request.partitions)
         if any(each.code is Code.STORAGE for each in results):
-            await self._replica.repair()
-            results = await self._shard.inspect(request.partitions)
+            replica = self._replica
+            if not replica.lacks_room_to_repair:
+                await replica.repair()
+            source = replica.backfill.borrow if replica.lacks_room_to_repair else None
+            try:
+                results = await self._shard.inspect(request.partitions, source)
+            except Unavailable:
+                return Failed(request.id, DAMAGED)
         unknown = PartitionInfo(Code.UNKNOWN_PARTITION, message=UNKNOWN)
         return Inspected(request.id, self._only_existing(request, results, unknown))
 

@@ -124,6 +124,8 @@ class Maintenance:
         # Until the store is current, the missing files of a deleted topic look like damage.
         if self._host.replay.is_over():
             await self._replica.repair()
+            if self._replica.lacks_room_to_repair:  # each try takes the last space for a moment
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def _tell_full_members(self) -> None:
         host, log = self._host, self._replica.log

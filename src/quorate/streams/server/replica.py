@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar
 
 from quorate.errors import DiskFull, SnapshotDamaged, StorageError
@@ -60,6 +59,8 @@ class ShardReplica:
         """Its reads and its maintenance. They end with it."""
         self.batcher: Batcher[Sequence[Command], Written]
         self.is_closed = False
+        self.lacks_room_to_repair = False
+        """Whether the last repair has ended at a full disk."""
         self._host = host
         self.directory = directory
         self._on_broken: Callable[[BaseException], None] = host.fail
@@ -88,6 +89,11 @@ class ShardReplica:
         for each in self.storage.damaged():
             return _damage_in(*each)
         return "its copy is catching up" if self._is_installing else ""
+
+    @property
+    def are_all_up(self) -> bool:
+        """Whether each member can be asked for what this copy has lost."""
+        return all(map(self._host.peers.is_alive, self.log.members))
 
     @property
     def last_write_ms(self) -> int:
@@ -217,13 +223,17 @@ class ShardReplica:
         """Replace damaged segments. Return False if some are left that a member may still have."""
         self.report_damage()
         if not self._reported and not self.storage.damaged():
+            self.lacks_room_to_repair = False
             return True
-        with suppress(DiskFull):
+        try:
             await self.backfill.repair(is_alone=len(self.log.members) == 1)
+        except DiskFull:
+            self.lacks_room_to_repair = True
+        else:
+            self.lacks_room_to_repair = False
         self.report_damage()
         damaged = {segment.number for _, segment in self.storage.damaged()}
-        all_answer = all(map(self._host.peers.is_alive, self.log.members))
-        return not damaged or (all_answer and damaged <= self.backfill.lost)
+        return not damaged or (self.are_all_up and damaged <= self.backfill.lost)
 
     def _donors(self) -> list[int]:
         host = self._host

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, Protocol, TypeAlias
 
 from quorate.codecs.kafka import batches
 from quorate.errors import FileDamaged
@@ -25,6 +26,9 @@ from quorate.streams.topics import Partition
 
 SEARCH_BYTES: Final = 256 * 1024
 EMPTY: Final = PartitionState()
+
+Source: TypeAlias = Callable[[Partition, int, int, int], Awaitable[tuple[bytes, int]]]
+"""Reads batches as `Shard.read` does."""
 
 
 class SegmentReader(Protocol):
@@ -126,14 +130,16 @@ class Shard:
                 if not waiting:
                     self._waiting.pop(read.partition, None)
 
-    async def fetch(self, request: Fetch) -> list[Fetched]:
-        """Return what each read of a fetch gives now."""
+    async def fetch(self, request: Fetch, source: Source | None = None) -> list[Fetched]:
+        """Return what each read of a fetch gives now. The batches are this copy's by default."""
         room = full = min(request.max_bytes, FETCH_BYTES_MAX)
         results = []
         for read in request.reads:
             state = self.state(read.partition)
             try:
-                result = await self._fetch(read, state, room, request, is_first=room == full)
+                result = await self._fetch(
+                    read, room, request, source or self.read, is_first=room == full
+                )
             except RangeDamaged as error:
                 bounds = state.start, state.end, state.stable
                 result = Fetched(Code.STORAGE, *bounds, b"", str(error), error.end)
@@ -142,13 +148,13 @@ class Shard:
         return results
 
     async def _fetch(
-        self, read: Read, state: PartitionState, room: int, request: Fetch, *, is_first: bool
+        self, read: Read, room: int, request: Fetch, source: Source, *, is_first: bool
     ) -> Fetched:
-        offset, data = read.offset, b""
+        state, offset, data = self.state(read.partition), read.offset, b""
         limit = state.stable if request.committed else state.end
         max_bytes = min(room, read.max_bytes)
         if state.start <= offset < limit and (is_first or max_bytes > 0):
-            data, reached = await self.read(read.partition, offset, limit, max_bytes)
+            data, reached = await source(read.partition, offset, limit, max_bytes)
             if request.committed and state.aborted:
                 data = without_aborted(data, state.aborted_in(offset, reached))
             data = data or batches.empty_batch(reached - 1)
@@ -180,15 +186,17 @@ class Shard:
                 data, reached = window(found[0], offset, limit, max_bytes)
                 return data, min(found[1], limit) if reached is None else reached
 
-    async def inspect(self, wanted: Sequence[tuple[Partition, int]]) -> list[PartitionInfo]:
+    async def inspect(
+        self, wanted: Sequence[tuple[Partition, int]], source: Source | None = None
+    ) -> list[PartitionInfo]:
         """Return the state of partitions, each with the first message from a time on."""
         onces: dict[Partition, list[bytes]] = {}
         for key, (partition, _, _) in self.machine.onces.items():
             onces.setdefault(partition, []).append(key)
-        results = []
+        results, read = [], source or self.read
         for partition, time in wanted:
             try:
-                found = None if time == NO_TIME else await self._first_since(partition, time)
+                found = None if time == NO_TIME else await self._first_since(partition, time, read)
             except FileDamaged as error:
                 results.append(PartitionInfo(Code.STORAGE, message=str(error)))
                 continue
@@ -209,15 +217,18 @@ class Shard:
             return size
         return sum(each.size for each in log.stored.segments) + sum(map(len, log.tail))
 
-    async def _first_since(self, partition: Partition, time: int) -> tuple[int, int] | None:
+    async def _first_since(
+        self, partition: Partition, time: int, source: Source
+    ) -> tuple[int, int] | None:
         offset, end = 0, self.state(partition).end
         while (offset := max(offset, self.state(partition).start)) < end:
             if self._reader is not None:
-                later = await self._reader.skip_older(partition, offset, time)
-                if later > offset:
-                    offset = later
-                    continue
-            data, reached = await self.read(partition, offset, end, SEARCH_BYTES)
+                with suppress(FileDamaged):  # the source may do without this copy's index
+                    later = await self._reader.skip_older(partition, offset, time)
+                    if later > offset:
+                        offset = later
+                        continue
+            data, reached = await source(partition, offset, end, SEARCH_BYTES)
             for batch in batches.split(data):
                 if (found := _first_in(batch, offset, time)) is not None:
                     return found
