@@ -101,7 +101,7 @@ class Host:
 
     async def commit(self, operations: Sequence[Operation]) -> bool:
         """Change the store like `require_commit`. False: it is not known to be changed."""
-        with suppress(Unavailable, OutcomeUnknown):
+        with suppress(NotLeader, Unavailable, OutcomeUnknown):
             await self.require_commit(operations)
             return True
         return False
