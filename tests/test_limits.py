@@ -40,6 +40,7 @@ from quorate.gateways.s3 import server as s3_server
 from quorate.gateways.zookeeper import connection as zookeeper
 from quorate.gateways.zookeeper.reads import MULTI_READ_BYTES_MAX
 from quorate.hosting.groups import staging
+from quorate.kv import growth
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
 from quorate.kv.scans import WRITE_VISITS_MAX
@@ -181,6 +182,8 @@ WRITTEN: Final = {
     "messages of a batch": [batches.RECORDS_MAX],
     "a compressed batch, unpacked": [batches.UNPACKED_BYTES_MAX, topics.BATCH_BYTES_MAX],
     "partitions": [topics.TOPIC_PARTITIONS_MAX, topics.PARTITIONS_MAX],
+    "what they add to the store while the disks are full": [growth.ALLOWANCE_BYTES],
+    "what they write while the disks are full": [growth.ALLOWANCE_BYTES, growth.BYTES_PER_SECOND],
     "the name of a consumer group": [offsets.NAME_BYTES_MAX],
     "directories that move to another top directory, if one has a quota": [tree.DIRECTORIES_MAX],
     "symbolic links on the way to a file": [links.LINKS_MAX],

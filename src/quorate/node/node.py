@@ -536,6 +536,7 @@ class Node:
             request_metrics=self._request_metrics,
             refuses_writes=lambda: self._journal.refuses,
             refuses_growth=lambda: self._journal.refuses_growth,
+            has_room_for=lambda body: self._reserve.admits(body),  # noqa: PLW0108  made later
         )
         self._requests.tell_metrics = self._report_metrics
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.errors import (
     Alarmed,
+    DiskFull,
     InvalidRequest,
     LimitExceeded,
     OutcomeUnknown,
@@ -62,5 +63,7 @@ def coordinator_error(error: QuorateError) -> ErrorCode:
         return ErrorCode.GROUP_AUTHORIZATION_FAILED
     if isinstance(error, LimitExceeded):
         return ErrorCode.INVALID_COMMIT_OFFSET_SIZE
+    if isinstance(error, DiskFull):
+        return ErrorCode.KAFKA_STORAGE_ERROR
     # After this one, every client finds the coordinator again, and keeps its generation.
     return ErrorCode.NOT_COORDINATOR

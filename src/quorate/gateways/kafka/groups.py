@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from quorate.codecs.kafka.error_codes import ErrorCode
-from quorate.errors import QuorateError
+from quorate.errors import DiskFull, QuorateError
 from quorate.gateways.kafka.brokers import Brokers
 from quorate.gateways.kafka.callers import root_client
 from quorate.gateways.kafka.errors import RefusedError
@@ -107,6 +107,8 @@ class Group:
                     await self._store(output.record)
             except RefusedError as error:
                 self.close(error.code)
+            except DiskFull:
+                self.close(ErrorCode.KAFKA_STORAGE_ERROR)
             except QuorateError:
                 self.close()
             if not self.is_closed:

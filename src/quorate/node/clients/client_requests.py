@@ -20,7 +20,6 @@ from quorate.hosting.proposals import refusal_for
 from quorate.hosting.service import Caller, Service
 from quorate.kv.authorization import check_readable
 from quorate.kv.commands import Envelope, Outcome, Refusal, RefusalCode, encode_outcomes
-from quorate.kv.growth import adds_data
 from quorate.kv.machine import encode_for_retry
 from quorate.kv.reads import result_bytes
 from quorate.kv.refusals import CommandRefusedError, lease_not_found, refusal_of
@@ -121,6 +120,7 @@ class ClientRequests:
         request_metrics: RequestMetrics,
         refuses_writes: Callable[[], bool] = lambda: False,
         refuses_growth: Callable[[], bool] = lambda: False,
+        has_room_for: Callable[[bytes], bool] = lambda _: True,
     ) -> None:
         self._group = group
         self._machine = hub.machine
@@ -130,6 +130,7 @@ class ClientRequests:
         self._authenticator = accounts.authenticator
         self._refuses_writes = refuses_writes
         self._refuses_growth = refuses_growth
+        self._has_room_for = has_room_for
         self.tell_metrics: Callable[[bool, Callable[[Iterable[Metric]], None]], None]
         """Calls a function with the page /metrics, with or without the names of users' data."""
         self._request_metrics = request_metrics
@@ -399,7 +400,7 @@ class ClientRequests:
             message = f"{len(request.body)} bytes of commands, the limit is {BODY_BYTES_MAX}"
             self._fail(connection, request.id, RefusalCode.LIMIT_EXCEEDED, message)
             return
-        if self._refuses_growth() and adds_data(request.body):
+        if self._refuses_growth() and not self._has_room_for(request.body):
             self._refuse(connection, request.id, FULL)
             return
         try:

@@ -3,6 +3,7 @@
 A deletion is a write: it needs a log entry, and often a snapshot, before it frees anything. So a
 node whose disk fills up gives up a file that has only held space, and counts as full until it has
 that file again. While the full nodes leave no majority, all nodes refuse what adds data.
+Consumer groups may go on within a small allowance, as long as the log has room to spare.
 
 A full node that the others can do without pauses its log before that takes the freed space, too.
 It needs this for the snapshot that notifies it of a deletion.
@@ -21,6 +22,7 @@ import msgspec
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.host import STORE_GROUP, Host
 from quorate.hosting.service import Service
+from quorate.kv.growth import Allowance
 from quorate.kv.versions import HOSTING
 from quorate.protocol.quorum import quorum_size
 from quorate.protocol.raft.step import SnapshotWanted
@@ -50,6 +52,8 @@ class DiskIsFull(msgspec.Struct, array_like=True, frozen=True, tag=95):
     """Whether it takes no more entries."""
     applied: int
     """Its index in the store's log. Of too many paused nodes, those that are ahead go on."""
+    is_nearly_spent: bool = False
+    """Whether it has room only for deletions. Earlier releases neither send nor read this."""
 
 
 class Reserve:
@@ -63,6 +67,7 @@ class Reserve:
         self._segment_bytes: int = host.tuning.segment_bytes
         self._notices: dict[int, tuple[float, DiskIsFull]] = {}
         """What other nodes have said, and until when that counts."""
+        self._allowance = Allowance()
         self._wanted = 0
         self._peak = 0
         """The largest size of the store while this node was full, or another one paused."""
@@ -93,6 +98,12 @@ class Reserve:
         """Count as full from now on: the log has found no space."""
         self._is_recovering = False
         self._set_short(short=True)
+
+    def admits(self, body: bytes) -> bool:
+        """Return whether the reserves may take a write of the store, and count it if so."""
+        host, now = self._host, asyncio.get_running_loop().time()
+        is_last = self._is_nearly_spent() or self._needs_a_spent_peer()
+        return self._allowance.admits(body, host.machine.history, now, only_deletions=is_last)
 
     def received(self, sender: int, notice: DiskIsFull) -> None:
         """Note that another node is full."""
@@ -180,6 +191,20 @@ class Reserve:
         is_full = journal.is_short and not self._is_recovering
         return is_full and self._free + journal.room < self._wanted // 2
 
+    def _is_nearly_spent(self) -> bool:
+        """Return whether the log has begun its spare segment, too. Deletions need the rest."""
+        return self._is_cramped() and not self._host.journal.has_reserve
+
+    def _needs_a_spent_peer(self) -> bool:
+        """Return whether no majority takes entries without a node that is nearly spent."""
+        host, full = self._host, self._full_peers()
+        if not any(each.is_nearly_spent for each in full.values()):
+            return False
+        out = [node for node, each in full.items() if each.is_nearly_spent or each.is_paused]
+        voters = host.store.raft.configuration.voters
+        able = sum(host.peers.is_alive(node) for node in voters if node not in out)
+        return able < quorum_size(len(voters))
+
     def _is_dispensable(self) -> bool:
         """Return whether the other voters are a majority that takes entries."""
         host = self._host
@@ -220,13 +245,16 @@ class Reserve:
         self._host.journal.refuses_growth = len(roomy) < len(voters) and (
             alive < quorum_size(len(voters))
         )
+        if not self._host.journal.refuses_growth:
+            self._allowance = Allowance()
 
     def _while_short(self) -> None:
         host, now = self._host, asyncio.get_running_loop().time()
         is_paused = host.journal.is_paused or host.journal.disk_full
+        notice = DiskIsFull(is_paused, host.store.applied_index, self._is_nearly_spent())
         for node in host.store.raft.configuration.identifiers:
             if node != host.node_id and host.peers.version(node, HOSTING):
-                host.post(node, DiskIsFull(is_paused, host.store.applied_index))
+                host.post(node, notice)
                 self._noticed_until = now + NOTICE_SECONDS
         if now < self._reclaim_at:
             return
