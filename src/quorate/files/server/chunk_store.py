@@ -25,6 +25,7 @@ from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import PIECE_BYTES
 from quorate.runtime.disk_errors import disk_errors, raise_if_passing
+from quorate.runtime.free_space import chunk_headroom
 from quorate.runtime.ports import File, Files, Space, Table
 from quorate.store.types import prefix_end
 
@@ -41,9 +42,6 @@ ROWS: Final = b"r"
 """Keys of rows begin with it. The data of small chunks is apart, so that rows are quick to read."""
 DATA: Final = b"d"
 NOTES: Final = b"n"
-HEADROOM_BYTES: Final = 256 * 1024 * 1024
-HEADROOM_SHARE: Final = 8
-"""Chunks leave so many bytes of a disk free, or an eighth of a small one: the log may need them."""
 SHRINK_BYTES_MAX: Final = 256 * 1024 * 1024
 """A table with more data is not copied: all new chunks would wait for that."""
 _NUMBER_BYTES: Final = 4
@@ -88,14 +86,9 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Row).decode
 
 
-def headroom(space: Space) -> int:
-    """Return how many bytes of a disk chunks leave free."""
-    return min(HEADROOM_BYTES, space.total // HEADROOM_SHARE)
-
-
 def has_space(space: Space) -> bool:
     """Return whether a disk takes another piece of a chunk. A tiny one need not take so much."""
-    return space.free - headroom(space) >= min(PIECE_BYTES, headroom(space))
+    return space.free - chunk_headroom(space) >= min(PIECE_BYTES, chunk_headroom(space))
 
 
 class ChunkStore(abc.ABC):
@@ -425,7 +418,8 @@ class DiskChunks(ChunkStore):
         with disk_errors(path):
             space = self._files.space(path)
         # The table's free pages may be too scattered to use, so they only count in part.
-        self.is_full = space.free + min(reusable, headroom(space) // 2) - size < headroom(space)
+        headroom = chunk_headroom(space)
+        self.is_full = space.free + min(reusable, headroom // 2) - size < headroom
         if self.is_full:
             raise DiskFull(f"no space left for {path}: remove files, or add a disk")
 

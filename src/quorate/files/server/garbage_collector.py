@@ -95,7 +95,9 @@ class GarbageCollector:
         self._suspects: dict[bytes, None] = {}
         """Bytes that one entry gave up, but another one may have: the next sweep finds out."""
         self.is_short_of_space: Callable[[], bool] = lambda: False
-        """Returns whether replaced files have to go early."""
+        """Returns whether replaced files have to go early, even if somebody still reads them."""
+        self.is_getting_short: Callable[[], bool] = lambda: False
+        """Returns whether the bytes of copies have to go as soon as those of other files."""
         self._task: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
@@ -165,14 +167,20 @@ class GarbageCollector:
                 self._doom_abandoned()
             if self._doomed:
                 await self._drop_some()
-            if self._suspects and self.is_short_of_space():
-                self._sweep_within(self._short_pause)
+            if self._suspects:
+                self._sweep_sooner_for_space()
             await self._empty_trash()
             if loop.time() - self._recounted_at >= RECOUNT_SECONDS:
                 self._recounted_at = loop.time()
                 for correction in await corrections(self._machine()):
                     await self._commit([correction])
             await asyncio.sleep(0 if self._doomed else POLL_SECONDS)
+
+    def _sweep_sooner_for_space(self) -> None:
+        if self.is_short_of_space():
+            self._sweep_within(self._short_pause)
+        elif self.is_getting_short() and not self._is_held():
+            self._sweep_within(self._pause)
 
     async def _empty_trash(self) -> None:
         while steps := next_step(self._machine(), self._now_ms()):
@@ -277,6 +285,11 @@ class GarbageCollector:
         if self._is_held():
             for file in files:
                 self._suspect(file, SWEEP_SECONDS)
+        elif self.is_getting_short() and not self.is_short_of_space():
+            # The sweep has come early, so readers may not have said yet what they hold.
+            due = asyncio.get_running_loop().time() + GRACE_SECONDS
+            for file in files:
+                self._waiting.setdefault(file, due)
         else:
             self._doomed |= dict.fromkeys(files)
 

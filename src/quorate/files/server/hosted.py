@@ -55,7 +55,8 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode
 from quorate.runtime.disk_errors import OutOfResources
-from quorate.runtime.ports import Ports
+from quorate.runtime.free_space import is_getting_short
+from quorate.runtime.ports import Ports, Space
 from quorate.runtime.tasks import ended
 from quorate.store.health import FULL, DiskHealth
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Put, prefix_end
@@ -505,6 +506,7 @@ class Files(Service):
             lost_revisions=self.host.lost_revisions,
         )
         self._garbage.is_short_of_space = self._is_short_of_space
+        self._garbage.is_getting_short = self._is_getting_short
         self._repair = Repair(
             self._cluster, self._machine, self._inventory, service, self._copies, self.host.damage
         )
@@ -521,6 +523,10 @@ class Files(Service):
     def _is_short_of_space(self) -> bool:
         assert self._store is not None
         return self.host.journal.is_short or self._store.is_full or bool(self._refusal())
+
+    def _is_getting_short(self) -> bool:
+        disks = (Space(each.health.total_bytes, each.health.free_bytes) for each in self._disks)
+        return self.host.journal.is_getting_short or any(map(is_getting_short, disks))
 
     def _now_ms(self) -> int:
         return self._ports.clock.wall() // MILLISECOND

@@ -15,6 +15,7 @@ from quorate.hosting.groups.replica import GroupKind
 from quorate.hosting.host import Host
 from quorate.protocol.raft import Message
 from quorate.protocol.raft.messages import VoteRequest
+from quorate.runtime.host.journal import Journal
 
 
 class Groups:
@@ -77,6 +78,11 @@ class Groups:
         """Let other nodes lead, because this one's disk is full."""
         for each in self._sets.values():
             each.on_disk_full()
+
+    def own_journals(self) -> list[Journal]:
+        """Return the journals of the kinds that have a log of their own."""
+        logs = (each.log for each in self._sets.values() if each.kind.has_own_log)
+        return [each.journal for each in logs if each.journal is not None]
 
     async def scrub_log(self, kind: str) -> None:
         """Verify the log of the groups of a kind, if they have one of their own."""

@@ -33,6 +33,11 @@ class GroupsLog:
         self.recovered = recovered
         self._journal = journal
 
+    @property
+    def journal(self) -> Journal | None:
+        """The journal, or None while the kind has no log yet."""
+        return self._journal
+
     async def open(self) -> Journal:
         """Return the journal. Raises StorageError."""
         assert self._journal is not None

@@ -58,6 +58,10 @@ class ReplicaSnapshots(GroupSnapshots):
             await self._background.run(self._store.clear)
         return promise
 
+    def _snapshot_cost(self) -> int:
+        """Return 0: a checkpoint only moves into the replica's files what has to go there."""
+        return 0
+
     async def _load(self, load: LoadChunk) -> None:
         if load.snapshot.checksum != NOT_MADE:
             await super()._load(load)

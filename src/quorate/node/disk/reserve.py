@@ -5,6 +5,9 @@ node whose disk fills up gives up a file that has only held space, and counts as
 that file again. While the full nodes leave no majority, all nodes refuse what adds data.
 Consumer groups may go on within a small allowance, as long as the log has room to spare.
 
+Long before that, space is getting short (`runtime/free_space.py`). The node then keeps its logs
+short, and tells its services to delete their dead data.
+
 A full node that the others can do without pauses its log before that takes the freed space, too.
 It needs this for the snapshot that notifies it of a deletion.
 """
@@ -26,6 +29,8 @@ from quorate.kv.growth import Allowance
 from quorate.kv.versions import HOSTING
 from quorate.protocol.quorum import quorum_size
 from quorate.protocol.raft.step import SnapshotWanted
+from quorate.runtime.free_space import is_getting_short
+from quorate.runtime.ports import Space
 
 RESERVE: Final = "reserve"
 """The file in the data directory. It is empty while it is given up, so a restart knows that."""
@@ -73,7 +78,8 @@ class Reserve:
         """The largest size of the store while this node was full, or another one paused."""
         self._tidy_until = 0.0
         self._reclaim_at = 0.0
-        self._free = 0
+        self._shorten_at = 0.0
+        self._total = self._free = 0
         self._is_held = False
         self._noticed_until = 0.0
         """Until when other nodes count this one as full."""
@@ -83,14 +89,14 @@ class Reserve:
     def open(self) -> None:
         """Find the reserve, or make the first one. It blocks, and raises OSError."""
         files = self._host.ports.files
-        total, self._free = files.space(self._host.directory)
+        self._total, self._free = files.space(self._host.directory)
         if files.exists(self._path):
             with closing(files.open(self._path)) as file:
                 self._wanted = file.size()
             self._is_held = self._wanted > 0
         else:
-            self._allocate(min(self._size(total), self._free // 2))
-        self._size(total)
+            self._allocate(min(self._size(self._total), self._free // 2))
+        self._size(self._total)
         self._set_short(short=not self._is_held)
         self._host.journal.is_paused = self._is_cramped()  # until it knows the others
 
@@ -142,6 +148,7 @@ class Reserve:
                 if journal.is_short and not self._is_recovering:
                     self._while_short()
                 self._follow_deletions()
+                self._clean_up()
 
     def _size(self, total: int) -> int:
         self._wanted = max(self._wanted, min(SEGMENTS * self._segment_bytes, total // DISK_SHARE))
@@ -155,15 +162,15 @@ class Reserve:
             self._wanted = max(self._wanted, size)
 
     def _release_if_full(self, is_short: bool) -> None:  # noqa: FBT001  a thread's call
-        total, self._free = self._host.ports.files.space(self._host.directory)
-        if self._is_held and (is_short or self._free < self._size(total) // LOW_SHARE):
+        self._total, self._free = self._host.ports.files.space(self._host.directory)
+        if self._is_held and (is_short or self._free < self._size(self._total) // LOW_SHARE):
             self._allocate(0)
             self._free += self._wanted
 
     def _take_back(self, reusable: int, log_has_reserve: bool) -> None:  # noqa: FBT001  as above
         """Make the reserve again, if the disk is not full again at once."""
-        total, self._free = self._host.ports.files.space(self._host.directory)
-        size = self._size(total)
+        self._total, self._free = self._host.ports.files.space(self._host.directory)
+        size = self._size(self._total)
         free = self._free - (0 if log_has_reserve else self._segment_bytes)
         if free >= size + size // 2:
             self._allocate(size)
@@ -232,6 +239,16 @@ class Reserve:
         if self._reclaim_at <= now < self._tidy_until:
             self._reclaim_at = now + RECLAIM_SECONDS
             journal.reclaim(but=[group for group in journal.on_pinned if group != STORE_GROUP])
+
+    def _clean_up(self) -> None:
+        """Tell all parts whether space is getting short, and shorten the logs while it is."""
+        journal, now = self._host.journal, asyncio.get_running_loop().time()
+        space = Space(self._total, self._free)
+        journal.is_getting_short = journal.is_short or is_getting_short(space)
+        if journal.is_getting_short and now >= self._shorten_at:
+            self._shorten_at = now + RECLAIM_SECONDS
+            for each in (journal, *self._groups.own_journals()):
+                each.shorten(self._free)
 
     def _with_space(self) -> list[int]:
         """Return the voters that are not known to be full."""

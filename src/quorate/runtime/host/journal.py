@@ -10,7 +10,7 @@ it is what frees the space.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -45,6 +45,8 @@ MARKED_GROUPS: Final = 100
 
 PINNED_SEGMENTS_MAX: Final = 32
 """If a group's oldest needed entry keeps more segments than this, it is asked to free them."""
+PINNED_SEGMENTS_SHORT: Final = 4
+"""The same while space is getting short. A busy group keeps fewer between its snapshots."""
 
 
 class Journal:
@@ -91,10 +93,14 @@ class Journal:
         self._full_since: float | None = None
         self.on_pinned: dict[int, Callable[[], None]] = {}
         """For each group, what frees old segments that are only kept for its entries."""
+        self.on_short: dict[int, Callable[[int], None]] = {}
+        """What `shorten` calls instead for some of them, with the bytes that they may write."""
         self.takes_snapshots: set[int] = set()
         """The groups that free segments by `mark`, which works on a full disk, too."""
         self._marks: dict[int, GroupWrite] = {}
         """The last write of `mark` for each group."""
+        self.is_getting_short = False
+        """Whether the node's disk has so little space that all parts delete their dead data."""
         self.is_short = False
         """Whether the node has given up its reserve of disk space. The log may still work."""
         self.is_paused = False
@@ -178,6 +184,27 @@ class Journal:
         """Let the groups give up their entries, and give unused segments back to the disk."""
         self._run_in_background(self._prepared, self._wal.trim)
         self._free_segments([group for group in self.on_pinned if group not in but])
+
+    def shorten(self, free_bytes: int) -> None:
+        """Delete unused segments, and ask the groups that keep more than a few to free them.
+
+        Unlike `reclaim`, it may be repeated for months: a short log is left alone, and a group
+        writes at most half of what it frees, and of the disk's `free_bytes`.
+        """
+
+        def ask(pinning: Mapping[int, int] | None, error: BaseException | None) -> None:
+            self._prepared(None, error)
+            self.on_short = {g: each for g, each in self.on_short.items() if g in self.on_pinned}
+            for group, segments in (pinning or {}).items():
+                if segments <= PINNED_SEGMENTS_SHORT or self.disk_full or self._closed:
+                    continue
+                if group in self.on_short:
+                    self.on_short[group](min(segments * self._wal.segment_bytes, free_bytes) // 2)
+                else:
+                    self._free_segments([group])
+
+        self._run_in_background(self._prepared, self._wal.trim)
+        self._run_in_background(ask, self._wal.pinning)
 
     def submit(self, write: GroupWrite, done: Callable[[], None]) -> None:
         """Append `write` with the next batch. `done` is called once it is on disk."""

@@ -75,6 +75,8 @@ class GroupSnapshots:
         """Before this index, the number of entries is no reason for a snapshot."""
         self._catch_up = min(CATCH_UP_ENTRIES, after_entries)
         self._keeps_start = True
+        self._keeps_tail = True
+        """Whether the next snapshot leaves some entries for slow followers."""
         self._taking = False
         self._was_restored = False
         """Whether segments and snapshots from before a received one may be left."""
@@ -92,6 +94,7 @@ class GroupSnapshots:
         self._sent: SnapshotIdentity | None = None
         """The snapshot whose end was sent last. Who asks for it again may have found it damaged."""
         journal.on_pinned[group.log_number] = self._free_segments
+        journal.on_short[group.log_number] = self._shorten_log
         journal.takes_snapshots.add(group.log_number)
 
     def absorb(self, output: Output) -> None:
@@ -193,6 +196,24 @@ class GroupSnapshots:
             # After a restart, the log on disk may still have entries before the snapshot.
             self._journal.replace(self._group.log_number, log.base_index, log.base_term)
 
+    def _shorten_log(self, budget: int) -> None:
+        """Free old segments, if that takes at most `budget` bytes on the disk."""
+        core, applied = self._group.raft.core, self._group.applied_index
+        # A follower that is receiving a snapshot would have to start again.
+        if self._taking or sends_snapshot(core) or applied < core.log.evicted_index:
+            return
+        if core.log.first_index <= applied and self._snapshot_cost() <= budget:
+            # The tails of many groups would otherwise be appended again and again.
+            self._keeps_tail = False
+            self._begin_snapshot()
+        elif self._journal.keeps_tail and self._grown_bytes <= min(budget, CATCH_UP_BYTES):
+            self._free_segments()
+
+    def _snapshot_cost(self) -> int:
+        """Return about how many more bytes of the disk the next snapshot takes."""
+        last = self._group.raft.core.snapshot
+        return self._grown_bytes + (last.size if last else 0)
+
     def _is_due(self, index: int) -> bool:
         """Return whether the log up to `index` has grown enough for a new snapshot.
 
@@ -246,8 +267,9 @@ class GroupSnapshots:
         keep_from = max(taken.index + 1 - self._catch_up, tail, log.evicted_index + 1)
         if not self._keeps_start:
             keep_from = max(keep_from, 2)
-        if not self._journal.keeps_tail:
+        if not (self._journal.keeps_tail and self._keeps_tail):
             keep_from = taken.index + 1
+        self._keeps_tail = True
         is_readable = not self._journal.damage
         group.step(SnapshotTaken(group.now, identity_of(taken), keep_from, is_readable))
         await self._journal.mark(group.log_number, taken.index, taken.term)

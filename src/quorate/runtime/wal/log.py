@@ -133,6 +133,11 @@ class Wal:
         return self._spares.has_reserve
 
     @property
+    def segment_bytes(self) -> int:
+        """The size of the current segment."""
+        return self._current.size
+
+    @property
     def room(self) -> int:
         """How many bytes fit into the current segment, and into the next one if that is ready."""
         following = self._spares.next

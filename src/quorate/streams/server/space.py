@@ -16,12 +16,10 @@ from typing import Final
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol.quorum import quorum_size
+from quorate.runtime.free_space import message_headroom
 from quorate.streams.requests import SERVICE
 from quorate.streams.server.messages import SpaceLeft
 
-HEADROOM_BYTES: Final = 512 * 1024 * 1024
-HEADROOM_SHARE: Final = 4
-"""Messages leave so many bytes free, or this share of a small disk."""
 LOW_BYTES: Final = 2 * 1024 * 1024 * 1024
 SHARE_OF_ROOM: Final = 8
 """Until the next notice, a leader uses only this share: there are others, and the log grows too."""
@@ -46,8 +44,8 @@ class Space:
         with closing(host.ports.background("quorate-streams-space")) as thread:
             while True:
                 with suppress(OSError):  # the log will meet it too
-                    total, free = await thread.run(host.ports.files.space, host.directory)
-                    self._tell(free - min(HEADROOM_BYTES, total // HEADROOM_SHARE))
+                    space = await thread.run(host.ports.files.space, host.directory)
+                    self._tell(space.free - message_headroom(space))
                 await asyncio.sleep(POLL_SECONDS)
 
     def _tell(self, room: int) -> None:
