@@ -36,3 +36,20 @@ def test_the_table_shrinks_on_a_full_disk_and_keeps_the_other_chunks(
     with closing(opened()) as store:
         assert [store.read(file, 0, 0, len(DATA)) for file in ids[:2]] == [(DATA, b"sums")] * 2
         assert not store.has(ids[2], 0)
+
+
+def test_a_mostly_dead_table_shrinks_when_space_is_getting_short(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ids = [number.to_bytes(12) for number in range(100)]
+    row, table = Row(len(DATA), Claim(1, 1), b"sums", DATA), tmp_path / "table/data.mdb"
+    monkeypatch.setattr(RealFiles, "space", lambda *_: Space(100 << 20, 30 << 20))
+    chunks = DiskChunks(RealFiles(), LmdbTable(str(tmp_path / "table")), [f"{tmp_path}/chunks"])
+    with closing(chunks) as store:
+        store.add([(file, 0, row) for file in ids])
+        store.drop(ids[70:])
+        store.shrink()
+        assert table.stat().st_size > 99 * len(DATA)
+        store.drop(ids[1:70])
+        store.shrink()
+        assert table.stat().st_size < 3 * len(DATA)

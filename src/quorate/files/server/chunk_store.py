@@ -25,7 +25,7 @@ from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import PIECE_BYTES
 from quorate.runtime.disk_errors import disk_errors, raise_if_passing
-from quorate.runtime.free_space import chunk_headroom
+from quorate.runtime.free_space import chunk_headroom, is_getting_short
 from quorate.runtime.ports import File, Files, Space, Table
 from quorate.store.types import prefix_end
 
@@ -42,6 +42,8 @@ ROWS: Final = b"r"
 """Keys of rows begin with it. The data of small chunks is apart, so that rows are quick to read."""
 DATA: Final = b"d"
 NOTES: Final = b"n"
+SHRINK_SHARE: Final = 16
+"""While space is only getting short, a copy of the table must free this share of the headroom."""
 SHRINK_BYTES_MAX: Final = 256 * 1024 * 1024
 """A table with more data is not copied: all new chunks would wait for that."""
 _NUMBER_BYTES: Final = 4
@@ -410,8 +412,11 @@ class DiskChunks(ChunkStore):
         """
         if reusable := self._table.reusable_bytes:
             with disk_errors(self._all[-1]):
-                half = self._files.space(self._all[-1]).free // 2
-            if self._table.size_bytes < min(half, SHRINK_BYTES_MAX) and reusable > half:
+                space = self._files.space(self._all[-1])
+            half, size = space.free // 2, self._table.size_bytes
+            is_worth_it = reusable > max(size, chunk_headroom(space) // SHRINK_SHARE)
+            is_needed = reusable > half or (is_getting_short(space) and is_worth_it)
+            if size < min(half, SHRINK_BYTES_MAX) and is_needed:
                 self._table.shrink()
 
     def _need_space(self, path: str, size: int, reusable: int = 0) -> None:

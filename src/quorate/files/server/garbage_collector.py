@@ -98,6 +98,7 @@ class GarbageCollector:
         """Returns whether replaced files have to go early, even if somebody still reads them."""
         self.is_getting_short: Callable[[], bool] = lambda: False
         """Returns whether the bytes of copies have to go as soon as those of other files."""
+        self._was_short = False
         self._task: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
@@ -167,8 +168,7 @@ class GarbageCollector:
                 self._doom_abandoned()
             if self._doomed:
                 await self._drop_some()
-            if self._suspects:
-                self._sweep_sooner_for_space()
+            self._make_room()
             await self._empty_trash()
             if loop.time() - self._recounted_at >= RECOUNT_SECONDS:
                 self._recounted_at = loop.time()
@@ -176,10 +176,14 @@ class GarbageCollector:
                     await self._commit([correction])
             await asyncio.sleep(0 if self._doomed else POLL_SECONDS)
 
-    def _sweep_sooner_for_space(self) -> None:
-        if self.is_short_of_space():
+    def _make_room(self) -> None:
+        """Do early what frees space, if the disks need it."""
+        was_short, self._was_short = self._was_short, self.is_getting_short()
+        if self._was_short and not was_short:
+            self._service.shrink()
+        if self._suspects and self.is_short_of_space():
             self._sweep_within(self._short_pause)
-        elif self.is_getting_short() and not self._is_held():
+        elif self._suspects and self._was_short and not self._is_held():
             self._sweep_within(self._pause)
 
     async def _empty_trash(self) -> None:
