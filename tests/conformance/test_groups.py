@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import Counter
+from pathlib import Path
 
 import pytest
 from tests.conformance.cluster import ROOT, Cluster, until, within
 from tests.conformance.kinds import KINDS, Kind
+from tests.operations.simulated import SimulatedSite
+from tests.operations.site import Halt
 
 from quorate import Access, AsyncClient, Credentials
 from quorate.engines.cluster.pool import NodePool
@@ -24,11 +28,10 @@ from quorate.hosting.groups.service import GroupService
 from quorate.hosting.recovery import Damage
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import Failed
-from quorate.node.recovery import recover_cluster
+from quorate.node.config import Tuning
 from quorate.node.services import SERVICES
 from quorate.simulation.cluster import DATA, SimulatedNode
 from quorate.simulation.disk import VirtualFiles
-from quorate.simulation.process import Process
 
 GROUP_SERVICES = {each.name: each for each in SERVICES if issubclass(each, GroupService)}
 GROUP_KINDS = [each for each in KINDS if each.service in GROUP_SERVICES]
@@ -324,48 +327,36 @@ def test_a_reader_may_not_recover(kind: Kind) -> None:
 
 
 @group_kinds
-def test_an_offline_recovery_takes_files_that_are_older_than_the_log_and_says_so(
-    kind: Kind,
+def test_an_offline_recovery_takes_files_older_than_the_log_and_says_so(
+    kind: Kind, tmp_path: Path
 ) -> None:
-    directory = f"{DATA}/{kind.service}"
+    site, directory = SimulatedSite(0, tmp_path), f"{DATA}/{kind.service}"
+    site.snapshot_entries, site.tuning = 10, Tuning(segment_bytes=64 * 1024)
 
-    async def write_until_checkpoint(cluster: Cluster, value: bytes) -> None:
-        (node,) = cluster.nodes
-        async with cluster.client() as client:
-            await kind.write(client, "thing", value)
-            (copy,) = copies_on(node, kind)
-            written = copy.group.applied_index
-            while copy.group.raft.core.log.first_index <= written:
-                await kind.write(client, "thing", value)
-        node.kill()
+    async def write_and_stop(value: bytes) -> None:
+        async with site.client(None) as client:
+            for _ in range(40):  # several checkpoints, and several segments of the log
+                await kind.write(client, "thing", value + os.urandom(20_000))
+        await site.halt("node1", Halt.STOP)
 
-    async def test(cluster: Cluster) -> None:
-        (node,) = cluster.nodes
-        await write_until_checkpoint(cluster, b"older" * 4_000)
-        (copy,) = (f"{directory}/{e}" for e in node.files.list(directory) if e.isdigit())
-        older = VirtualFiles()
-        older.copy_from(node.files, copy, copy)
-        for value in (b"newer", b"newest"):
-            node.start()
-            await write_until_checkpoint(cluster, value * 4_000)
-        node.files.remove_tree(copy)
-        node.files.copy_from(older, copy, copy)
+    async def test() -> None:
+        site.found(1)
+        files, older = site.machines["node1"].files, VirtualFiles()
+        await write_and_stop(b"older")
+        (copy,) = (f"{directory}/{each}" for each in files.list(directory) if each.isdigit())
+        older.copy_from(files, copy, copy)
+        site.start("node1")
+        await write_and_stop(b"newer")
+        files.remove_tree(copy)
+        files.copy_from(older, copy, copy)
 
-        node.files.revive()
-        command = Process(cluster.world.network, "recover", 1, node.files)
-        result = recover_cluster(command.ports, DATA, name=node.name, address=node.address)
-        command.kill()
-        assert [(e.service, e.damage) for e in result.losses] == [
-            (kind.service, Damage.UNCONFIRMED)
-        ]
-        assert await read_after_start(node, cluster) == b"older" * 4_000
+        (loss,) = await site.recover("node1", (), dry_run=False)
+        assert (loss.service, loss.damage) == (kind.service, Damage.UNCONFIRMED)
+        site.start("node1")
+        async with site.client(None) as client:
+            assert (await kind.read(client, "thing")).startswith(b"older")
 
-    async def read_after_start(node: SimulatedNode, cluster: Cluster) -> bytes | None:
-        node.start()
-        async with cluster.client() as client:
-            return await kind.read(client, "thing")
-
-    Cluster(1, snapshot_entries=10, small=True).run(test)
+    site.run(test())
 
 
 async def lead_elsewhere(cluster: Cluster, client: AsyncClient, kind: Kind) -> SimulatedNode:
