@@ -80,8 +80,10 @@ class Cluster:
         timeout: float = 10.0,
         login: Credentials | None = None,
         process: Process | None = None,
+        first: SimulatedNode | None = None,
     ) -> AsyncClient:
-        url = "quorate://" + ",".join(node.address for node in self.nodes)
+        """Return a client. Its URL names all nodes, or only the `first` one to ask."""
+        url = "quorate://" + ",".join(node.address for node in ([first] if first else self.nodes))
         ports = (process or self.process).ports
         return AsyncClient(url, timeout=timeout, credentials=login, ports=ports)
 

@@ -14,9 +14,16 @@ from tests.conformance.kinds.store import STORE
 from tests.conformance.kinds.znodes import ZNODES
 
 from quorate import Access, AsyncClient, Credentials
-from quorate.errors import MembershipRefused, PermissionDenied, QuorateError, Unavailable
+from quorate.errors import (
+    MembershipRefused,
+    PermissionDenied,
+    QuorateError,
+    Unauthenticated,
+    Unavailable,
+)
 from quorate.node.services import SERVICES
 from quorate.protocol.raft.membership import AddLearner, Member
+from quorate.simulation.cluster import SimulatedNode
 
 NAMES = [f"thing-{number}" for number in range(8)]
 """Enough to be on all combinations of nodes that matter."""
@@ -402,6 +409,47 @@ def test_one_full_disk_is_survived_and_shown(kind: Kind) -> None:
             await cluster.replicated(client)
 
     Cluster().run(test)
+
+
+@pytest.mark.parametrize(
+    "kind", [each for each in KINDS if each.service == "maps"], ids=lambda kind: kind.id
+)
+def test_a_node_with_a_full_disk_judges_clients_by_the_current_accounts(kind: Kind) -> None:
+    """Any node serves maps by itself. The same accounts decide for all else, and for gateways."""
+    ann = Credentials(user="ann", password="secret")
+
+    async def read_at(node: SimulatedNode, cluster: Cluster, client: AsyncClient) -> None:
+        await asyncio.sleep(1)  # virtual time, as much as the manual allows
+        links = cluster.world.network.links
+        others = [each.name for each in cluster.nodes if each is not node]
+        for name in others:
+            links.block("clients", name)
+        try:
+            await check_all(kind, client, b"1")
+        finally:
+            links.calm()
+
+    async def test(cluster: Cluster) -> None:
+        full = cluster.nodes[0]
+        async with cluster.client(timeout=30, first=full) as anybody:
+            await write_all(kind, anybody, b"1")
+            await cluster.fill(anybody, full)  # now no snapshot of the store fits either
+            while not full.node.service(SERVICES[0]).host.journal.is_paused:
+                full.files.capacity = full.files.used
+                await anybody.store.put(b"more", bytes(20_000))
+            await cluster.enable_accounts()
+            with pytest.raises(Unauthenticated):
+                await read_at(full, cluster, anybody)
+        async with cluster.client(login=ROOT) as root:
+            await root.accounts.add_user(ann.user, ann.password)
+            await root.accounts.grant_role(ann.user, "root")
+            async with cluster.client(timeout=30, login=ann, first=full) as client:
+                await read_at(full, cluster, client)
+                await root.accounts.delete_user(ann.user)
+                with pytest.raises(Unauthenticated):
+                    await read_at(full, cluster, client)
+
+    Cluster(small=True).run(test)
 
 
 @every_kind

@@ -107,6 +107,11 @@ class Accounts:
         self._commands[command.__class__](command)
 
     @property
+    def version(self) -> tuple[int, bool]:
+        """It rises with each change. Only enabling the accounts leaves the revision as it is."""
+        return self.revision, self.enabled
+
+    @property
     def has_scopes(self) -> bool:
         """Whether accounts are on, and a role has rights on top directories or transactions."""
         if self._has_scopes is None:

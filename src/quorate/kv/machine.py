@@ -16,7 +16,7 @@ import msgspec
 
 from quorate.errors import LogDamaged
 from quorate.kv import reads, snapshot
-from quorate.kv.accounts import Accounts, Rights
+from quorate.kv.accounts import Accounts, AccountsImage, Rights
 from quorate.kv.authorization import check_alarms, check_rights
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import (
@@ -129,6 +129,7 @@ class KeyValueMachine:
         self._limits = self._given_limits = limits
         self._new_log = new_log
         self._state = State(limits.session_window, new_log())
+        self._heard: Accounts | None = None
         self._last_changes = 0
         self._observer: Observer | None = None
         self._index = 0
@@ -211,8 +212,18 @@ class KeyValueMachine:
 
     @property
     def accounts(self) -> Accounts:
-        """The users and roles. `restore` replaces this object."""
-        return self._state.accounts
+        """The newest users and roles that this node knows. Don't change them.
+
+        They judge clients. Entries are judged by those of the log alone, as on all other nodes.
+        """
+        own, heard = self._state.accounts, self._heard
+        return heard if heard is not None and heard.version > own.version else own
+
+    def hear_of(self, image: AccountsImage) -> None:
+        """Take committed accounts from another node, which the log may not have reached yet."""
+        if (image.revision, image.enabled) > self.accounts.version:
+            self._heard = Accounts()
+            self._heard.load(image)
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
@@ -341,7 +352,7 @@ class KeyValueMachine:
         """Changes whenever a user may have lost the right to read some keys."""
         state = self._state
         moves = 0 if state.file_index is None else state.file_index.moves
-        return state.accounts.enabled, state.accounts.revision, moves
+        return self.accounts.enabled, self.accounts.revision, moves
 
     def directory_rules(self, rights: Rights) -> DirectoryRules:
         """Return what a user with rights on top directories may do, as the files are now."""

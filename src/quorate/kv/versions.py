@@ -11,6 +11,6 @@ MANAGED_VERSION: Final = 1
 HEALING_VERSION: Final = 2
 """Tables whose checksums cover the keys, and surveys of the links between nodes."""
 RECOVERY_VERSION: Final = 3
-"""Online recovery of all groups, and leaders that spread. NOT_LEADER means that nothing was done,
-also for databases."""
+"""Online recovery of all groups, leaders that spread, and accounts for full nodes. NOT_LEADER
+means that nothing was done, also for databases."""
 HOSTING_VERSION: Final = RECOVERY_VERSION

@@ -58,6 +58,7 @@ from quorate.node.members.admission import (
     versions_of,
 )
 from quorate.node.members.gossip import Gossiped, NodeGossip
+from quorate.node.members.newer_accounts import AccountsSent, NewerAccounts, WantsAccounts
 from quorate.node.members.participation import Participation
 from quorate.node.members.peer_inbox import PeerInbox
 from quorate.node.members.peer_outbox import PeerOutbox
@@ -455,6 +456,7 @@ class Node:
         self._spill.is_short = lambda: self._journal.is_short
         self._scope.spawn(self._reserve.run(), "reserve")
         self._scope.spawn(self._prepared.run(), "prepared")
+        self._scope.spawn(self._newer_accounts.run(), "accounts")
         self._care.start(log_damage)
         self._scope.spawn(stop_if_disk_hangs(self._host, self.health.survey), "disk-watch")
         for service in self._services:
@@ -477,6 +479,7 @@ class Node:
         inbox.handlers = {
             Gossiped: self.gossip.received,
             DiskIsFull: self._reserve.received,
+            **dict.fromkeys((WantsAccounts, AccountsSent), self._newer_accounts.received),
             **dict.fromkeys((Begin, Prepared), self.ring.received),
             **dict.fromkeys((AskReport, Reported, LinkProbe), self.health.survey.received),
             **dict.fromkeys(GROUP_MESSAGES, self._groups.received),
@@ -585,6 +588,7 @@ class Node:
         self._services = [kind(host, self._groups) for kind in SERVICES]
         replay.assembled()
         self._reserve = Reserve(host, self._groups, self._services)
+        self._newer_accounts = NewerAccounts(host, self._machine, self._follow_rights)
         self._care = StoreCare(host, self._snapshots)
         self._scrubs = {STORE: ScrubSchedule(self._care.scrub, self._clock)} | {
             each.name: ScrubSchedule(partial(self._scrub_service, each), self._clock)
@@ -820,16 +824,18 @@ class Node:
     def _applied(self) -> None:
         self.timeline.reached(self._machine.revision)
         self._follow_store()
-        if (version := self._machine.rights_version) != self._rights_seen:
-            # Do this before later events are delivered.
-            self._rights_seen = version
-            self._requests.accounts_changed()
+        self._follow_rights()  # before later events are delivered
         self._requests.deliver_events()
         if self._machine.full_at and not self._machine.history.history_bytes:
             self._log.error("the store is full and takes no new data: see quorate alarm list")
         self._follow_moves()
         if self._sweeping is None:
             self._sweep(0)
+
+    def _follow_rights(self) -> None:
+        if (version := self._machine.rights_version) != self._rights_seen:
+            self._rights_seen = version
+            self._requests.accounts_changed()
 
     def _sweep(self, limit: int = SWEPT_AT_ONCE) -> None:
         """Free the memory of compacted versions, also while nobody writes."""

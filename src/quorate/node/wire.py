@@ -18,6 +18,7 @@ from quorate.kv.requests import Request
 from quorate.kv.versions import HOSTING, HOSTING_VERSION
 from quorate.node.disk.reserve import DiskIsFull
 from quorate.node.members.gossip import Gossiped
+from quorate.node.members.newer_accounts import AccountsSent, WantsAccounts
 from quorate.node.monitoring.survey import SurveyMessage
 from quorate.node.services import SERVICES
 from quorate.protocol.raft import Message
@@ -29,7 +30,16 @@ def _union(kinds: Iterable[Any]) -> Any:
 
 
 _REQUEST: Final = _union((Request, *(kind for each in SERVICES for kind in each.requests)))
-_OWN_MESSAGES: Final = (Message, Gossiped, RingMessage, GroupMessage, SurveyMessage, DiskIsFull)
+_OWN_MESSAGES: Final = (
+    Message,
+    Gossiped,
+    RingMessage,
+    GroupMessage,
+    SurveyMessage,
+    DiskIsFull,
+    WantsAccounts,
+    AccountsSent,
+)
 _MESSAGE: Final = _union((*_OWN_MESSAGES, *(kind for each in SERVICES for kind in each.messages)))
 _FRAME: Final[Any] = list[tuple[int, _MESSAGE]]  # type: ignore[valid-type]  # built at run time
 

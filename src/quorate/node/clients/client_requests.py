@@ -346,14 +346,19 @@ class ClientRequests:
         """
         waiting = [body]
 
-        def go_on(_: object = None) -> None:
+        def go_on() -> None:
             timer.cancel()
             if waiting:
                 self._after_quorum(connection, request, waiting.pop(), ReadAnswer.READY)
 
+        def caught_up(answer: ReadAnswer) -> None:
+            # A full disk fails the read at once, but newer accounts may be on their way.
+            if answer is ReadAnswer.READY:
+                go_on()
+
         timer = asyncio.get_running_loop().call_later(CATCH_UP_SECONDS, go_on)
         if self._group.raft.leader and self._group.raft.role is not Role.LEADER:
-            self._group.read(go_on)
+            self._group.read(caught_up)
         else:
             go_on()
 
