@@ -24,7 +24,6 @@ BY_NAME: Final = {
     "quorate.runtime.named_functions": "it imports the user's modules",
     "quorate.transactions.encoding.imports": "it imports the user's modules",
     "quorate.sorting.systems": "it imports Dask, Ray or Spark",
-    "quorate.node.monitoring.http": "its callers name the modules",
     "quorate.node.own_client": "it reaches the client of databases, which the layers forbid",
     "quorate.node.prepared": "it reaches the code that ends the transactions of dead processes",
 }

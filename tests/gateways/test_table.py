@@ -18,9 +18,10 @@ from quorate.doctor.ports import examine_ports
 from quorate.gateways import table
 from quorate.gateways.host import GatewayHost
 from quorate.gateways.user_clients import UserClients
+from quorate.loading import LazyModule
 from quorate.node import Node, NodeConfig
 
-ROW = table.Gateway("greeter", "--greeter", "Greeter", __name__, 9900)
+ROW = table.Gateway("greeter", "--greeter", "Greeter", LazyModule(__name__), 9900)
 
 
 class Greeter:

@@ -8,17 +8,19 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Iterable
-from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.kv.requests import Status
+from quorate.loading import LazyModule
 from quorate.node.config import NodeConfig
 from quorate.runtime.prometheus import Metric
 from quorate.runtime.transport.tls import ReloadingContext
 
 if TYPE_CHECKING:
     from aiohttp import web
+
+    import quorate.node.monitoring.http_pages  # noqa: F401  for the import rules
 
 
 class Closeable(Protocol):
@@ -43,7 +45,9 @@ class LazyServer:
     """Listens at once, but imports its module, and calls `serve` with it, for the first client."""
 
     def __init__(
-        self, module: str, serve: Callable[[ModuleType, list[socket.socket]], Awaitable[Closeable]]
+        self,
+        module: LazyModule,
+        serve: Callable[[ModuleType, list[socket.socket]], Awaitable[Closeable]],
     ) -> None:
         self._module = module
         self._begin = serve
@@ -85,7 +89,7 @@ class LazyServer:
 
     async def _serve(self) -> None:
         # In a thread, since the node has to answer its clients meanwhile.
-        module = await asyncio.to_thread(import_module, self._module)
+        module = await asyncio.to_thread(self._module.load)
         self._server = await self._begin(module, self._listeners)
 
 
@@ -108,7 +112,7 @@ class HttpServer(LazyServer):
                 tls = ReloadingContext.for_server(config.tls, is_mutual=is_mutual)
             return Runner(await module.serve(listeners, status, metrics, self.pages, tls))
 
-        super().__init__("quorate.node.monitoring.http_pages", serve)
+        super().__init__(LazyModule("quorate.node.monitoring.http_pages"), serve)
 
     async def close(self) -> None:
         """Stop listening."""
@@ -133,7 +137,7 @@ class LazyPages:
     Monitoring, which wants none of them, keeps the node small.
     """
 
-    def __init__(self, module: str, name: str, make: Callable[[Any], Pages]) -> None:
+    def __init__(self, module: LazyModule, name: str, make: Callable[[Any], Pages]) -> None:
         self._module = module
         self._name = name
         self._make = make
@@ -144,7 +148,7 @@ class LazyPages:
         """Answer a request."""
         async with self._importing:
             if self._pages is None:
-                module = await asyncio.to_thread(import_module, self._module)
+                module = await asyncio.to_thread(self._module.load)
                 self._pages = self._make(getattr(module, self._name))
         return await self._pages.answer(request)
 

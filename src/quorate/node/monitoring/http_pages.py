@@ -5,17 +5,23 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from aiohttp import web
 
 from quorate.kv.requests import Status
-from quorate.node.monitoring.http import LazyPages
 from quorate.runtime.http_site import HttpSite
 from quorate.runtime.prometheus import Metric, page_of
 
 PROMETHEUS: Final = "text/plain; version=0.0.4"
+
+
+class Answers(Protocol):
+    """The pages below a path."""
+
+    async def answer(self, request: web.Request) -> web.StreamResponse:
+        """Answer a request."""
 
 
 class _Pages:
@@ -23,7 +29,7 @@ class _Pages:
         self,
         status: Callable[[], Status],
         metrics: Callable[[], Awaitable[Iterable[Metric]]],
-        others: Mapping[str, LazyPages],
+        others: Mapping[str, Answers],
     ) -> None:
         self._status = status
         self._node_metrics = metrics
@@ -70,7 +76,7 @@ async def serve(
     listeners: Iterable[socket.socket],
     status: Callable[[], Status],
     metrics: Callable[[], Awaitable[Iterable[Metric]]],
-    others: Mapping[str, LazyPages],
+    others: Mapping[str, Answers],
     tls: ssl.SSLContext | None = None,
 ) -> web.AppRunner:
     """Answer all clients of the listening sockets, until `cleanup` of the result is called."""
