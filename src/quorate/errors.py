@@ -74,6 +74,8 @@ class QuorateError(Exception):
 
     may_have_happened: bool = False
     """Whether the failed call may have taken effect all the same."""
+    detail: int = 0
+    """A number that a node has sent with its refusal, for Quorate's own code."""
 
 
 class InvalidRequest(QuorateError, ValueError):

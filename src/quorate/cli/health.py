@@ -12,7 +12,7 @@ from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import probe
 from quorate.errors import QuorateError, UnsupportedByEngine
 from quorate.runtime.transport.tls import TlsConfig
-from quorate.store.health import STORE, ClusterHealth, NodeHealth
+from quorate.store.health import DISK_FULL, STORE, ClusterHealth, NodeHealth
 
 POLL_SECONDS: Final = 0.5
 """A node that still lacks after this time what the leader had committed before is behind."""
@@ -101,7 +101,7 @@ def _health(node: Mapping[str, Any], missing: int) -> str:
         return "NOT ANSWERING"
     troubles = []
     if not node["healthy"]:
-        is_full = node.get("fault", "") in ("", "its disk is full")
+        is_full = node.get("fault", "") in ("", DISK_FULL)
         troubles.append("DISK FULL, only reads work" if is_full else f"FAULT: {node['fault']}")
     if 0 < node["quota_bytes"] <= node["store_bytes"]:
         troubles.append("STORE FULL: see quorate alarm list")

@@ -22,9 +22,10 @@ from quorate.cli.sql_output import OutputFormat, harmless, print_rows, visible
 from quorate.client.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest, StatementFailed
 from quorate.sql.client.database import ROLLED_BACK
+from quorate.sql.client.legacy import is_write_in_stream
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import CONTROLS
-from quorate.sql.requests import BUSY, BUSY_SNAPSHOT, STREAMS_ONLY_READ
+from quorate.sql.requests import BUSY, BUSY_SNAPSHOT
 
 READING: Final = ("SELECT", "VALUES", "EXPLAIN")
 """Statements that surely only read."""
@@ -152,7 +153,7 @@ class Session:
                         connection.stream(statement, self._query_timeout), self._form
                     ), 0
                 except InvalidRequest as error:
-                    if str(error) != STREAMS_ONLY_READ:
+                    if not is_write_in_stream(error):
                         raise
             if self._talks and not connection.needs_end and word not in ALONE:
                 result = self._execute_revocably(statement)

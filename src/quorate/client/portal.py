@@ -33,6 +33,10 @@ END_SECONDS: Final = 1.0
 """How long tasks that are still running may take to end when the loop stops."""
 
 
+class ForkedError(InvalidRequest):
+    """A client is used in another process than the one that has made it."""
+
+
 class LoopThread:
     """A thread that runs an event loop."""
 
@@ -110,7 +114,7 @@ class Portal:
                 "wait for each other: use another client there"
             )
         if self._process != os.getpid():
-            raise InvalidRequest(
+            raise ForkedError(
                 "the client was made before this process was forked, and its thread stayed in the "
                 "parent: make a new client in each process"
             )

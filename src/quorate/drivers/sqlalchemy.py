@@ -21,12 +21,13 @@ from urllib.parse import quote
 
 import quorate.drivers.dbapi
 from quorate.client.async_client import AsyncClient, resolve_url
+from quorate.client.portal import ForkedError
 from quorate.drivers.dbapi.connections import LEGACY_TRANSACTION_CONTROL, Connection, Cursor
 from quorate.drivers.dbapi.errors import translated
 from quorate.drivers.dbapi.links import Link, ThreadLink, client_timeout
 from quorate.drivers.dbapi.urls import DatabaseUrl, parse_url
 from quorate.runtime.transport.tls import TlsConfig
-from quorate.sql.client.channel import TEMPORARY_LOST
+from quorate.sql.client.channel import TemporaryLostError
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.store.credentials import Credentials
 
@@ -57,7 +58,6 @@ ARGUMENTS: Final[dict[str, Callable[[str], object]]] = {
 """The options of a URL that are arguments of `connect`, and what reads their values."""
 OPTIONS: Final = frozenset((*ARGUMENTS, "database", "host", "mode"))
 
-FORKED: Final = "before this process was forked"
 """Ends up in the errors of connections that a process has from its parent."""
 
 
@@ -169,7 +169,7 @@ class QuorateDialect(SQLiteDialect_pysqlite):
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         """Return whether an error means that the pool needs a new connection."""
-        is_broken = FORKED in str(e) or TEMPORARY_LOST in str(e)
+        is_broken = isinstance(e.__cause__, ForkedError | TemporaryLostError)
         return is_broken or super().is_disconnect(e, connection, cursor)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:

@@ -63,6 +63,10 @@ def open_log(
     return wal, groups, str(damage).removesuffix(f". {WAY_OUT}")
 
 
+class LogGoneError(StorageError):
+    """A node has lost a whole log, and must join its cluster anew."""
+
+
 class LogCare:
     """Scrubs and heals the log in `directory`. Its damage counts as that of `service`."""
 

@@ -35,6 +35,13 @@ class ServiceStatus(msgspec.Struct, frozen=True, omit_defaults=True):
     """For Raft groups in a joint configuration: the old voters."""
     full: tuple[str, ...] = ()
     """The data that is `blocked` because this node's disk lacks space."""
+    whole: tuple[str, ...] = ()
+    """The names in `unusable` whose copies have their data, and wait for space or a leader."""
+
+    def is_whole(self, name: str) -> bool:
+        """Return whether nothing is known against the data of this node's copy."""
+        key = name if self.unusable.get(name) else ALL
+        return not self.unusable.get(key) or key in self.whole
 
     def fault(self, name: str) -> str:
         """Return why this node's copy of some data can't be used, or ""."""

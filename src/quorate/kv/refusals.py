@@ -60,7 +60,7 @@ def empty_key() -> CommandRefusedError:
 def lease_not_found(lease: int) -> CommandRefusedError:
     """Return the error for a lease that ended or never existed."""
     return CommandRefusedError(
-        Refusal(RefusalCode.LEASE_NOT_FOUND, f"lease {lease:x} ended or never was")
+        Refusal(RefusalCode.LEASE_NOT_FOUND, f"lease {lease:x} ended or never was", lease)
     )
 
 
@@ -127,7 +127,9 @@ def error_of(refusal: Refusal) -> QuorateError:
         return AccountRefused(refusal.message, AccountFault(refusal.detail))
     if refusal.code is RefusalCode.STATEMENT_FAILED:
         return StatementFailed(refusal.message, refusal.detail)
-    return _ERRORS[refusal.code](refusal.message)
+    error = _ERRORS[refusal.code](refusal.message)
+    error.detail = refusal.detail
+    return error
 
 
 def refusal_of(error: QuorateError) -> Refusal:
@@ -145,7 +147,7 @@ def refusal_of(error: QuorateError) -> Refusal:
     for kind in type(error).__mro__:
         for code, known in _ERRORS.items():
             if known is kind:
-                return Refusal(code, message)
+                return Refusal(code, message, error.detail)
     return Refusal(RefusalCode.INVALID_REQUEST, message)
 
 

@@ -68,7 +68,7 @@ from quorate.node.monitoring.counters import NodeCounters
 from quorate.node.monitoring.health import Health
 from quorate.node.monitoring.http import HttpServer
 from quorate.node.monitoring.link_check import LinkProbe
-from quorate.node.monitoring.survey import DISK_FULL, DISK_HANGS, AskReport, Reported
+from quorate.node.monitoring.survey import AskReport, Reported
 from quorate.node.monitoring.timeline import Timeline
 from quorate.node.prepared import PreparedTransactions
 from quorate.node.services import SERVICES, Databases
@@ -108,7 +108,7 @@ from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.runtime.watchdog import Watchdog
-from quorate.store.health import FULL, STORE
+from quorate.store.health import DISK_FULL, DISK_HANGS, FULL, STORE
 from quorate.store.port import Limits
 
 VERSION: Final = importlib.metadata.version("quorate")

@@ -18,8 +18,8 @@ from quorate.errors import (
     MembershipRefused,
     QuorateError,
     SnapshotDamaged,
-    StorageError,
 )
+from quorate.hosting.log_care import LogGoneError
 from quorate.kv.machine import KeyValueMachine
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
@@ -155,11 +155,8 @@ class SimulatedNode:
 
     def _stopped(self, process: Process, error: BaseException) -> None:
         self.note(f"{self.name} stops: {type(error).__name__}: {str(error)[:160]}")
-        damage = isinstance(error, LogDamaged | SnapshotDamaged | MembershipRefused) or (
-            isinstance(error, StorageError) and "remove this member" in str(error)
-        )
-        if damage:
-            self.refusal = error if isinstance(error, QuorateError) else None
+        if isinstance(error, LogDamaged | SnapshotDamaged | MembershipRefused | LogGoneError):
+            self.refusal = error
             if not self.damaged:
                 self._observer.fail(
                     "no false damage", f"{self.name} found damage on a disk that has none: {error}"

@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.errors import InvalidRequest
 from quorate.kv.commands import Refusal
 from quorate.kv.requests import Failed, RecoverGroup
 from quorate.sql.entry import Value
@@ -522,3 +523,10 @@ encode_results: Final = msgspec.msgpack.Encoder().encode
 decode_results: Final = msgspec.msgpack.Decoder(list[Rows]).decode
 encode_rows: Final = msgspec.msgpack.Encoder().encode
 decode_rows: Final = msgspec.msgpack.Decoder(Rows).decode
+
+
+def streams_only_read() -> InvalidRequest:
+    """Return the error for a stream whose statement writes."""
+    error = InvalidRequest(STREAMS_ONLY_READ)
+    error.detail = NEEDS_WRITER
+    return error

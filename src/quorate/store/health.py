@@ -9,6 +9,9 @@ import msgspec
 STORE: Final = "store"
 """The name of the key-value store among the services."""
 
+DISK_FULL: Final = "its disk is full"
+"""This and the next two are codes in a `fault`, which all releases compare: never change them."""
+DISK_HANGS: Final = "its disk does not answer"
 FULL: Final = "it is full"
 """The fault of a disk for files that takes no more, but whose files can be read."""
 

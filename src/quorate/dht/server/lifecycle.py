@@ -130,7 +130,9 @@ class MapLifecycle:
             return ServiceStatus(unusable={ALL: self._no_copy()})
         if self._is_repairing or self._host.journal.lacks_entries(GROUP):
             return ServiceStatus(unusable={ALL: REPAIRING})
-        return ServiceStatus(unusable={ALL: self._trouble} if self._retry else {})
+        if self._retry:  # they wait for space
+            return ServiceStatus(unusable={ALL: self._trouble}, whole=(ALL,))
+        return ServiceStatus()
 
     async def scrub(self) -> None:
         """Verify all entries of the table."""

@@ -292,11 +292,15 @@ class Connection:
             try:
                 return self._request(sql, parameters)
             except sqlite3.OperationalError as error:
-                is_of_text = str(error).startswith("a text is not UTF-8")
-                if not is_of_text or self.text_factory is str or verb_of(sql) not in QUERIES:
+                # A text that is not UTF-8 has no code of its own, as in SQLite.
+                may_be_text = _code_of(error) == sqlite3.SQLITE_ERROR and verb_of(sql) in QUERIES
+                if not may_be_text or self.text_factory is str:
                     raise
-            columns = self._describe(sql)
-            rows = self._request(with_text_as_bytes(sql, len(columns)), parameters)
+                try:
+                    columns = self._describe(sql)
+                    rows = self._request(with_text_as_bytes(sql, len(columns)), parameters)
+                except sqlite3.OperationalError:
+                    raise error from error.__cause__
             return Rows(columns, list(map(with_escaped_text, rows.rows)), 0, rows.last_row)
 
     def run_many(self, sql: str, given: Iterator[Given]) -> int:

@@ -102,6 +102,11 @@ class NodePool:
         # Not in the constructor, which the blocking client runs in its caller's thread.
         return asyncio.get_running_loop()
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether all calls fail, for good."""
+        return self._closed
+
     def deadline(self) -> float:
         """Return the `until` of a call that begins now, for one that has several steps."""
         return self._loop.time() + self.timeout

@@ -11,8 +11,8 @@ from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.gateways.console.calls import Call, told
 from quorate.node.monitoring.timeline import Timeline
+from quorate.sql.client.legacy import is_write_in_stream
 from quorate.sql.client.result import Result
-from quorate.sql.requests import STREAMS_ONLY_READ
 
 ROWS_MAX: Final = 1000
 """How many rows of a result the page shows."""
@@ -80,7 +80,7 @@ class RunSql(Call, frozen=True):
                         more = True
                         break
         except InvalidRequest as error:
-            if str(error) != STREAMS_ONLY_READ:
+            if not is_write_in_stream(error):
                 raise
             result = await database.execute(self.sql)
             rows = list(result)

@@ -255,7 +255,8 @@ class KvService:
         try:
             return await commit
         except LeaseNotFound as error:
-            if f"{NO_LEASE:x}" in str(error):
+            # Nodes of earlier releases name the lease only in their message.
+            if error.detail == NO_LEASE or (not error.detail and f"{NO_LEASE:x}" in str(error)):
                 raise refuse(error_codes.KEY_NOT_FOUND) from None
             raise
 

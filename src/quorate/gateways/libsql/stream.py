@@ -26,7 +26,7 @@ from quorate.gateways.libsql.errors import TRANSACTION_LOST, HranaError
 from quorate.gateways.libsql.results import encode_columns
 from quorate.gateways.libsql.statements import Bound, may_commit, parameter_names
 from quorate.sql.client import pragmas
-from quorate.sql.client.connection import INTERRUPTED, DatabaseConnection
+from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.client.syntax import CHANGES, CONTROLS, QUERIES, control_of, pragma_of, verb_of
 from quorate.sql.requests import Rows, Statement
@@ -124,7 +124,7 @@ class Stream:
             with one_result():
                 rows = await connection.run(text, (statement.parameters,))
         except QuorateError as error:
-            is_interrupted = isinstance(error, StatementFailed) and str(error) == INTERRUPTED
+            is_interrupted = isinstance(error.__cause__, asyncio.CancelledError)
             if commits and is_interrupted:
                 connection.abandon()
                 raise OutcomeUnknown(f"no answer within {STATEMENT_SECONDS:g} s") from error

@@ -165,7 +165,7 @@ class GroupSet(Generic[ReplicaT]):
 
     def status(self) -> ServiceStatus:
         """Return the state of this node's copies."""
-        size, leaving, unusable, voters, outgoing = 0, 0, {}, {}, {}
+        size, leaving, unusable, voters, outgoing, whole = 0, 0, {}, {}, {}, []
         for name, place in self.places.items():
             copy = self.hosted.get(place.group)
             if copy is None:
@@ -173,6 +173,7 @@ class GroupSet(Generic[ReplicaT]):
             leaving += self._host.node_id not in place.nodes
             if fault := copy.fault:
                 unusable[name] = fault
+                whole += [name] * copy.only_waits
             if not copy.trouble:
                 size += copy.replica.size_bytes
                 core = copy.group.raft.core
@@ -180,7 +181,7 @@ class GroupSet(Generic[ReplicaT]):
                     voters[name] = core.configuration_index, core.configuration.voters
                 if core.configuration.joint:
                     outgoing[name] = core.configuration.outgoing
-        return ServiceStatus(size, unusable, leaving, voters, outgoing=outgoing)
+        return ServiceStatus(size, unusable, leaving, voters, outgoing=outgoing, whole=tuple(whole))
 
     def replica_sets(self, statuses: Mapping[int, ServiceStatus]) -> Iterator[ReplicaSet]:
         """Return the voters of each group, and the nodes that it moves to."""

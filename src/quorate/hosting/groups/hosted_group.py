@@ -141,7 +141,7 @@ class HostedGroup(Generic[ReplicaT]):
             commit_delay_ns=0 if events.kind.is_everywhere else raft.commit_delay_ns,
         )
         self._leaderless_since = host.ports.clock.monotonic()
-        self._had_leader = False
+        self._had_leader = self._lacked_space = False
         self._joining: set[int] = set()
         """Nodes that wait to become members."""
         self._probed_at = 0
@@ -218,6 +218,15 @@ class HostedGroup(Generic[ReplicaT]):
         if self.is_long_leaderless:
             return "its copy finds no leader"
         return self.replica.fault
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether its `fault` is that it is not open yet, or lacks a leader or space."""
+        if self.trouble:
+            return not self.is_broken or self._lacked_space
+        is_member = self._host.node_id in self.group.raft.configuration.voters
+        has_data = is_member and not self.is_unseeded and self.group.raft.core.floor is None
+        return has_data and (self.is_long_leaderless or self.replica.lacks_space)
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -468,5 +477,5 @@ class HostedGroup(Generic[ReplicaT]):
         logger.error("this node's copy of %s stops: %s", self.title, error, exc_info=bug)
         self.close()
         self.trouble = f"this node's copy of {self.title} can't be used: {error}"
-        self.is_broken = True
+        self.is_broken, self._lacked_space = True, isinstance(error, DiskFull)
         self._events.on_doubt(self)

@@ -11,9 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.errors import StorageError
 from quorate.hosting.host import Host
-from quorate.hosting.log_care import LogCare, open_log
+from quorate.hosting.log_care import LogCare, LogGoneError, open_log
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Background, Files
 from quorate.runtime.read_only_files import ReadOnlyFiles
@@ -75,7 +74,7 @@ class OwnLog(GroupsLog):
         self._watching: asyncio.Task[None] | None = None
         finish_replacing(files, path)
         if (has_copies or files.exists(directory + USED)) and not files.list(path):
-            raise StorageError(
+            raise LogGoneError(
                 f"{path} is gone, with writes that this node has acknowledged: remove this member "
                 "and add it again, so that it gets them from the others"
             )

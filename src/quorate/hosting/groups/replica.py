@@ -237,6 +237,10 @@ class Replica(Protocol):
         """Whether it is known not to be like the others. It serves nobody, but its node votes."""
 
     @property
+    def lacks_space(self) -> bool:
+        """Whether its `fault` is only that."""
+
+    @property
     def needs_lead(self) -> bool:
         """Whether clients would lose something if this node ceased to lead now."""
 

@@ -14,8 +14,9 @@ from typing import Final
 
 import msgspec
 
-from quorate.errors import ConfigurationError, StorageError
+from quorate.errors import ConfigurationError
 from quorate.hosting.host import STORE_GROUP
+from quorate.hosting.log_care import LogGoneError
 from quorate.kv.machine import KeyValueMachine
 from quorate.node.disk.identity import FILE, Identity, save_identity
 from quorate.node.disk.json_files import COPY, read_json, write_json
@@ -192,7 +193,7 @@ def restored(  # noqa: PLR0913  the disk's three parts, and Raft's arguments
     machine.replay_until(recovered.entries[-1].index if recovered and recovered.entries else 0)
     if snapshot is not None:
         if recovered is None:
-            raise StorageError(
+            raise LogGoneError(
                 "there are snapshots but no log, which had the votes and newer entries: "
                 "remove this member and add it again"
             )

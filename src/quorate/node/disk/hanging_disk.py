@@ -12,8 +12,9 @@ from typing import Final
 from quorate.errors import StorageFailed
 from quorate.hosting.host import Host
 from quorate.hosting.log_care import POLL_SECONDS
-from quorate.node.monitoring.survey import DISK_FULL, Survey
+from quorate.node.monitoring.survey import Survey
 from quorate.protocol.quorum import quorum_size
+from quorate.store.health import DISK_FULL
 
 STOP_AFTER_SECONDS: Final = 15
 

@@ -18,11 +18,11 @@ from quorate.hosting.host import Host
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
-from quorate.node.monitoring.survey import DISK_FULL, SURVEY_SECONDS, NodeReport, Reports, Survey
+from quorate.node.monitoring.survey import SURVEY_SECONDS, NodeReport, Reports, Survey
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.quorum import quorum_size
 from quorate.store.backup_keys import LAST, RESTORING, RESTORING_ONE
-from quorate.store.health import STORE, ClusterHealth, NodeHealth, Problem, ServiceHealth
+from quorate.store.health import DISK_FULL, STORE, ClusterHealth, NodeHealth, Problem, ServiceHealth
 from quorate.store.types import KeyValue, prefix_end
 
 PROBLEMS_MAX: Final = 100
@@ -30,8 +30,6 @@ TIME_DIGITS_END: Final = 15
 """Longer numbers of milliseconds can't be shown as dates."""
 REFRESH_SECONDS: Final = 0.5
 """How long a scrape of the metrics waits for a new survey. Then it shows the last one."""
-HARMLESS: Final = (DISK_FULL, "no space left", "finds no leader", "is being opened")
-"""Parts of the faults that say nothing against the data of a copy."""
 EVERY_NAME: Final = "\0"
 """Stands for the names of all data, which only root may see."""
 
@@ -283,8 +281,7 @@ def _short(found: KeyValue | None) -> str:
 def _intact(each: ReplicaSet, statuses: Mapping[int, ServiceStatus]) -> list[int]:
     """Return the nodes that are up and whose copies are whole, even if they can't be used now."""
     up = (node for node in each.nodes if node in statuses and node not in each.lost)
-    faults = {node: statuses[node].fault(each.name) for node in up}
-    return [node for node, text in faults.items() if not text or any(p in text for p in HARMLESS)]
+    return [node for node in up if statuses[node].is_whole(each.name)]
 
 
 def _full(each: ReplicaSet, statuses: Mapping[int, ServiceStatus]) -> list[int]:

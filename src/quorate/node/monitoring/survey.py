@@ -19,12 +19,12 @@ from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, LACKS_ENTRIES, ServiceStatus
 from quorate.kv.versions import HOSTING
 from quorate.node.monitoring.link_check import LinkCheck, LinkProbe
-from quorate.store.health import STORE, DiskHealth
+from quorate.store.health import DISK_FULL, DISK_HANGS, STORE, DiskHealth
 
 SURVEY_SECONDS: Final = 2.0
 """How long a survey waits for a node that seems to be alive."""
-DISK_FULL: Final = "its disk is full"
-DISK_HANGS: Final = "its disk does not answer"
+LEGACY_HARMLESS: Final = (DISK_FULL, "no space left", "finds no leader", "is being opened")
+"""Nodes of earlier releases show by these parts of a fault that the copy is whole."""
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -41,14 +41,20 @@ class NodeReport(msgspec.Struct, frozen=True):
     """The members that did not answer it."""
     last_scrub_ms: int = 0
     """When the oldest of its last scrubs ended; 0 until each has run since its start."""
+    names_whole: bool = False
+    """Whether its statuses have the field `whole`."""
 
     def of(self, service: str) -> ServiceStatus:
         """Return the status of a service. Nothing works without the node's log and its store."""
         status = self.services.get(service) or ServiceStatus()
         store = self.services.get(STORE) or ServiceStatus()
+        unusable, whole = status.unusable, status.whole
+        if not self.names_whole:
+            whole = tuple(n for n, e in unusable.items() if any(p in e for p in LEGACY_HARMLESS))
         if fault := (self.disks[0].fault if self.disks else "") or store.fault(ALL):
-            return msgspec.structs.replace(status, unusable={**status.unusable, ALL: fault})
-        return status
+            unusable = {**unusable, ALL: fault}
+            whole = (*(name for name in whole if name != ALL), *[ALL] * (fault == DISK_FULL))
+        return msgspec.structs.replace(status, unusable=unusable, whole=whole)
 
 
 class AskReport(msgspec.Struct, array_like=True, frozen=True, tag=90):
@@ -97,7 +103,15 @@ class Survey:
         if host.store.raft.core.floor is not None:
             statuses[STORE] = ServiceStatus(unusable={ALL: LACKS_ENTRIES})
         damage, healed = host.damage.report(), host.damage.healed_total.total()
-        return NodeReport(statuses, tuple(disks), damage, healed, unreached, self.last_scrub_ms())
+        return NodeReport(
+            statuses,
+            tuple(disks),
+            damage,
+            healed,
+            unreached,
+            self.last_scrub_ms(),
+            names_whole=True,
+        )
 
     async def run(self, seconds: float = SURVEY_SECONDS) -> Reports:
         """Return the reports of the members that answer within so many seconds."""

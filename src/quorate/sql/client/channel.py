@@ -35,9 +35,12 @@ from quorate.store.types import ReadConsistency
 STOP_RETRY_SECONDS: Final = 0.5
 ABORT: Final = 4
 """SQLITE_ABORT"""
-TEMPORARY_LOST: Final = "the temporary tables of this connection were lost"
 COPY: Final = Statement("SELECT quorate_temporary()")
 """Returns the temporary objects as a file; no bytes if there are none, NULL if they are large."""
+
+
+class TemporaryLostError(StatementFailed):
+    """A connection has lost its temporary objects, and is of no more use."""
 
 
 class Channel:
@@ -171,7 +174,11 @@ class Channel:
         if self._private:
             return PrivateConnectionId(self._private, in_transaction=in_transaction)
         if self._copy is None:
-            raise StatementFailed(f"{TEMPORARY_LOST} with their node: open a new connection", ABORT)
+            raise TemporaryLostError(
+                "the temporary tables of this connection were lost with their node: open a new "
+                "connection",
+                ABORT,
+            )
         self._private, self.is_copy_old = self.new_number(), False
         return PrivateConnectionId(self._private, opens=True, temporary=self._copy)
 

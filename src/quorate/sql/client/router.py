@@ -11,7 +11,6 @@ from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import LeaderOf, NodePool, OneNode, Retry
 from quorate.engines.cluster.signs_of_life import show_life
 from quorate.errors import (
-    CLIENT_CLOSED,
     InvalidRequest,
     OutcomeUnknown,
     QuorateError,
@@ -258,7 +257,7 @@ class ClusterRouter(SqlRouter):
             results = (await self._pool.call_all(make, until=until)).values()
             errors = [each for each in results if isinstance(each, QuorateError)]
             for error in errors:
-                if not isinstance(error, Unavailable) or str(error) == CLIENT_CLOSED:
+                if not isinstance(error, Unavailable) or self._pool.is_closed:
                     raise error
             if len(errors) < len(results):
                 return [each for each in results if isinstance(each, SqlAnswer)]

@@ -44,7 +44,7 @@ class ShardReplica:
 
     wants_replacement = is_damaged = differs = False
     """Damaged segments are replaced one by one: another copy may be damaged elsewhere."""
-    needs_lead = False
+    needs_lead = lacks_space = False
 
     def __init__(
         self, host: Host, directory: str, name: str, *, on_start: Callable[[ShardReplica], None]

@@ -41,6 +41,7 @@ class TreeReplica:
     """A copy in `directory`. `listener()` returns who hears of it now."""
 
     fault = ""
+    lacks_space = False
     wants_replacement = is_damaged = differs = False
     """It has all in memory, so a checkpoint heals its file."""
     needs_lead = False

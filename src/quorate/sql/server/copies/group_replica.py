@@ -128,6 +128,7 @@ class DatabaseReplica:
         """None while it sleeps."""
         self.wake_error = ""
         """Why the last attempt to wake has failed."""
+        self.lacks_space = False
         self._missed: list[tuple[int, bytes]] = []
         """The entries that have arrived since then."""
         self._quiet_ticks = self._users = 0
@@ -276,7 +277,8 @@ class DatabaseReplica:
         except (QuorateError, apsw.Error, OSError) as error:
             self._cannot_wake(error)
             return None
-        self.wake_error, missed, self._missed = "", self._missed, []
+        self.wake_error, self.lacks_space = "", False
+        missed, self._missed = self._missed, []
         for entry in missed:
             service.arrived(*entry)
         self._tick_later()
@@ -381,7 +383,7 @@ class DatabaseReplica:
     def _cannot_wake(self, error: Exception) -> None:
         if not self.wake_error:
             logger.error("a database can't be opened: %s", error)
-        self.wake_error = str(error)
+        self.wake_error, self.lacks_space = str(error), isinstance(error, DiskFull)
         if isinstance(error, DiskFull) or isinstance(error.__cause__ or error, _PASSING):
             self._log.hand_over()
             self._tick_later()

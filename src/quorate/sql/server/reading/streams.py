@@ -28,13 +28,13 @@ from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Value
 from quorate.sql.requests import (
     ROW_BYTES_MAX,
-    STREAMS_ONLY_READ,
     OpenStream,
     ReadStream,
     Rows,
     Statement,
     StreamPart,
     encode_rows,
+    streams_only_read,
 )
 from quorate.sql.server.applying.replica import copy_to, explained, remove
 from quorate.sql.server.copies.checked_copy import write_checked
@@ -97,7 +97,7 @@ class StreamConnection(UserConnection):
                 rows = self._visible.without_own(text, list(rows))
             yield from rows
         except NeedsTurnError:
-            raise InvalidRequest(STREAMS_ONLY_READ) from None
+            raise streams_only_read() from None
         except FAILURES as error:
             raise self._explained(error) from error
 
