@@ -59,13 +59,13 @@ from quorate.sql.server.capture import tables
 from quorate.sql.server.reading import change_feed, log_limit, readers, streams
 from quorate.sql.server.statements import connection, patterns, private
 from quorate.sql.server.writing import write_queue, writer
+from quorate.store import transaction_keys
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
 from quorate.streams.server import machine as shard
 from quorate.transactions import plans, transaction
+from quorate.transactions.coordination import results as transaction_results
 from quorate.transactions.databases.undo import changes
-from quorate.transactions.ledger import records
-from quorate.transactions.ledger import results as transaction_results
 from quorate.tree.znodes import DATA_BYTES_MAX
 
 PAGE: Final = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()
@@ -159,7 +159,7 @@ WRITTEN: Final = {
     "rows of a local transaction [with undo](../how-to/undo.md)": [changes.ROWS_MAX],
     "steps of a plan": [plans.STEPS_MAX],
     "the result of a transaction, or those of a plan": [transaction_results.BYTES_MAX],
-    "the name of a transaction": [records.NAME_BYTES_MAX],
+    "the name of a transaction": [transaction_keys.NAME_BYTES_MAX],
     "a request of ZooKeeper, with its data": [DATA_BYTES_MAX + 1],
     "the reply to a `multiRead`": [MULTI_READ_BYTES_MAX],
     "the logins of a connection": [zookeeper.LOGINS_BYTES_MAX],

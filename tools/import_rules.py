@@ -24,8 +24,6 @@ BY_NAME: Final = {
     "quorate.runtime.named_functions": "it imports the user's modules",
     "quorate.transactions.encoding.imports": "it imports the user's modules",
     "quorate.sorting.systems": "it imports Dask, Ray or Spark",
-    "quorate.node.own_client": "it reaches the client of databases, which the layers forbid",
-    "quorate.node.prepared": "it reaches the code that ends the transactions of dead processes",
 }
 """The modules that may import by any string, and why."""
 

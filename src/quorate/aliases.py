@@ -25,7 +25,7 @@ ALIASES: Final = {
     "quorate.files.universal_path": "quorate.drivers.universal_path",
     # Records of transactions and users' pickles name classes and functions by these paths.
     "quorate.transactions.caller": "quorate.transactions.steps.caller",
-    "quorate.transactions.results": "quorate.transactions.ledger.results",
+    "quorate.transactions.results": "quorate.transactions.coordination.results",
     "quorate.transactions.services": "quorate.transactions.steps.services",
     "quorate.transactions.values": "quorate.transactions.encoding.values",
 }

@@ -221,7 +221,7 @@ def test_a_transaction_with_undo_waits_for_the_moment(
 
     is_waiting = Event()
     monkeypatch.setattr(Databases, "fixing", overtaken)
-    monkeypatch.setattr("quorate.transactions.ledger.ledger.wait_for_change", waiting)
+    monkeypatch.setattr("quorate.ledger.ledger.wait_for_change", waiting)
     with outside.begin() as connection:
         connection.execute(text("CREATE TABLE t(id INTEGER PRIMARY KEY)"))
     with Client(url) as client, ThreadPoolExecutor() as threads:

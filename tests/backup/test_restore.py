@@ -296,7 +296,7 @@ def test_a_transaction_is_in_a_backup_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, holds: bool
 ) -> None:
     if not holds:
-        monkeypatch.setattr("quorate.transactions.ledger.ledger.is_held", lambda _: False)
+        monkeypatch.setattr("quorate.ledger.ledger.is_held", lambda _: False)
     rng, ids = Random(1), []
 
     async def save(cluster: Cluster) -> None:

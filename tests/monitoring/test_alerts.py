@@ -429,7 +429,7 @@ async def change_mind(client: quorate.AsyncClient) -> None:
 @pytest.mark.slow
 def test_a_transaction_is_parked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     once = Retry(tries=1, pause=0)
-    monkeypatch.setattr("quorate.transactions.ledger.coordinator.COMPLETION_RETRY", once)
+    monkeypatch.setattr("quorate.transactions.coordination.coordinator.COMPLETION_RETRY", once)
 
     async def main() -> None:
         async with (

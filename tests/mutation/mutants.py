@@ -727,7 +727,7 @@ MUTANTS = (
     ),
     Mutant(
         "a process decides about a transaction that it has lost",
-        TRANSACTIONS + "ledger/ledger.py",
+        "ledger/ledger.py",
         "            conditions = (mod_revision(key) == self._revision, *when)\n",
         "            conditions = tuple(when)\n",
         "client paused,client cut off",
@@ -740,7 +740,7 @@ MUTANTS = (
     ),
     Mutant(
         "messages of an undone transaction are sent",
-        TRANSACTIONS + "ledger/coordinator.py",
+        "ledger/duties.py",
         "        return not undo\n",
         "        return True\n",
     ),

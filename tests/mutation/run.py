@@ -40,7 +40,7 @@ WORLDS = 12
 DATABASES = ("sql/", "hosting/groups/")
 FILES = ("files/",)
 STREAMS = ("streams/",)
-TRANSACTIONS = ("transactions/", "protocol/commit/")
+TRANSACTIONS = ("transactions/", "ledger/", "protocol/commit/")
 MAPS = (DHT, LEADERLESS, "runtime/storage.py", "protocol/placement/")
 
 

@@ -22,16 +22,16 @@ from quorate.dht.server.service import MapTuning
 from quorate.errors import QuorateError, Unavailable
 from quorate.hosting.groups.members import member_of, next_change
 from quorate.hosting.groups.replica import Base
+from quorate.ledger.branches import part_name_in
 from quorate.node.config import Tuning
 from quorate.protocol.raft.membership import Remove, bootstrap
 from quorate.simulation.local_disk import LocalDisk
 from quorate.sql.server.applying.replica import Replica as DatabaseFile
 from quorate.sql.server.applying.replica import write_base
 from quorate.sql.server.hosted import Databases
+from quorate.store.transaction_keys import STORE
 from quorate.streams import offsets
 from quorate.streams.server.maintenance import Maintenance
-from quorate.transactions.enlisting.engines import part_name_in
-from quorate.transactions.ledger.records import STORE
 
 
 @pytest.fixture

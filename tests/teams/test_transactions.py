@@ -12,11 +12,12 @@ import quorate
 from quorate import Access, AsyncClient, Permission, PermissionDenied
 from quorate.errors import TransactionMissing
 from quorate.kv.scopes import transaction_rules
+from quorate.ledger import history, records
+from quorate.ledger.records import Part, PartKind, Transaction, encode
 from quorate.protocol.commit import PartState, Phase
+from quorate.store import transaction_keys
 from quorate.store.types import prefix_range
 from quorate.transactions import Plan, Step
-from quorate.transactions.ledger import history, records
-from quorate.transactions.ledger.records import Part, PartKind, Transaction, encode
 
 pytestmark = pytest.mark.system
 calls: list[str] = []
@@ -79,7 +80,7 @@ def test_an_open_transaction_is_out_of_reach_of_another_team(red: Team, blue: Te
             await transaction.run(note, "secret", undo=undo)
             (info,) = await client.transactions.unfinished()
             assert await other.transactions.unfinished() == []
-            owner = await other.store.get(records.OWNERS + info.owner.encode())
+            owner = await other.store.get(transaction_keys.OWNERS + info.owner.encode())
             assert owner is not None
             as_own = encode(Transaction(Phase.UNDOING, name=f"{red.name}/1"))
             for attempt in (
@@ -87,7 +88,7 @@ def test_an_open_transaction_is_out_of_reach_of_another_team(red: Team, blue: Te
                 other.transactions.decide(info.id, commit=False),
                 other.transactions.parts(info.id),
                 other.transactions.was_committed(info.name),
-                other.store.range(prefix_range(records.PARTS)),
+                other.store.range(prefix_range(transaction_keys.PARTS)),
                 other.store.range(prefix_range(records.parts_prefix(info.id))),
                 other.store.put(records.transaction_key(info.id), as_own),
                 other.store.put(records.part_key(info.id, 7), b""),
@@ -141,7 +142,7 @@ def test_only_its_team_ends_the_prepared_branch_of_a_dead_process(
 ) -> None:
     name, identifier = f"shared-{blue.name}", f"{1:026x}"
     share_database(name, root, red, blue)
-    root.kv.put(records.STORE, "0" * 12)
+    root.kv.put(transaction_keys.STORE, "0" * 12)
     branch = f"q-{'0' * 12}-{identifier}-1"
 
     async def die_after_the_decision(client: AsyncClient) -> None:

@@ -21,12 +21,12 @@ from tests.transactions.shops import Order, pay, refund, release, reserve, ship
 
 from quorate import AsyncClient, version
 from quorate.errors import TransactionConflict
+from quorate.ledger.ledger import Ledger
 from quorate.transactions import Plan
 from quorate.transactions.databases.two_phase import Branch
 from quorate.transactions.databases.undo import branch
 from quorate.transactions.databases.undo.branch import UndoableBranch
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
-from quorate.transactions.ledger.ledger import Ledger
 from quorate.transactions.steps import caller
 
 STEPS: list[tuple[Any, str]] = [

@@ -15,7 +15,7 @@ import traceback
 from importlib import import_module
 from pathlib import Path
 
-from quorate.transactions.ledger import owner
+from quorate.ledger import owner
 
 TTL_SECONDS = 1.0
 EXAMPLE = runpy.run_path(str(Path(__file__).parents[2] / "examples" / "exactly_once.py"))

@@ -21,10 +21,10 @@ from tests.transactions.working import all_ended, eventually, parked, worker
 
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import LimitExceeded, TransactionLost
+from quorate.ledger import records
+from quorate.ledger.ledger import Ledger
 from quorate.transactions import Plan, Retry, step
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger import records
-from quorate.transactions.ledger.ledger import Ledger
 from quorate.transactions.steps import caller, functions
 
 events: list[Any] = []
@@ -116,7 +116,7 @@ def meets() -> None:
 @pytest.fixture(autouse=True)
 def _reset(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(
-        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", Retry(tries=3, pause=0)
+        "quorate.transactions.coordination.coordinator.COMPLETION_RETRY", Retry(tries=3, pause=0)
     )
     events.clear()
     gate.clear()

@@ -18,8 +18,8 @@ from sqlalchemy import Engine, QueuePool, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker, create_async_engine
 
 from quorate import AsyncClient
+from quorate.store.transaction_keys import LANES, OPEN, PARKED, PARTS, ROWS
 from quorate.transactions import DistributedTransaction, Plan
-from quorate.transactions.ledger.records import LANES, OPEN, PARKED, PARTS, ROWS
 
 INSERT = text("INSERT INTO cancelled VALUES (:id)")
 effects: set[str] = set()

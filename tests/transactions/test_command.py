@@ -33,7 +33,8 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     (tmp_path / "inn.py").write_text(PROGRAM)
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.setattr(
-        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", caller.Retry(tries=2, pause=0)
+        "quorate.transactions.coordination.coordinator.COMPLETION_RETRY",
+        caller.Retry(tries=2, pause=0),
     )
     url = f"file:{tmp_path}/store"
 

@@ -12,8 +12,8 @@ from tests.transactions.working import all_ended, eventually, worker
 
 from quorate import AsyncClient
 from quorate.errors import TransactionExists
+from quorate.ledger import history, records
 from quorate.transactions import Step
-from quorate.transactions.ledger import history, records
 from quorate.transactions.messages import lanes
 
 RECORDS = json.loads(Path(__file__).with_name("earlier_records.json").read_text())

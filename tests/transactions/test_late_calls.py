@@ -12,7 +12,7 @@ import pytest
 from quorate import AsyncClient, InvalidRequest
 from quorate.errors import TransactionLost, TransactionUndone, Unavailable
 from quorate.transactions import Plan, Retry
-from quorate.transactions.ledger import coordinator
+from quorate.transactions.coordination import coordinator
 from quorate.transactions.steps import caller
 
 DONE: list[object] = []

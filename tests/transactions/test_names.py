@@ -14,10 +14,11 @@ from tests.transactions.working import eventually, left_by_the_dead
 
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import LimitExceeded, TransactionExists, TransactionMissing
+from quorate.ledger import records
+from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
+from quorate.store import transaction_keys
 from quorate.transactions import Plan
-from quorate.transactions.ledger import records
-from quorate.transactions.ledger.records import Part, PartKind
 
 KIM = Trip("Kim", 2)
 
@@ -48,7 +49,7 @@ async def never_arrives() -> None:
 def test_a_name_counts_as_committed_while_its_messages_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.ledger.coordinator.CLOSE_SECONDS", 0)
+    monkeypatch.setattr("quorate.transactions.coordination.coordinator.CLOSE_SECONDS", 0)
     with Client("memory:") as client:
         with client.transaction("order") as tx:
             tx.send(never_arrives)
@@ -135,7 +136,7 @@ def test_finished_transactions_are_listed_with_their_causes() -> None:
 def test_without_a_worker_nothing_outlasts_its_time(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.transactions.ledger.coordinator.CLEANING_MS", 0)
+    monkeypatch.setattr("quorate.transactions.coordination.coordinator.CLEANING_MS", 0)
     short, long = f"short {url}", f"long {url}"
 
     async def main() -> None:
@@ -158,7 +159,7 @@ def test_without_a_worker_nothing_outlasts_its_time(
                     gone.append(later.id)
                 items = [
                     each.key + each.value
-                    for prefix in (records.NAMES, records.ENDED)
+                    for prefix in (transaction_keys.NAMES, transaction_keys.ENDED)
                     async for each in client.kv.items(prefix=prefix)
                 ]
                 return not any(each.encode() in item for each in gone[:4] for item in items)

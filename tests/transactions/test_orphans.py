@@ -16,7 +16,7 @@ import quorate
 from quorate import AsyncClient, Client, Credentials
 from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import TransactionExists
-from quorate.transactions.ledger.records import OWNERS, STORE
+from quorate.store.transaction_keys import OWNERS, STORE
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 ROOT = Credentials(user="root", password="a password")

@@ -19,8 +19,8 @@ from quorate.errors import (
     TransactionConflict,
     Unavailable,
 )
+from quorate.ledger.records import KAFKA_TOPIC, TOPIC
 from quorate.streams.commands import ClientCommand, Written
-from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC
 from quorate.transactions.steps.functions import function_at
 
 

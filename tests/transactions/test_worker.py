@@ -13,11 +13,12 @@ from sqlalchemy import create_engine
 from tests.transactions.working import all_ended, eventually, left_by_the_dead, parked, worker
 
 from quorate import AsyncClient, InvalidRequest
+from quorate.ledger import records
+from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
+from quorate.store import transaction_keys
 from quorate.transactions import Plan, Retry, step
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger import records
-from quorate.transactions.ledger.records import Part, PartKind
 from quorate.transactions.steps import functions
 
 sent: list[object] = []
@@ -43,7 +44,7 @@ def message(target: str, what: object) -> Part:
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.takeover.recovery.POLL_SECONDS", 0.02)
     monkeypatch.setattr(
-        "quorate.transactions.ledger.coordinator.COMPLETION_RETRY", Retry(tries=2, pause=0)
+        "quorate.transactions.coordination.coordinator.COMPLETION_RETRY", Retry(tries=2, pause=0)
     )
     monkeypatch.setattr(functions, "_by_name", {})
     monkeypatch.setattr(functions, "_paths", {})
@@ -97,7 +98,7 @@ def test_what_it_cannot_end_is_parked_with_reason_and_remedy(
                 await client.transactions.forget("trip")
             await all_ended(client)
             assert (await client.transactions.info("trip")).phase == "undone"
-            assert not (await client.kv.range(prefix=records.PARKED)).items
+            assert not (await client.kv.range(prefix=transaction_keys.PARKED)).items
 
     asyncio.run(main())
     assert sent == ["noted"] * (way == "skip")

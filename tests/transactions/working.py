@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from quorate import AsyncClient
+from quorate.ledger import records
 from quorate.protocol.commit import Phase
 from quorate.transactions import TransactionInfo
-from quorate.transactions.ledger import records
 
 
 async def eventually(condition: Callable[[], Any]) -> Any:

@@ -22,7 +22,7 @@ from quorate.sql.client.listing import DatabaseInfo
 from quorate.store.port import Store
 from quorate.streams.client.backup_part import Topics
 from quorate.streams.client.broker import Broker
-from quorate.transactions.ledger.backup_part import Transactions
+from quorate.transactions.coordination.backup_part import Transactions
 from quorate.tree.client.backup_part import Tree
 from quorate.tree.client.znodes import Znodes
 

@@ -23,6 +23,7 @@ from quorate.runtime.host import Journal, ProposalFailed, RaftGroup
 from quorate.runtime.ports import Background, Ports, Table
 from quorate.runtime.tasks import TaskScope, result_of
 from quorate.runtime.wal import RecoveredGroup
+from quorate.store.credentials import Credentials
 from quorate.store.types import Commit, Compare, Operation
 
 STORE_GROUP: Final = 1
@@ -69,6 +70,8 @@ class Host:
     placement: PlacementDriver
     replication: Replication
     damage: DamageLog
+    root_login: Callable[[], Credentials | None]
+    """Returns how the node logs in to its own cluster; None while accounts are off."""
     fail: Callable[[BaseException], None]
     """Stops the node."""
     hanging_logs: dict[str, float]

@@ -34,7 +34,7 @@ from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import AskHealth, AskRing, ChangeMembers, PlaceNode, SetCopies, Status
 from quorate.kv.versions import HOSTING, MANAGED_VERSION
 from quorate.kv.watch_hub import WatchHub
-from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Tokens
+from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Tokens, root_login
 from quorate.node.clients.client_requests import ClientRequests
 from quorate.node.clients.cluster_requests import ClusterRequests
 from quorate.node.clients.request_metrics import RequestMetrics
@@ -70,8 +70,7 @@ from quorate.node.monitoring.http import HttpServer
 from quorate.node.monitoring.link_check import LinkProbe
 from quorate.node.monitoring.survey import AskReport, Reported
 from quorate.node.monitoring.timeline import Timeline
-from quorate.node.prepared import PreparedTransactions
-from quorate.node.services import SERVICES, Databases
+from quorate.node.services import SERVICES
 from quorate.node.start_errors import address_error, directory_error
 from quorate.node.store_machine import HostedMachine
 from quorate.node.wire import VERSIONS
@@ -455,7 +454,6 @@ class Node:
         self._reserve.open()
         self._spill.is_short = lambda: self._journal.is_short
         self._scope.spawn(self._reserve.run(), "reserve")
-        self._scope.spawn(self._prepared.run(), "prepared")
         self._scope.spawn(self._newer_accounts.run(), "accounts")
         self._care.start(log_damage)
         self._scope.spawn(stop_if_disk_hangs(self._host, self.health.survey), "disk-watch")
@@ -580,6 +578,7 @@ class Node:
             placement=self.ring,
             replication=replication,
             damage=self.damage,
+            root_login=partial(root_login, self._machine, self._clock),
             fail=self._fail,
             hanging_logs=self._hanging_logs,
         )
@@ -596,7 +595,6 @@ class Node:
         }
         self.health = Health(host, self._services)
         self.health.survey.last_scrub_ms = lambda: min(e.finished_ms for e in self._scrubs.values())
-        self._prepared = PreparedTransactions(host, self.service(Databases))
         cluster = ClusterRequests(host, self._services, self.health)
         self._requests.add(AskRing, cluster.show_ring)
         self._requests.add(PlaceNode, cluster.place_node)

@@ -14,4 +14,4 @@ from quorate.tree.server.hosted import Znodes
 
 SERVICES: Final[tuple[type[Service], ...]] = (Maps, Databases, Files, Streams, Znodes)
 
-__all__ = ["SERVICES", "Databases", "MapTuning"]
+__all__ = ["SERVICES", "MapTuning"]

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import Finished, PartKind, Transaction
-from quorate.transactions.ledger.redaction import redacted
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Finished, PartKind, Transaction
+from quorate.ledger.redaction import redacted
 
 
 class TransactionInfo(msgspec.Struct, frozen=True):

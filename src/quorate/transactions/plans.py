@@ -22,20 +22,22 @@ from quorate.errors import (
     TransactionUndone,
     Unavailable,
 )
+from quorate.ledger import history
+from quorate.ledger.action import Action
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind, PlannedCall
+from quorate.ledger.redaction import described, is_url
 from quorate.protocol.commit import PartState, to_begin
 from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.port import Store
+from quorate.store.transaction_keys import WAKE
 from quorate.store.types import Put
 from quorate.transactions.call import Call, Operation
+from quorate.transactions.coordination import results
+from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, Coordinator
+from quorate.transactions.coordination.results import Step
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger import history, results
-from quorate.transactions.ledger.coordinator import STORE_PAUSE_SECONDS, Coordinator
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import WAKE, Part, PartKind, PlannedCall
-from quorate.transactions.ledger.redaction import described
-from quorate.transactions.ledger.results import Step
-from quorate.transactions.steps.action import Action
 from quorate.transactions.steps.caller import FIVE_TIMES, Caller, Retry, check_timeout, target_of
 from quorate.transactions.steps.functions import (
     Function,
@@ -44,7 +46,7 @@ from quorate.transactions.steps.functions import (
     function_at,
     path_of,
 )
-from quorate.transactions.steps.services import as_sent, is_url
+from quorate.transactions.steps.services import as_sent
 
 STEPS_MAX: Final = 1_000
 NESTING_MAX: Final = 8

@@ -25,6 +25,9 @@ from quorate.errors import (
     TransactionConflict,
     TransactionLost,
 )
+from quorate.ledger.action import Action
+from quorate.ledger.records import Part, PartKind, lane_key
+from quorate.ledger.redaction import described
 from quorate.protocol.commit import PartState, latest
 from quorate.recipes.counters import Counter
 from quorate.recipes.queues import Queue
@@ -39,20 +42,17 @@ from quorate.streams.client.topic import Topic
 from quorate.transactions import lazy
 from quorate.transactions.call import Call
 from quorate.transactions.call import Operation as Purpose
+from quorate.transactions.coordination import results
+from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.current import enter, open_transaction
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.enlisting.enlistments import Enlistments
 from quorate.transactions.enlisting.undoable import UndoableBranches
-from quorate.transactions.ledger import results
-from quorate.transactions.ledger.coordinator import Coordinator
-from quorate.transactions.ledger.records import Part, PartKind, lane_key
-from quorate.transactions.ledger.redaction import described
 from quorate.transactions.messages.consumed import Consumed
 from quorate.transactions.messages.messages import Messages, message_to
 from quorate.transactions.messages.outbox import Outbox
-from quorate.transactions.steps.action import Action
 from quorate.transactions.steps.caller import (
     FIVE_TIMES,
     ONCE,

@@ -7,6 +7,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from quorate.errors import InvalidRequest, QuorateError, Unavailable, UnsupportedByEngine
+from quorate.ledger import history
+from quorate.ledger.owner import Owner
+from quorate.ledger.records import PartKind
 from quorate.recipes.claim import ClaimContext
 from quorate.runtime.ports import Randomness
 from quorate.runtime.renamed import renamed
@@ -15,15 +18,12 @@ from quorate.sql.client.listing import DatabaseInfo
 from quorate.store.arguments import checked
 from quorate.streams.client.streams import Streams
 from quorate.transactions import lazy
+from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, Coordinator, EndPart
+from quorate.transactions.coordination.inspection import Inspection
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.enlisting.undoable import UndoableBranches
 from quorate.transactions.info import PartInfo, TransactionInfo
-from quorate.transactions.ledger import history
-from quorate.transactions.ledger.coordinator import STORE_PAUSE_SECONDS, Coordinator, EndPart
-from quorate.transactions.ledger.inspection import Inspection
-from quorate.transactions.ledger.owner import Owner
-from quorate.transactions.ledger.records import PartKind
 from quorate.transactions.messages.messages import Messages
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.plans import Plan, PlannedTransactions, Step

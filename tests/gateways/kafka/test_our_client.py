@@ -24,9 +24,9 @@ from quorate.errors import (
     Unavailable,
     UnsupportedByEngine,
 )
+from quorate.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.streams.kafka.broker import without_aborted
-from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 
 pytestmark = pytest.mark.system
 

@@ -16,13 +16,14 @@ from random import Random
 
 from quorate.client.async_client import AsyncClient
 from quorate.errors import OutcomeUnknown, QuorateError, ServiceFailed, TransactionLost
+from quorate.ledger.records import decode_transaction
 from quorate.simulation.history import RunHistory
 from quorate.simulation.loop import ProcessLoop
 from quorate.simulation.scheduler import MILLISECOND, Scheduler
 from quorate.simulation.workloads import WorkloadContext
 from quorate.store.compare import mod_revision, version
+from quorate.store.transaction_keys import OPEN, OWNERS
 from quorate.transactions import Plan, Step, current_call
-from quorate.transactions.ledger.records import OPEN, OWNERS, decode_transaction
 
 TOTAL = "transactions/total"
 STEP_SECONDS = 1.0

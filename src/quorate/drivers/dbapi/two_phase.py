@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.drivers.dbapi.links import Link
-from quorate.transactions.enlisting.own_databases import commit_branch
-from quorate.transactions.ledger.records import STORE
+from quorate.sql.client.branches import commit_branch
+from quorate.store.transaction_keys import STORE
 
 
 class TwoPhase:

@@ -10,13 +10,14 @@ from quorate.kv.scopes.directory_rules import DirectoryRules
 from quorate.kv.scopes.file_index import ENTRIES, OPEN, WRITERS, read_entry, removed_from
 from quorate.kv.scopes.rules import ScopeRules, Visible, is_within, nothing
 from quorate.kv.state import State
+from quorate.store import transaction_keys
 
 
 def rules_for(key: bytes, rights: Rights, state: State) -> ScopeRules | None:
     """Return the rules by which the user's scoped rights apply to a key, if any do."""
     if rights.directories and key.startswith((ENTRIES, WRITERS)):
         return DirectoryRules(state.history, state.current_file_index(), rights)
-    if rights.transactions and key.startswith(transaction_rules.ROOT):
+    if rights.transactions and key.startswith(transaction_keys.ROOT):
         return transaction_rules.TransactionRules(state.history, rights)
     return None
 

@@ -19,20 +19,22 @@ from quorate.kv.accounts import Rights
 from quorate.kv.history import History
 from quorate.kv.refusals import CommandRefusedError, permission_denied
 from quorate.kv.scopes.rules import Visible, Writes, is_within
+from quorate.store.transaction_keys import (
+    ENDED,
+    LANES,
+    NAME_BYTES_MAX,
+    NAMES,
+    OPEN,
+    OWNERS,
+    PARKED,
+    PARTS,
+    ROOT,
+    ROWS,
+    STORE,
+    WAKE,
+)
 from quorate.store.types import Put, prefix_end
 
-ROOT: Final = b"quorate.transactions/"
-OPEN: Final = ROOT + b"open/"
-PARTS: Final = ROOT + b"parts/"
-OWNERS: Final = ROOT + b"owners/"
-NAMES: Final = ROOT + b"names/"
-ENDED: Final = ROOT + b"ended/"
-STORE: Final = ROOT + b"store"
-PARKED: Final = ROOT + b"parked/"
-LANES: Final = ROOT + b"lanes/"
-ROWS: Final = ROOT + b"rows/"
-WAKE: Final = OWNERS + b"!"
-NAME_BYTES_MAX: Final = 1024
 _ID: Final = rb"([0-9a-f]{26})"
 _OPEN: Final = re.compile(re.escape(OPEN) + _ID)
 _PARTS: Final = re.compile(re.escape(PARTS) + _ID + rb"/")

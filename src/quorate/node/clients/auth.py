@@ -50,6 +50,8 @@ from quorate.protocol.raft.membership import Member
 from quorate.runtime.ports import Clock, Randomness
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.handshake import ANY_NODE_LOGIN, FOR_OTHERS, Hello
+from quorate.store.accounts import ROOT
+from quorate.store.credentials import Credentials
 
 logger = logging.getLogger("quorate.node")
 
@@ -136,6 +138,14 @@ class Tokens:
             self._key, self._algorithms = _load(self._trusted)
         except ConfigurationError as error:
             logger.warning("the changed jwt_key can't be used, the old one stays: %s", error)
+
+
+def root_login(machine: KeyValueMachine, clock: Clock) -> Credentials | None:
+    """Return the credentials with which a node is root in its cluster; None without accounts."""
+    accounts = machine.accounts
+    if not accounts.enabled or (root := accounts.user(ROOT)) is None:
+        return None
+    return Credentials(token=Tokens(clock).issue(accounts.secret, ROOT, root.since))
 
 
 def _changed_at(path: str) -> int:

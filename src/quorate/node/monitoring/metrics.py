@@ -30,9 +30,9 @@ from quorate.runtime.transport.tls import FileState, TlsConfig
 from quorate.runtime.wal import Wal
 from quorate.runtime.watchdog import Watchdog
 from quorate.store.health import ClusterHealth, DiskHealth
+from quorate.store.transaction_keys import OPEN as OPEN_TRANSACTIONS
+from quorate.store.transaction_keys import PARKED as PARKED_TRANSACTIONS
 from quorate.store.types import prefix_end
-from quorate.transactions.ledger.records import OPEN as OPEN_TRANSACTIONS
-from quorate.transactions.ledger.records import PARKED as PARKED_TRANSACTIONS
 
 PEERS_MAX: Final = 50
 """So many other nodes have metrics of their own."""

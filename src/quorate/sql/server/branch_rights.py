@@ -13,8 +13,9 @@ from typing import Final
 from quorate.kv.accounts import Rights
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import permission_denied
-from quorate.kv.scopes.transaction_rules import OPEN, STORE, may_use, name_in
+from quorate.kv.scopes.transaction_rules import may_use, name_in
 from quorate.sql.requests import End, RunInTransaction, SqlRequest
+from quorate.store.transaction_keys import OPEN, STORE
 
 PREPARERS_KEPT: Final = 10_000
 _BRANCH: Final = re.compile(rb"q-([0-9a-f]{12})-([0-9a-f]+)-[0-9a-f]+")

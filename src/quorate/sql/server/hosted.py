@@ -66,6 +66,7 @@ from quorate.sql.server.copies.uploads import SEED
 from quorate.sql.server.legacy.recovery import export_copy, inspect_copy, revive_abandoned
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.missing import MissingDatabases
+from quorate.sql.server.prepared.watch import PreparedTransactions
 from quorate.sql.server.reading.pins import Pins
 from quorate.sql.server.rights import check_request, may_read, may_write
 from quorate.sql.server.service import refuse_write
@@ -134,8 +135,7 @@ class Databases(GroupService[DatabaseReplica]):
         sending = partial(host.ports.local.directory, f"{host.directory}/{SERVICE}/sending")
         rmtree(sending(), ignore_errors=True)  # copies that the last process was sending
         self._pins = Pins(sending, new_thread)
-        self.blocked: dict[str, str] = {}
-        """Why the writes to a database wait for long, by its name. The node fills it."""
+        self._prepared = PreparedTransactions(host, self.all)
 
     def new_replica(self, host: Host, directory: str) -> DatabaseReplica:
         """Return a copy that reports its faults here."""
@@ -144,6 +144,7 @@ class Databases(GroupService[DatabaseReplica]):
     def start(self) -> None:
         """Begin the background work."""
         super().start()
+        self.host.scope.spawn(self._prepared.run(), "prepared")
         self.host.scope.spawn(revive_abandoned(self.all, self.recovery), "revival")
 
     async def seed(self, replica: DatabaseReplica, directory: str, base: Base) -> Seeded:
@@ -217,7 +218,9 @@ class Databases(GroupService[DatabaseReplica]):
         names = {place.group: name for name, place in self.all.places.items()}
         directory = self.host.ports.local.directory(f"{self.host.directory}/{SERVICE}")
         kept = {path: names.get(group, "") for group, path in kept_files(directory)[:SHOWN_MAX]}
-        return msgspec.structs.replace(self.all.status(), kept=kept, blocked=dict(self.blocked))
+        return msgspec.structs.replace(
+            self.all.status(), kept=kept, blocked=dict(self._prepared.blocked)
+        )
 
     async def scrub(self) -> None:
         """Verify all pages of all copies."""
@@ -236,17 +239,6 @@ class Databases(GroupService[DatabaseReplica]):
         self._missing.close()
         self._loads.close()
         self._pins.close()
-
-    def prepared(self) -> dict[str, str]:
-        """Return the name of the prepared transaction of each database that this node leads."""
-        found = {}
-        for name, place in self.all.places.items():
-            copy = self.all.hosted.get(place.group)
-            if copy is not None and not copy.trouble and copy.leader == self.host.node_id:
-                waiting = copy.replica.prepared  # a request would wake the group
-                if waiting is not None:
-                    found[name] = waiting
-        return found
 
     def title(self, name: str, count: int) -> str:
         """Return what messages call a database."""

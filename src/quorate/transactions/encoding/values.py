@@ -25,10 +25,9 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.ledger.records import TYPED
 from quorate.transactions.encoding.imports import find, import_path
 
-TYPED: Final = b"\xc1"
-"""Precedes an encoding with extensions. No MessagePack begins with it."""
 _SCALARS: Final = frozenset({type(None), bool, float, str, bytes})
 _INT_RANGE: Final = range(-(1 << 63), 1 << 64)
 _AS_TEXT: Final = (
@@ -62,11 +61,6 @@ def encode(value: object, what: str) -> bytes:
 def decode(encoded: bytes) -> Any:
     """Return a value. Raises InvalidRequest if this process lacks its class, or has another."""
     return _unpack(encoded.removeprefix(TYPED))
-
-
-def is_typed(encoded: bytes) -> bool:
-    """Return whether an encoding has more than plain data."""
-    return encoded.startswith(TYPED)
 
 
 def is_never_stored(annotation: object) -> bool:

@@ -6,11 +6,12 @@ import logging
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
+from quorate.ledger.records import Part
+from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.enlisting.engines import Engines
-from quorate.transactions.enlisting.own_databases import DatabaseBranch, commit_branch
-from quorate.transactions.ledger.records import Part
+from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
     from quorate.transactions.databases.two_phase import Branch

@@ -20,15 +20,16 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorate.errors import InvalidRequest, PermissionDenied
+from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
+from quorate.ledger.records import transaction_key
 from quorate.runtime.ports import Randomness
 from quorate.runtime.tasks import TaskScope, ended
 from quorate.sql.client.database import Database
 from quorate.store.compare import version
 from quorate.store.port import Store
+from quorate.store.transaction_keys import STORE
 from quorate.store.types import Put
 from quorate.transactions.enlisting import NAME_OPTION
-from quorate.transactions.enlisting.own_databases import PREFIX, is_own
-from quorate.transactions.ledger.records import STORE, transaction_key
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
     from sqlalchemy import Engine
@@ -229,16 +230,6 @@ class Engines:
             return await self._store.get(transaction_key(transaction_in(part_name))) is None
         except PermissionDenied:
             return False  # it is another team's
-
-
-def part_name_in(store_id: str, transaction: str, part: int) -> str:
-    """Return the name in its database of a part whose record is in the store with this id."""
-    return f"q-{store_id}-{transaction}-{part:x}"
-
-
-def transaction_in(part_name: str) -> str:
-    """Return the id of the transaction that a part's name contains."""
-    return part_name.split("-")[2]
 
 
 def is_django_configured() -> bool:

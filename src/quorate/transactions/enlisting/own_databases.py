@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from quorate.errors import BranchLost, PermissionDenied, QuorateError, StatementFailed
-from quorate.protocol.commit import PartState
+from quorate.errors import PermissionDenied, QuorateError
+from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database, Transaction
-from quorate.transactions.ledger.records import TOPIC, Part, PartKind
-
-PREFIX: Final = "quorate:"
-"""How the names of these databases begin among all that take part in transactions."""
 
 
 class Vote(NamedTuple):
@@ -59,32 +55,3 @@ class DatabaseBranch:
         """Roll it back: another process has undone the transaction, and may have come too early."""
         with suppress(QuorateError):
             await self.rollback()
-
-
-def is_own(database: str) -> bool:
-    """Return whether a name stands for a `Database`. Those of engines may be URLs of a cluster."""
-    return database.startswith(PREFIX) and not database.startswith(f"{PREFIX}//")
-
-
-def is_own_branch(part: Part) -> bool:
-    """Return whether a part is a branch in the cluster's databases that a commit has to end."""
-    is_open = part.state not in (PartState.ENDED, PartState.FAILED)
-    return is_open and part.kind is PartKind.TWO_PHASE and is_own(part.action)
-
-
-def is_held(part: Part) -> bool:
-    """Return whether a part may be in the cluster's databases or topics: backups hold it back."""
-    if part.kind is PartKind.MESSAGE:
-        return part.confirm.startswith(TOPIC)
-    # An engine with undo may reach one under any name.
-    return part.kind is PartKind.UNDOABLE or (
-        part.kind is PartKind.TWO_PHASE and is_own(part.action)
-    )
-
-
-async def commit_branch(database: Database, name: str) -> None:
-    """Commit a prepared branch of any process. Raises BranchLost if it is gone."""
-    try:
-        await database.commit_prepared(name)
-    except StatementFailed as error:
-        raise BranchLost(f"the branch {name} in {database.name!r} is lost: {error}") from error

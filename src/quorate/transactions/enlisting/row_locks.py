@@ -9,11 +9,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.errors import TransactionConflict
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind, row_keys
 from quorate.store.compare import version
 from quorate.store.types import Put
-from quorate.transactions.ledger.coordinator import Coordinator
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import Part, PartKind, row_keys
+from quorate.transactions.coordination.coordinator import Coordinator
 
 AT_ONCE: Final = 60
 """etcd accepts 128 operations in a commit, and as many conditions."""

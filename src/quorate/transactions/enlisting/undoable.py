@@ -13,16 +13,16 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.runtime.ports import Clock
 from quorate.runtime.tasks import TaskScope
 from quorate.sql.client.database import Database
 from quorate.transactions.call import Call
+from quorate.transactions.coordination.coordinator import MILLISECOND, Coordinator
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.enlisting.row_locks import AT_ONCE, lock_rows
-from quorate.transactions.ledger.coordinator import MILLISECOND, Coordinator
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import Part, PartKind
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
     from quorate.transactions.databases.undo.branch import UndoableBranch

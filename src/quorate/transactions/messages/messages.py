@@ -9,12 +9,14 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.errors import InvalidRequest
+from quorate.ledger.records import TOPIC, Part, PartKind, is_batch, lane_key, part_key, partition_in
 from quorate.protocol.commit import PartState
 from quorate.recipes.claim import LocalTurns
 from quorate.recipes.queues import Queue
 from quorate.runtime.tasks import TaskScope
 from quorate.store.compare import version
 from quorate.store.port import Store
+from quorate.store.transaction_keys import HOLD
 from quorate.store.types import (
     Commit,
     Compare,
@@ -29,16 +31,6 @@ from quorate.store.types import (
 )
 from quorate.transactions.call import Call, DetailedCall
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger.records import (
-    HOLD,
-    TOPIC,
-    Part,
-    PartKind,
-    is_batch,
-    lane_key,
-    part_key,
-    partition_in,
-)
 from quorate.transactions.messages.lanes import Lanes
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.steps.caller import Caller, check_timeout, target_of

@@ -10,14 +10,14 @@ from typing import Final, NamedTuple
 
 from quorate.codecs.kafka.batches import BatchBuilder
 from quorate.errors import InvalidRequest, LimitExceeded
+from quorate.ledger.ledger import PART_RESERVE_BYTES
+from quorate.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.store.port import Store
 from quorate.streams.client.destination import Destination, GivenHeaders, misfit
 from quorate.streams.client.partitioner import partition_of
 from quorate.streams.client.sender import BATCH_BYTES, Outgoing
 from quorate.streams.topics import TopicRecord
-from quorate.transactions.ledger.ledger import PART_RESERVE_BYTES
-from quorate.transactions.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 
 ID_HEADER: Final = "quorate-id"
 """Kafka may get a message twice. Both times this header has the same value."""

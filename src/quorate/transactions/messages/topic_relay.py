@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, UnsupportedByEngine
+from quorate.ledger.records import KAFKA_TOPIC, Part, part_key, partition_in
 from quorate.runtime.tasks import TaskScope
 from quorate.streams.client.destination import Destination
 from quorate.streams.client.outcomes import error_of
@@ -20,7 +21,6 @@ from quorate.streams.client.streams import Streams
 from quorate.streams.client.values import codec_for
 from quorate.streams.commands import Append, Code, Written
 from quorate.transactions.call import Call
-from quorate.transactions.ledger.records import KAFKA_TOPIC, Part, part_key, partition_in
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 

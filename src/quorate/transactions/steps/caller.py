@@ -13,15 +13,15 @@ from typing import Any, Final
 import msgspec
 
 from quorate.errors import InvalidRequest, ServiceRefused, Unavailable
+from quorate.ledger.action import Action
+from quorate.ledger.records import Part, PartKind
+from quorate.ledger.redaction import is_url, redacted
 from quorate.runtime.ports import Randomness
 from quorate.runtime.renamed import renamed
 from quorate.runtime.user_code import exits_as_errors
 from quorate.store.credentials import without_password
 from quorate.transactions.call import Call, Operation
-from quorate.transactions.ledger.records import Part, PartKind
-from quorate.transactions.ledger.redaction import redacted
 from quorate.transactions.steps import threads
-from quorate.transactions.steps.action import Action
 from quorate.transactions.steps.attempt import attempting, find_attempt
 from quorate.transactions.steps.functions import (
     Function,
@@ -33,7 +33,7 @@ from quorate.transactions.steps.functions import (
     shown,
     wants_result,
 )
-from quorate.transactions.steps.services import Services, is_url
+from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
 

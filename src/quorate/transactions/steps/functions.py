@@ -16,10 +16,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.ledger.records import Part, is_typed
+from quorate.ledger.redaction import is_url
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.imports import find, import_path, module_name
-from quorate.transactions.ledger.records import Part
-from quorate.transactions.steps.services import is_url
 
 Function: TypeAlias = Callable[..., Any]
 AnyFunction = TypeVar("AnyFunction", bound=Function)
@@ -121,7 +121,7 @@ def arguments_for(function: Function | str, part: Part) -> list[Any]:
         # What another step has returned may be the JSON of a service.
         places = [place for place, _ in part.planned.results] if part.planned else ()
     for place in places:
-        if not part.exact or not values.is_typed(values.encode(found[place], "an argument")):
+        if not part.exact or not is_typed(values.encode(found[place], "an argument")):
             found[place] = _converted(found[place], _parameter_type(function, place), function)
     return found
 
@@ -134,7 +134,7 @@ def result_of(part: Part, taker: Function | None = None) -> object:
     if not part.result:
         return None
     value = values.decode(part.result)
-    if values.is_typed(part.result) or (part.exact and not is_url(part.action)):
+    if is_typed(part.result) or (part.exact and not is_url(part.action)):
         return value
     if taker is not None and _hints(taker).get(RESULT, Any) is not Any:
         return None if value is None else _converted(value, _hints(taker)[RESULT], taker)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from urllib.parse import urljoin, urlsplit
 
 from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
-from quorate.store.credentials import without_password
+from quorate.ledger.redaction import is_url, shown_url
 from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call, Operation
 from quorate.transactions.encoding.json_values import to_json
 from quorate.transactions.steps.tracing import span, trace_headers
@@ -149,17 +149,6 @@ def as_sent(targets: Sequence[object], arguments: Sequence[object]) -> Sequence[
         return arguments
     body = body_for(urls[0], arguments)
     return [json.loads(body)] if arguments and len(urls) == len(targets) else arguments
-
-
-def shown_url(url: str) -> str:
-    """Return a URL without its password and its query, which may have a token."""
-    address, mark, _ = without_password(url).partition("?")
-    return f"{address}?..." if mark else address
-
-
-def is_url(target: str) -> bool:
-    """Return whether a target is a service, and not the path of a function."""
-    return target.startswith(("http://", "https://"))
 
 
 async def _result(url: str, response: aiohttp.ClientResponse, call: Call) -> Any:

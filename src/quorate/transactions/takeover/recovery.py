@@ -18,29 +18,29 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest, LockTimeout, QuorateError, TransactionLost
-from quorate.protocol.commit import PartState, Phase
-from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
-from quorate.store.types import Content, Delete, Range, prefix_end, prefix_range
-from quorate.transactions.current import enter
-from quorate.transactions.encoding import values
-from quorate.transactions.ledger.coordinator import PROCESS_ENDED, STORE_PAUSE_SECONDS, left
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.owner import Owner
-from quorate.transactions.ledger.records import (
-    OPEN,
-    OWNERS,
+from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.owner import Owner
+from quorate.ledger.records import (
     Part,
     PartKind,
     Transaction,
     decode_transaction,
     is_batch,
+    is_typed,
     parked_key,
 )
-from quorate.transactions.ledger.redaction import redacted
+from quorate.ledger.redaction import is_url, redacted
+from quorate.protocol.commit import PartState, Phase
+from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
+from quorate.store.transaction_keys import OPEN, OWNERS
+from quorate.store.types import Content, Delete, Range, prefix_end, prefix_range
+from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS
+from quorate.transactions.current import enter
+from quorate.transactions.encoding import values
 from quorate.transactions.messages.messages import QUEUE
 from quorate.transactions.plans import PlannedTransactions
 from quorate.transactions.steps.functions import error_at, function_at
-from quorate.transactions.steps.services import is_url
 from quorate.transactions.transaction import TransactionContext
 
 POLL_SECONDS: Final = 10.0
@@ -226,7 +226,7 @@ class Recovery:
             for target in filter(None, targets):
                 if not is_url(target) and not target.startswith(QUEUE):
                     function_at(target)
-            for encoded in filter(values.is_typed, (part.arguments, part.result)):
+            for encoded in filter(is_typed, (part.arguments, part.result)):
                 values.decode(encoded)
             if part.planned is not None and part.action in targets:
                 for path in part.planned.never_for:

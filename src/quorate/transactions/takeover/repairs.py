@@ -7,15 +7,17 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from quorate.errors import InvalidRequest, TransactionLost, TransactionMissing
+from quorate.ledger.duties import left
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind, lane_key, parked_key
 from quorate.protocol.commit import PartState, Phase
 from quorate.store.port import Store
+from quorate.store.transaction_keys import WAKE
 from quorate.store.types import Delete, Put
+from quorate.transactions.coordination import results
+from quorate.transactions.coordination.coordinator import Coordinator
+from quorate.transactions.coordination.inspection import Inspection, Outcome
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger import results
-from quorate.transactions.ledger.coordinator import Coordinator, left
-from quorate.transactions.ledger.inspection import Inspection, Outcome
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import WAKE, Part, PartKind, lane_key, parked_key
 
 
 class Repairs:

@@ -8,18 +8,19 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing, TransactionUndone
+from quorate.ledger import history, records
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Finished
 from quorate.protocol.commit import Phase
 from quorate.recipes.changes import read_key, read_range, wait_for_change
 from quorate.runtime.ports import Clock
 from quorate.store.port import Store
+from quorate.store.transaction_keys import OPEN
 from quorate.store.types import prefix_range
 from quorate.transactions import info
+from quorate.transactions.coordination.coordinator import MILLISECOND
+from quorate.transactions.coordination.results import decode_outcome
 from quorate.transactions.info import PartInfo, TransactionInfo
-from quorate.transactions.ledger import history, records
-from quorate.transactions.ledger.coordinator import MILLISECOND
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import OPEN, Finished
-from quorate.transactions.ledger.results import decode_outcome
 
 ID: Final = re.compile(r"[0-9a-f]{26}")
 

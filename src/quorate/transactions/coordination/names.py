@@ -5,14 +5,14 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.errors import TransactionExists
+from quorate.ledger.history import has_expired, read_outcome
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import decode_named, name_key
 from quorate.protocol.commit import Phase
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import Delete
-from quorate.transactions.ledger.history import has_expired, read_outcome
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import decode_named, name_key
-from quorate.transactions.ledger.results import decode_outcome
+from quorate.transactions.coordination.results import decode_outcome
 
 
 async def holder_of(store: Store, name: str, now_ms: int) -> TransactionExists | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from quorate.transactions.steps.services import is_url, shown_url
+from quorate.store.credentials import without_password
 
 CHARACTERS_MAX: Final = 1000
 _LOGIN: Final = re.compile(r"(://[^\s:/@]*):\S*@")
@@ -25,3 +25,14 @@ def redacted(text: str, *urls: str) -> str:
 def described(error: BaseException, *urls: str) -> str:
     """Return an error's type and text, redacted."""
     return redacted(f"{type(error).__name__}: {error}".removesuffix(": "), *urls)
+
+
+def shown_url(url: str) -> str:
+    """Return a URL without its password and its query, which may have a token."""
+    address, mark, _ = without_password(url).partition("?")
+    return f"{address}?..." if mark else address
+
+
+def is_url(target: str) -> bool:
+    """Return whether a target is a service, and not the path of a function."""
+    return target.startswith(("http://", "https://"))

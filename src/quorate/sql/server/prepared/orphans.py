@@ -12,15 +12,16 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
+from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.history import final_changes
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import PartKind
 from quorate.protocol.commit import PartState, Phase
+from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database
 from quorate.store.port import Store
-from quorate.transactions.enlisting.engines import part_name_in, transaction_in
-from quorate.transactions.enlisting.own_databases import PREFIX, commit_branch, is_own
-from quorate.transactions.ledger.coordinator import PROCESS_ENDED, left
-from quorate.transactions.ledger.history import final_changes
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import OWNERS, STORE, PartKind
+from quorate.store.transaction_keys import OWNERS, STORE
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 

@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.errors import LimitExceeded
+from quorate.ledger.records import Part, encode
+from quorate.ledger.redaction import is_url
 from quorate.transactions.encoding import values
-from quorate.transactions.ledger.records import Part, encode
 from quorate.transactions.steps.functions import result_of
-from quorate.transactions.steps.services import is_url
 
 BYTES_MAX: Final = 512 * 1024
 """One commit may write it twice, and every engine takes that."""

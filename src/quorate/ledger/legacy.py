@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.transactions.ledger.records import ENDED
+from quorate.store.transaction_keys import ENDED
 
 
 def ended_key(ended_ms: int, identifier: str) -> bytes:

@@ -13,10 +13,33 @@ from typing import Any, Final
 import msgspec
 
 from quorate.errors import LimitExceeded, OutcomeUnknown, TransactionLost, Unavailable
+from quorate.ledger.action import Action
+from quorate.ledger.branches import is_held
+from quorate.ledger.owner import Presence
+from quorate.ledger.records import (
+    NEEDS_VALUES,
+    SUMMARY,
+    Part,
+    PartKind,
+    Transaction,
+    decode_named,
+    decode_part,
+    decode_transaction,
+    encode,
+    is_typed,
+    lane_key,
+    name_key,
+    parked_key,
+    part_key,
+    parts_prefix,
+    row_keys,
+    transaction_key,
+)
 from quorate.protocol.commit import PartProgress, PartState, Phase
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.store.compare import mod_revision, version
 from quorate.store.port import Store
+from quorate.store.transaction_keys import HOLD
 from quorate.store.types import (
     CommitResult,
     Compare,
@@ -28,29 +51,6 @@ from quorate.store.types import (
     Range,
     prefix_end,
 )
-from quorate.transactions.encoding.values import is_typed
-from quorate.transactions.enlisting.own_databases import is_held
-from quorate.transactions.ledger.owner import Presence
-from quorate.transactions.ledger.records import (
-    HOLD,
-    NEEDS_VALUES,
-    SUMMARY,
-    Part,
-    PartKind,
-    Transaction,
-    decode_named,
-    decode_part,
-    decode_transaction,
-    encode,
-    lane_key,
-    name_key,
-    parked_key,
-    part_key,
-    parts_prefix,
-    row_keys,
-    transaction_key,
-)
-from quorate.transactions.steps.action import Action
 
 WITH_BACKUPS: Final = ("quorate", "file")
 """The engines whose backups hold transactions back."""

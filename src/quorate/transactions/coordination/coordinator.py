@@ -26,21 +26,12 @@ from quorate.errors import (
     TransactionConflict,
     TransactionLost,
 )
-from quorate.protocol.commit import Duty, PartProgress, PartState, Phase, duties
-from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.tasks import TaskScope, ended
-from quorate.store.compare import version
-from quorate.store.port import Store
-from quorate.store.types import Compare, Delete, Put
-from quorate.store.types import Operation as Change
-from quorate.transactions.call import Call, Operation
-from quorate.transactions.encoding import values
-from quorate.transactions.ledger import history
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.names import holder_of
-from quorate.transactions.ledger.owner import Owner
-from quorate.transactions.ledger.records import (
-    OWNERS,
+from quorate.ledger import history
+from quorate.ledger.action import Action
+from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.owner import Owner
+from quorate.ledger.records import (
     Named,
     Part,
     PartKind,
@@ -50,8 +41,18 @@ from quorate.transactions.ledger.records import (
     name_key,
     parked_key,
 )
-from quorate.transactions.ledger.redaction import described, redacted
-from quorate.transactions.steps.action import Action
+from quorate.ledger.redaction import described, redacted
+from quorate.protocol.commit import Duty, PartState, Phase
+from quorate.runtime.ports import Clock, Randomness
+from quorate.runtime.tasks import TaskScope, ended
+from quorate.store.compare import version
+from quorate.store.port import Store
+from quorate.store.transaction_keys import OWNERS
+from quorate.store.types import Compare, Delete, Put
+from quorate.store.types import Operation as Change
+from quorate.transactions.call import Call, Operation
+from quorate.transactions.coordination.names import holder_of
+from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import COMPLETION_RETRY
 
 MILLISECOND: Final = 1_000_000
@@ -63,8 +64,6 @@ CLEANING_MS: Final = 5_000
 """How often a client that ends transactions deletes the expired ones."""
 CLOSE_SECONDS: Final = 5.0
 """How long `close` waits for the next transaction to end. Then the rest is left to a worker."""
-PROCESS_ENDED: Final = "its process has ended"
-
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 EndPart = Callable[..., Awaitable[None]]
@@ -555,23 +554,6 @@ class Coordinator:
                 return
 
 
-def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
-    """Return what is left to do in a phase. Many parts need nothing at the end."""
-    progress = {
-        number: part.progress
-        if _acts(part, undo=phase is Phase.UNDOING or part.state is PartState.FAILED)
-        else PartProgress(PartState.ENDED, part.after)
-        for number, part in ledger.parts.items()
-    }
-    groups = duties(phase, progress)
-    if phase is Phase.COMMITTING and groups:
-        # Nobody waits for messages, which may take long.
-        sent = [duty for duty in groups[0] if ledger.parts[duty.part].kind is PartKind.MESSAGE]
-        acted = [duty for duty in groups[0] if ledger.parts[duty.part].kind is not PartKind.MESSAGE]
-        return [group for group in (acted, sent) if group]
-    return groups
-
-
 def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
     """Split duties into sequences. Messages with the same order or partition share one."""
     joined: dict[object, object] = {}
@@ -589,11 +571,3 @@ def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
     for duty in sorted(group) if joined else group:
         sequences.setdefault(root(duty.part), []).append(duty)
     return list(sequences.values())
-
-
-def _acts(part: Part, *, undo: bool) -> bool:
-    if part.kind is PartKind.MESSAGE:
-        return not undo
-    if part.kind in {PartKind.UNDOABLE, PartKind.ROWS}:
-        return undo and part.kind is PartKind.UNDOABLE
-    return part.kind is not PartKind.CALL or bool(part.undo if undo else part.confirm)

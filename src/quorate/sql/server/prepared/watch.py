@@ -10,15 +10,14 @@ import asyncio
 import logging
 import re
 from dataclasses import dataclass
-from importlib import import_module
 from typing import Final
 
 import msgspec
 
 from quorate.errors import QuorateError
+from quorate.hosting.groups.group_set import GroupSet
 from quorate.hosting.host import Host
-from quorate.node.own_client import as_root
-from quorate.node.services import Databases
+from quorate.sql.server.copies.group_replica import DatabaseReplica
 
 POLL_SECONDS: Final = 1.0
 REPORT_POLLS: Final = 5
@@ -41,9 +40,11 @@ class _Waiting:
 class PreparedTransactions:
     """The watch of one node."""
 
-    def __init__(self, host: Host, databases: Databases) -> None:
+    def __init__(self, host: Host, groups: GroupSet[DatabaseReplica]) -> None:
+        self.blocked: dict[str, str] = {}
+        """Why the writes to a database wait for long, by its name."""
         self._host = host
-        self._databases = databases
+        self._groups = groups
         self._waiting: dict[tuple[str, str], _Waiting] = {}
         self._turns = asyncio.Semaphore(AT_ONCE)
 
@@ -51,9 +52,9 @@ class PreparedTransactions:
         """Poll until this is cancelled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            found = self._databases.prepared().items()
+            found = self._prepared().items()
             for database, _ in self._waiting.keys() - found:
-                self._databases.blocked.pop(database, None)
+                self.blocked.pop(database, None)
             self._waiting = {each: self._waiting.get(each) or _Waiting() for each in found}
             for (database, name), waiting in self._waiting.items():
                 waiting.polls += 1
@@ -61,6 +62,17 @@ class PreparedTransactions:
                 if waiting.polls > 1 and not waiting.is_busy:
                     waiting.is_busy = True
                     self._host.scope.spawn(self._resolve(database, name, waiting), "prepared")
+
+    def _prepared(self) -> dict[str, str]:
+        """Return the name of the prepared transaction of each database that this node leads."""
+        found = {}
+        for name in self._groups.places:
+            copy = self._groups.copy_of(name)
+            if copy is not None and copy.leader == self._host.node_id:
+                waiting = copy.replica.prepared  # a request would wake the group
+                if waiting is not None:
+                    found[name] = waiting
+        return found
 
     async def _resolve(self, database: str, name: str, waiting: _Waiting) -> None:
         try:
@@ -79,14 +91,17 @@ class PreparedTransactions:
         is_current = self._waiting.get((database, name)) is waiting
         if reason and is_current and waiting.polls >= REPORT_POLLS:
             text = f"writes wait for the prepared transaction {name!r:.200}; {reason}"
-            if database not in self._databases.blocked:
+            if database not in self.blocked:
                 logger.warning("the database %r: %s", database, text)
-            self._databases.blocked[database] = text
+            self.blocked[database] = text
 
     async def _end(self, database: str, name: str) -> str | None:
         """Call `Orphans.end` as root. Few nodes ever need that code."""
-        now_ms = self._host.ports.clock.wall() // MILLISECOND
-        async with as_root(self._host) as client:
-            orphans = import_module("quorate.transactions.takeover.orphans").Orphans(*client)
-            reason: str | None = await orphans.end(database, name, now_ms)
-        return reason
+        from quorate.sql.client.standalone import connected
+        from quorate.sql.server.prepared.orphans import Orphans
+
+        host = self._host
+        now_ms = host.ports.clock.wall() // MILLISECOND
+        members = [each.address for each in host.store.raft.configuration.members]
+        async with connected(members, host.settings.tls, host.root_login(), host.ports) as client:
+            return await Orphans(*client).end(database, name, now_ms)

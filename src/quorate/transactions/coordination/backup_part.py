@@ -21,12 +21,16 @@ from quorate.backup.manifest import Item
 from quorate.backup.part import FULL, MomentLostError, Part, Restoring, Saving, run_all
 from quorate.backup.records import RecordWriter
 from quorate.errors import Compacted, QuorateError
+from quorate.ledger import records
+from quorate.ledger.branches import PREFIX, is_held, is_own_branch, part_name_in
+from quorate.ledger.records import PartKind
 from quorate.protocol.commit import PartState, Phase
 from quorate.recipes.changes import read_key, read_range, wait_for_change
 from quorate.recipes.leases import LeaseKeeper
 from quorate.sql.client.backup_part import Databases
 from quorate.store.compare import create_revision, version
 from quorate.store.port import Store
+from quorate.store.transaction_keys import HOLD, OPEN, OWNERS, PARTS, ROOT, STORE
 from quorate.store.types import (
     Content,
     Delete,
@@ -37,10 +41,6 @@ from quorate.store.types import (
     WatchRequest,
     prefix_end,
 )
-from quorate.transactions.enlisting.engines import part_name_in
-from quorate.transactions.enlisting.own_databases import PREFIX, is_held, is_own_branch
-from quorate.transactions.ledger import records
-from quorate.transactions.ledger.records import HOLD, OPEN, OWNERS, PARTS, ROOT, STORE, PartKind
 
 TTL_SECONDS: Final = 3.0
 """How long decisions wait for a backup that has died."""

@@ -16,36 +16,17 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.protocol.commit import PartProgress, PartState, Phase
+from quorate.store.transaction_keys import (
+    BY_EXPIRY,
+    LANES,
+    NAME_BYTES_MAX,
+    NAMES,
+    OPEN,
+    PARKED,
+    PARTS,
+    ROWS,
+)
 
-ROOT: Final = b"quorate.transactions/"
-"""How all keys of transactions begin."""
-OPEN: Final = ROOT + b"open/"
-"""Below it is the key of each transaction that has not ended."""
-PARTS: Final = ROOT + b"parts/"
-OWNERS: Final = ROOT + b"owners/"
-"""Below it is a key with a lease for each process that runs transactions."""
-WAKE: Final = OWNERS + b"!"
-"""Writing this key lets workers look at all transactions again."""
-HOLD: Final = OWNERS + b"!backup"
-"""While it exists, the records of transactions in the cluster's databases don't change.
-
-Every user who may run transactions can read it here."""
-NAMES: Final = ROOT + b"names/"
-"""Below it are the names of transactions that must not run again."""
-ENDED: Final = ROOT + b"ended/"
-"""Below it are indexes of finished transactions. Each value is a name: rights depend on it."""
-BY_ID: Final = ENDED + b"id/"
-BY_EXPIRY: Final = ENDED + b"until/"
-STORE: Final = ROOT + b"store"
-"""A random number that tells this store from others, in the names of branches."""
-PARKED: Final = ROOT + b"parked/"
-"""Below it is a key for each transaction that needs manual resolution, so that they can be
-counted."""
-LANES: Final = ROOT + b"lanes/"
-"""Below it is a key for each message that others have to wait for."""
-ROWS: Final = ROOT + b"rows/"
-"""Below it is a key for each locked row of a database."""
-NAME_BYTES_MAX: Final = 1024
 SUMMARY: Final = 0
 """The number of the part that says more about the whole transaction.
 
@@ -53,6 +34,8 @@ The transaction's own key can't get further fields, since nodes check its format
 NEEDS_VALUES: Final = "quorate.transactions.values:decode"
 """The action of that part. A worker of an earlier release lacks it, and so leaves the transaction
 to others instead of misreading it."""
+TYPED: Final = b"\xc1"
+"""Precedes an encoding with extensions. No MessagePack begins with it."""
 TOPIC: Final = "quorate.topic:"
 KAFKA_TOPIC: Final = "quorate.kafka-topic:"
 """How the targets of batches begin, before `NAME/PARTITION`. No module has these names, so a worker
@@ -278,3 +261,8 @@ def transaction_in_lane(key: bytes) -> str:
 def row_keys(rows: Sequence[str]) -> list[bytes]:
     """Return the keys of locked rows."""
     return [ROWS + quote(row, safe=" ").encode() for row in rows]
+
+
+def is_typed(encoded: bytes) -> bool:
+    """Return whether an encoding has more than plain data."""
+    return encoded.startswith(TYPED)

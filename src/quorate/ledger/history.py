@@ -13,7 +13,12 @@ from itertools import islice
 from typing import Final
 
 from quorate.errors import InvalidRequest, PermissionDenied, QuorateError
+from quorate.ledger import legacy, records
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Finished, Named, encode
+from quorate.ledger.redaction import redacted
 from quorate.protocol.commit import Phase
+from quorate.store import transaction_keys
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import (
@@ -26,10 +31,6 @@ from quorate.store.types import (
     Range,
     prefix_end,
 )
-from quorate.transactions.ledger import legacy, records
-from quorate.transactions.ledger.ledger import Ledger
-from quorate.transactions.ledger.records import Finished, Named, encode
-from quorate.transactions.ledger.redaction import redacted
 
 NAMED_KEPT_MS: Final = 24 * 3600 * 1000
 """How long a transaction with a name, or a started plan, is remembered by default."""
@@ -77,7 +78,7 @@ def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> li
     )
     changes: list[Operation] = [
         Put(records.outcome_key(name, identifier), encode(finished)),
-        Put(records.BY_ID + identifier.encode(), name.encode()),
+        Put(transaction_keys.BY_ID + identifier.encode(), name.encode()),
         Put(records.expiry_key(until, identifier), name.encode()),
     ]
     if name:
@@ -107,14 +108,15 @@ async def latest(
     store: Store, beginning: str, limit: int, now_ms: int
 ) -> list[tuple[str, str, Finished]]:
     """Return id, name and outcome of the newest finished transactions whose ids begin so."""
-    start = records.BY_ID + beginning.encode()
+    start = transaction_keys.BY_ID + beginning.encode()
     end, more = prefix_end(start), True
     found: list[tuple[str, str, Finished]] = []
     while more and len(found) < limit:
         query = Range(start, end, min(limit - len(found), PAGE), direction=Direction.DESCENDING)
         page = await store.range(query)
         listed = [
-            (x.key.removeprefix(records.BY_ID).decode(), x.value.decode()) for x in page.items
+            (x.key.removeprefix(transaction_keys.BY_ID).decode(), x.value.decode())
+            for x in page.items
         ]
         read = await asyncio.gather(*(read_outcome(store, name, each) for each, name in listed))
         for each, outcome in zip(listed, read, strict=True):
@@ -128,8 +130,10 @@ async def latest(
 async def delete_expired(store: Store, now_ms: int) -> None:
     """Delete the outcomes and names whose time is over. A failure is logged."""
     try:
-        await _delete_range(store, records.BY_EXPIRY, records.expiry_key(now_ms, "~"))
-        await _delete_range(store, records.ENDED, legacy.ended_key(now_ms - NAMED_KEPT_MS, ""))
+        await _delete_range(store, transaction_keys.BY_EXPIRY, records.expiry_key(now_ms, "~"))
+        await _delete_range(
+            store, transaction_keys.ENDED, legacy.ended_key(now_ms - NAMED_KEPT_MS, "")
+        )
     except QuorateError as error:
         logger.info("old transactions are deleted later: %s", error)
 
@@ -151,7 +155,7 @@ async def _delete(store: Store, entries: Sequence[KeyValue]) -> None:
     names: dict[bytes, set[str]] = {}
     for entry in entries:
         name, identifier = entry.value.decode(), entry.key.rpartition(b"-")[2].decode()
-        by_id = records.BY_ID + identifier.encode()
+        by_id = transaction_keys.BY_ID + identifier.encode()
         keys += [entry.key, by_id, records.outcome_key(name, identifier)]
         for key in (records.name_key(name), records.undone_key(name)) if name else ():
             names.setdefault(key, set()).add(identifier)

@@ -11,7 +11,7 @@ from quorate.kv.scopes.transaction_rules import owners_of
 from quorate.recipes.claim import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.store.accounts import HasAccounts
-from quorate.transactions.ledger.records import OWNERS
+from quorate.store.transaction_keys import OWNERS
 
 TTL_SECONDS: Final = 5.0
 """How long after its end the transactions of a process are taken over."""

@@ -1,0 +1,36 @@
+"""What is left to do for a transaction, by its records."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind
+from quorate.protocol.commit import Duty, PartProgress, PartState, Phase, duties
+
+PROCESS_ENDED: Final = "its process has ended"
+
+
+def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
+    """Return what is left to do in a phase. Many parts need nothing at the end."""
+    progress = {
+        number: part.progress
+        if _acts(part, undo=phase is Phase.UNDOING or part.state is PartState.FAILED)
+        else PartProgress(PartState.ENDED, part.after)
+        for number, part in ledger.parts.items()
+    }
+    groups = duties(phase, progress)
+    if phase is Phase.COMMITTING and groups:
+        # Nobody waits for messages, which may take long.
+        sent = [duty for duty in groups[0] if ledger.parts[duty.part].kind is PartKind.MESSAGE]
+        acted = [duty for duty in groups[0] if ledger.parts[duty.part].kind is not PartKind.MESSAGE]
+        return [group for group in (acted, sent) if group]
+    return groups
+
+
+def _acts(part: Part, *, undo: bool) -> bool:
+    if part.kind is PartKind.MESSAGE:
+        return not undo
+    if part.kind in {PartKind.UNDOABLE, PartKind.ROWS}:
+        return undo and part.kind is PartKind.UNDOABLE
+    return part.kind is not PartKind.CALL or bool(part.undo if undo else part.confirm)

@@ -1,0 +1,1 @@
+"""Watches prepared transactions, which stop all writes, and ends those of dead processes."""

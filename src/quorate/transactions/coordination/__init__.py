@@ -1,0 +1,1 @@
+"""Decides transactions and ends their parts, and tells what has become of them."""
