@@ -3,31 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
-from quorate.errors import NotLeader, OutcomeUnknown, Unavailable
 from quorate.hosting.damage import DamageLog
 from quorate.hosting.peers import Peers
 from quorate.hosting.placement import PlacementDriver
-from quorate.hosting.proposals import refusal_for
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
-from quorate.kv.commands import internal_envelope
+from quorate.hosting.store_view import StoreState, StoreView
 from quorate.kv.machine import KeyValueMachine
-from quorate.kv.refusals import error_of
 from quorate.kv.versions import HEALING_VERSION, HOSTING
-from quorate.runtime.host import Journal, ProposalFailed, RaftGroup
+from quorate.protocol.raft import RaftConfig
+from quorate.runtime.host import Journal, RaftGroup
 from quorate.runtime.ports import Background, Ports, Table
-from quorate.runtime.tasks import TaskScope, result_of
+from quorate.runtime.tasks import TaskScope
+from quorate.runtime.transport.tls import TlsConfig
 from quorate.runtime.wal import RecoveredGroup
 from quorate.store.credentials import Credentials
-from quorate.store.types import Commit, Compare, Operation
 
 STORE_GROUP: Final = 1
 """The number of the store's group in the log, and in messages."""
+
+
+TuningT = TypeVar("TuningT")
 
 
 class Mailbox(Protocol):
@@ -41,6 +40,27 @@ class Mailbox(Protocol):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Settings:
+    """What services read of the node's `NodeConfig` and `Tuning`, which describe each field."""
+
+    name: str
+    tls: TlsConfig | None
+    file_disks: Sequence[str]
+    map_functions: Sequence[str]
+    sql_functions: Sequence[str]
+    snapshot_entries: int
+    keep_formats: bool
+    raft: RaftConfig
+    segment_bytes: int
+    tunings: Sequence[object]
+    """Those that belong to one service."""
+
+    def tuning(self, kind: type[TuningT]) -> TuningT:
+        """Return a service's own constants."""
+        return next(each for each in self.tunings if isinstance(each, kind))
+
+
+@dataclass(frozen=True, kw_only=True)
 class Host:
     """One node, as its services see it."""
 
@@ -48,10 +68,7 @@ class Host:
     cluster_id: int
     directory: str
     """The data directory. Each service keeps its files below a name of its own."""
-    settings: Any
-    """The node's `NodeConfig`. Services are below it, and describe what they read as a Protocol."""
-    tuning: Any
-    """The same for its `Tuning`."""
+    settings: Settings
     lost_revisions: Sequence[tuple[int, int]]
     """The ranges of revisions that restores and recoveries have skipped."""
     ports: Ports
@@ -63,8 +80,8 @@ class Host:
     logs: dict[int, RecoveredGroup]
     """What the log had at the start, by group. Who takes a group over pops it."""
     mailbox: Mailbox
-    store: RaftGroup
-    machine: KeyValueMachine
+    store: StoreView
+    machine: StoreState
     replay: Replay
     peers: Peers
     placement: PlacementDriver
@@ -83,7 +100,7 @@ class Host:
 
     def address_of(self, node: int) -> str:
         """Return a member's address, or "" if it is no member."""
-        member = self.store.raft.configuration.member(node)
+        member = self.store.configuration.member(node)
         return member.address if member else ""
 
     def open_table(self, path: str) -> Table:
@@ -93,26 +110,14 @@ class Host:
         return table
 
     def _may_upgrade_tables(self) -> bool:
-        members = self.store.raft.configuration.identifiers
+        members = self.store.configuration.identifiers
         versions = [self.peers.version(node, HOSTING) or 0 for node in members]
         return not self.settings.keep_formats and min(versions, default=0) >= HEALING_VERSION
 
-    def propose(self, operations: Sequence[Operation], compares: Sequence[Compare] = ()) -> None:
-        """Change the store if this node leads it, without waiting for the outcome."""
-        command = Commit(tuple(compares), tuple(operations))
-        self.store.propose(internal_envelope([command]), lambda _: None)
 
-    async def commit(self, operations: Sequence[Operation]) -> bool:
-        """Change the store like `require_commit`. False: it is not known to be changed."""
-        with suppress(NotLeader, Unavailable, OutcomeUnknown):
-            await self.require_commit(operations)
-            return True
-        return False
+@dataclass(frozen=True, kw_only=True)
+class NodeParts(Host):
+    """The same node, as its own parts and `hosting` see it: with the whole store."""
 
-    async def require_commit(self, operations: Sequence[Operation]) -> None:
-        """Change the store, on its leader. Raises NotLeader, Unavailable and OutcomeUnknown."""
-        if not self.store.is_current_leader:
-            raise NotLeader("this node does not lead the cluster")
-        propose = partial(self.store.propose, internal_envelope([Commit((), tuple(operations))]))
-        if isinstance(outcome := await result_of(propose), ProposalFailed):
-            raise error_of(refusal_for(outcome))
+    group: RaftGroup
+    machine: KeyValueMachine

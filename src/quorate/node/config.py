@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from quorate.errors import ConfigurationError
+from quorate.hosting.host import Settings
 from quorate.hosting.replication import COPIES_MAX
 from quorate.kv.change_log import RECENT_BYTES
 from quorate.kv.watch_hub import REPLAY_CHANGES
@@ -253,6 +254,22 @@ def is_loopback(address: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return False
+
+
+def settings_for_services(config: NodeConfig, tuning: Tuning) -> Settings:
+    """Return the part of both that services read."""
+    return Settings(
+        name=config.name,
+        tls=config.tls,
+        file_disks=config.file_disks,
+        map_functions=config.map_functions,
+        sql_functions=config.sql_functions,
+        snapshot_entries=config.snapshot_entries,
+        keep_formats=config.keep_formats,
+        raft=tuning.raft,
+        segment_bytes=tuning.segment_bytes,
+        tunings=(tuning.maps,),
+    )
 
 
 def load_config(

@@ -20,13 +20,14 @@ from quorate.errors import ConfigurationError, HandshakeRefused
 from quorate.hosting.damage import DamageLog
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.messages import MESSAGES as GROUP_MESSAGES
-from quorate.hosting.host import STORE_GROUP, Host
+from quorate.hosting.host import STORE_GROUP, NodeParts
 from quorate.hosting.peers import Peers
 from quorate.hosting.placement import Begin, PlacementDriver, Prepared
 from quorate.hosting.replay import Replay
 from quorate.hosting.replication import Replication
 from quorate.hosting.scrub import ScrubSchedule
 from quorate.hosting.service import Service
+from quorate.hosting.store_view import StoreView
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.compaction import CompactionPolicy
 from quorate.kv.lessor import Lessor
@@ -38,7 +39,7 @@ from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Toke
 from quorate.node.clients.client_requests import ClientRequests
 from quorate.node.clients.cluster_requests import ClusterRequests
 from quorate.node.clients.request_metrics import RequestMetrics
-from quorate.node.config import NodeConfig, Tuning
+from quorate.node.config import NodeConfig, Tuning, settings_for_services
 from quorate.node.disk import data_directory
 from quorate.node.disk.data_directory import SNAPSHOTS, WAL, restored
 from quorate.node.disk.hanging_disk import stop_if_disk_hangs
@@ -127,7 +128,7 @@ class Node:
 
     _requests: ClientRequests
     _part: Participation
-    _host: Host
+    _host: NodeParts
     _groups: Groups
     health: Health
 
@@ -558,12 +559,11 @@ class Node:
         )
         self.ring.is_alive = peers.is_alive
         self.ring.on_change = self._placement_changed
-        self._host = host = Host(
+        self._host = host = NodeParts(
             node_id=node,
             cluster_id=self._identity.cluster_id,
             directory=self.config.data_dir,
-            settings=self.config,
-            tuning=self._tuning,
+            settings=settings_for_services(self.config, self._tuning),
             lost_revisions=self._identity.lost_revisions,
             ports=self._ports,
             scope=self._scope,
@@ -571,7 +571,8 @@ class Node:
             journal=self._journal,
             logs=logs,
             mailbox=self._outbox,
-            store=group,
+            store=StoreView(group),
+            group=group,
             machine=self._machine,
             replay=replay,
             peers=peers,

@@ -34,7 +34,7 @@ class StoreDropLog:
             nonlocal committed
             committed = epoch
             version, drops = self._read()
-            members = self._host.store.raft.configuration.identifiers
+            members = self._host.store.configuration.identifiers
             everywhere = min(self._applied.get(node, 0) for node in members)
             kept = [drop for drop in drops if drop.epoch > everywhere and drop.prefix != prefix]
             return SetSystem(REGISTER, version, encode_drops([*kept, Drop(prefix, epoch)]))

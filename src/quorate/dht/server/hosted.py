@@ -121,7 +121,7 @@ class Maps(Service):
         elif isinstance(response, MapDropped) and isinstance(request, DropMap):
             key = loss_key(request.prefix)
             if key in self.host.machine.history.live:
-                self.host.propose([Delete(key)])
+                self.host.store.propose([Delete(key)])
         caller.reply(response)
 
     def _upgrade_blocker(self, request: MapRequest) -> str:
@@ -131,9 +131,9 @@ class Maps(Service):
         host = self.host
         if isinstance(request, DropMap) and not host.replication.is_set:
             # The cluster is from an older release, whose nodes would bring the entries back.
-            for member in host.store.raft.configuration.members:
+            for member in host.store.configuration.members:
                 is_unmet = host.peers.version(member.id, self.name) is None
-                if is_unmet and host.store.is_current_leader:
+                if is_unmet and host.store.leads:
                     return (
                         f"dropping a map needs the new release on all nodes, and that of "
                         f"{member.name} is unknown: start it, or remove it"
@@ -142,7 +142,7 @@ class Maps(Service):
 
     def _older(self) -> tuple[str, ...]:
         """Return the names of the members that would not know a listing, and ignore a drop."""
-        members = self.host.store.raft.configuration
+        members = self.host.store.configuration
         older = self.host.peers.older(members.identifiers, self.name, LISTING_VERSION)
         return tuple(each.name for each in members.members if each.id in older)
 

@@ -177,7 +177,7 @@ class MapLifecycle:
             is_member=host.placement.is_member,
             on_ready=lambda epoch: None if storage.is_stopped else host.placement.ready(epoch),
             on_fatal=lambda error: None if isinstance(error, TableDamaged) else host.fail(error),
-            tuning=host.tuning.maps,
+            tuning=host.settings.tuning(MapTuning),
             functions=Functions(self._functions.find, ports.background),
             drop_log=self._drop_log,
         )
@@ -198,7 +198,7 @@ class MapLifecycle:
 
     def _open_storage(self) -> LoggedStorage:
         host = self._host
-        tuning: MapTuning = host.tuning.maps
+        tuning: MapTuning = host.settings.tuning(MapTuning)
         storage = LoggedStorage(
             GROUP,
             self._recovered,

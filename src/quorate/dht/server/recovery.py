@@ -35,7 +35,7 @@ from quorate.hosting.recovery import (
     Survivors,
     has_every_write,
 )
-from quorate.kv.machine import KeyValueMachine
+from quorate.hosting.store_view import StoreState
 from quorate.protocol.leaderless import decode_record
 from quorate.protocol.placement import View, decode_view
 from quorate.runtime.ports import Table
@@ -65,7 +65,7 @@ def loss_key(prefix: bytes) -> bytes:
     return LOST_MAPS + f"{KINDS.get(prefix[:1])}/{name_of(prefix)}".encode()
 
 
-def incomplete_maps(machine: KeyValueMachine) -> list[str]:
+def incomplete_maps(machine: StoreState) -> list[str]:
     """Return the names of the maps that recoveries left incomplete, and perhaps `UNKNOWN`."""
     found = machine.history.live_ascending(LOST_MAPS, prefix_end(LOST_MAPS))
     names = (each.key.removeprefix(LOST_MAPS).decode(errors="replace") for each in found)

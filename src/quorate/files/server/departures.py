@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.files.entries import left_key
 from quorate.files.server.repair import Cluster
-from quorate.kv.machine import KeyValueMachine
+from quorate.hosting.store_view import StoreState
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import Delete, Put
 
@@ -24,7 +24,7 @@ WAIT: Final = "the copies of new files are being counted: try again in a moment"
 class Departures:
     """The removals of members, as the store's leader sees them."""
 
-    def __init__(self, cluster: Cluster, machine: KeyValueMachine, scope: TaskScope) -> None:
+    def __init__(self, cluster: Cluster, machine: StoreState, scope: TaskScope) -> None:
         self._cluster = cluster
         self._machine = machine
         self._scope = scope

@@ -21,8 +21,8 @@ from quorate.files.server.chunk_store import Claim
 from quorate.files.server.recount import corrections
 from quorate.files.server.service import FileService
 from quorate.files.server.trash import next_step
+from quorate.hosting.store_view import StoreState
 from quorate.kv.history import History
-from quorate.kv.machine import KeyValueMachine
 from quorate.store.backup_keys import RUNNING
 from quorate.store.types import KeyValue, Operation, prefix_end
 
@@ -61,7 +61,7 @@ class GarbageCollector:
     def __init__(  # noqa: PLR0913  the last two only on a cluster
         self,
         node: int,
-        machine: Callable[[], KeyValueMachine],
+        machine: Callable[[], StoreState],
         service: FileService,
         commit: Callable[[list[Operation]], Awaitable[bool]],
         now_ms: Callable[[], int],

@@ -101,7 +101,7 @@ class Files(Service):
             holders=self._holders,
             is_up=host.peers.is_alive,
             replace=self._replace_entry,
-            commit=host.commit,
+            commit=host.store.commit,
             members=self._staying_members,
             copies=self._copies_of,
         )
@@ -251,7 +251,7 @@ class Files(Service):
     def on_removed(self, node: int) -> None:
         """Fence a removed member: the first file may have come after `Departures` was asked."""
         if self.are_used:
-            self.host.propose([Put(left_key(node), b"")])
+            self.host.store.propose([Put(left_key(node), b"")])
 
     def removal_blocker(self, node: int) -> str:
         """Fence a member before it leaves. Return why it has to wait for that, or ""."""
@@ -363,7 +363,7 @@ class Files(Service):
         return min(copies, len(self._holders() or self.host.placement.voting_holders()))
 
     def _staying_members(self) -> tuple[int, ...]:
-        members = self.host.store.raft.configuration
+        members = self.host.store.configuration
         return (*members.voters, *members.learners)
 
     def _holders(self) -> list[PlacedNode]:
@@ -374,7 +374,7 @@ class Files(Service):
 
     def _replace_entry(self, message: ReplaceEntry) -> None:
         """Replace a file's entry, or ask the leader to do it. Nothing happens if it has changed."""
-        leader = self.host.store.raft.leader
+        leader = self.host.store.leader
         if leader != self.host.node_id:
             if leader:
                 self.host.post(leader, message)
@@ -384,7 +384,7 @@ class Files(Service):
         )
         live = self._machine.history.live.get(message.key)
         lease = 0 if live is None else live.lease  # of a file that was removed while it was open
-        self.host.propose([Put(message.key, message.value, lease)], [unchanged])
+        self.host.store.propose([Put(message.key, message.value, lease)], [unchanged])
 
     async def _wait_for_files(self) -> None:
         """Open the storage soon after the first file appears in the cluster."""

@@ -30,8 +30,8 @@ from quorate.files.entries import (
 )
 from quorate.files.requests import FilePath, LocateFile
 from quorate.files.server.garbage_collector import SLICE, entry_in
+from quorate.hosting.store_view import StoreState
 from quorate.kv.history import History
-from quorate.kv.machine import KeyValueMachine
 
 Replicas: TypeAlias = tuple[int, ...]
 """The nodes that should have a chunk, in ascending order."""
@@ -49,7 +49,7 @@ class Group(NamedTuple):
 class Inventory:
     """The files that a path leads to, or that can be restored or are still open."""
 
-    def __init__(self, machine: KeyValueMachine) -> None:
+    def __init__(self, machine: StoreState) -> None:
         self.groups: dict[Group, dict[bytes, None]] = {}
         """The keys of the files of each group."""
         self.copies: dict[str, int] = {}

@@ -21,8 +21,8 @@ from quorate.files.quotas import (
     total,
     use_in,
 )
+from quorate.hosting.store_view import StoreState
 from quorate.kv.history import History
-from quorate.kv.machine import KeyValueMachine
 from quorate.store.types import (
     Commit,
     Compare,
@@ -37,7 +37,7 @@ SLICE: Final = 1_000
 """How many entries are read in one turn of the event loop."""
 
 
-async def corrections(machine: KeyValueMachine) -> list[Operation]:
+async def corrections(machine: StoreState) -> list[Operation]:
     """Return the changes of the store that correct all counts."""
     history, revision = machine.history, machine.revision
     pin = history.pin()

@@ -33,7 +33,7 @@ from quorate.files.server.garbage_collector import entry_in
 from quorate.files.server.health import label
 from quorate.files.server.service import Place
 from quorate.hosting.recovery import Damage, Loss, ServiceRecovery, StoppedNode, Survivors
-from quorate.kv.machine import KeyValueMachine
+from quorate.hosting.store_view import StoreState
 from quorate.store.types import KeyValue, Put
 
 FILES: Final = "files"
@@ -86,7 +86,7 @@ def _open(survivors: Survivors, node: StoppedNode, opened: ExitStack) -> Stopped
     return opened.enter_context(closing(StoppedChunks(files, table, directories)))
 
 
-def _all_files(machine: KeyValueMachine) -> Iterator[tuple[str, KeyValue, Entry]]:
+def _all_files(machine: StoreState) -> Iterator[tuple[str, KeyValue, Entry]]:
     """Iterate over the files with their paths, also the removed ones that can be restored."""
     unread, seen = [(KEPT, ""), (OPEN, ""), (ROOT, "")], set()
     while unread:

@@ -28,7 +28,7 @@ from quorate.files.server.health import label
 from quorate.files.server.inventory import Inventory, Replicas
 from quorate.files.server.service import FileService, Place
 from quorate.hosting.damage import DamageLog
-from quorate.kv.machine import KeyValueMachine
+from quorate.hosting.store_view import StoreState
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.placement.choice import choose
 from quorate.store.types import KeyValue, Operation
@@ -65,7 +65,7 @@ class Repair:
     def __init__(
         self,
         cluster: Cluster,
-        machine: KeyValueMachine,
+        machine: StoreState,
         inventory: Inventory,
         service: FileService,
         copies: Copies,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from quorate.files.entries import ENTRIES
 from quorate.files.requests import DescribeDisk, FileRequest, LocateFile, ReadChunk
+from quorate.hosting.store_view import StoreState
 from quorate.kv.accounts import Rights
-from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import permission_denied
 from quorate.store.types import prefix_end
 
 
-def check_file(request: FileRequest, rights: Rights | None, machine: KeyValueMachine) -> None:
+def check_file(request: FileRequest, rights: Rights | None, machine: StoreState) -> None:
     """Raise `CommandRefusedError` if the user may not send this request about chunks.
 
     Names are keys, which are checked as such. Knowing the id of an extent gives no right to it.

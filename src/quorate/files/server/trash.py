@@ -35,7 +35,7 @@ from quorate.files.quotas import (
     use_in,
     use_of,
 )
-from quorate.kv.machine import KeyValueMachine
+from quorate.hosting.store_view import StoreState
 from quorate.store.types import (
     Commit,
     Compare,
@@ -54,7 +54,7 @@ _GUARD: Final = re.compile(rb"[89a-f][0-9a-f]{15}")
 """The name of the guard of a file's locks: its identity, with the highest bit set."""
 
 
-def next_step(machine: KeyValueMachine, now_ms: int) -> list[Operation]:
+def next_step(machine: StoreState, now_ms: int) -> list[Operation]:
     """Return the next changes of the store that empty the trash; none if there is nothing to do."""
     for removed in _first(machine, TRASH, 1):
         entry = decode_entry(removed.value)
@@ -67,7 +67,7 @@ def next_step(machine: KeyValueMachine, now_ms: int) -> list[Operation]:
     return _if_unchanged(over, _throw_away(machine, over)) if over else _drop_guards(machine)
 
 
-def _drop_guards(machine: KeyValueMachine) -> list[Operation]:
+def _drop_guards(machine: StoreState) -> list[Operation]:
     """Delete the guards of locks that have all ended with their leases.
 
     A guard that several clients share has no lease. It names a top directory, so it would keep
@@ -98,9 +98,7 @@ def _if_unchanged(versions: list[KeyValue], steps: list[Operation]) -> list[Oper
     return [Commit(conditions, tuple(steps))]
 
 
-def _throw_away(
-    machine: KeyValueMachine, versions: list[KeyValue], top: bytes = b""
-) -> list[Operation]:
+def _throw_away(machine: StoreState, versions: list[KeyValue], top: bytes = b"") -> list[Operation]:
     """Delete entries, which `top` counts if they don't say another one.
 
     What is in directories follows later.
@@ -121,7 +119,7 @@ def _throw_away(
 
 
 def _counted(
-    machine: KeyValueMachine, steps: list[Operation], freed: dict[bytes, Usage]
+    machine: StoreState, steps: list[Operation], freed: dict[bytes, Usage]
 ) -> list[Operation]:
     """Add the changes of the counts. If a client is faster with one, nothing happens this time."""
     conditions, counts = [], []
@@ -138,7 +136,7 @@ def _counted(
     return [Commit(tuple(conditions), (*steps, *counts))] if counts else steps
 
 
-def _first(machine: KeyValueMachine, directory: bytes, count: int) -> list[KeyValue]:
+def _first(machine: StoreState, directory: bytes, count: int) -> list[KeyValue]:
     inside = content_of(directory)
     return list(islice(machine.history.live_ascending(inside.start, inside.end), count))
 

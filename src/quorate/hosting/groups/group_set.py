@@ -30,7 +30,7 @@ from quorate.hosting.groups.messages import (
 from quorate.hosting.groups.planner import Answer, Planner
 from quorate.hosting.groups.replica import GroupKind
 from quorate.hosting.groups.staging import Staging
-from quorate.hosting.host import Host
+from quorate.hosting.host import Host, NodeParts
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.host import ReadAnswer
@@ -54,7 +54,7 @@ class GroupSet(Generic[ReplicaT]):
     """The groups of one kind. `new_replica` makes a replica for a directory, and must not block."""
 
     def __init__(
-        self, host: Host, kind: GroupKind, new_replica: Callable[[Host, str], ReplicaT]
+        self, host: NodeParts, kind: GroupKind, new_replica: Callable[[Host, str], ReplicaT]
     ) -> None:
         self.kind = kind
         self.hosted: dict[int, HostedGroup[ReplicaT]] = {}
@@ -129,11 +129,11 @@ class GroupSet(Generic[ReplicaT]):
                 then(answer is ReadAnswer.READY)
 
         timer = asyncio.get_running_loop().call_later(REFRESH_SECONDS, ready, ReadAnswer.LOST)
-        self._host.store.read(ready)
+        self._host.group.read(ready)
 
     def create(self, name: str) -> None:
         """Ask the store's leader for a new group. The request may get lost."""
-        leader = self._host.store.raft.leader
+        leader = self._host.store.leader
         if leader == self._host.node_id:
             self.planner.create(name)
         elif leader:
@@ -387,9 +387,9 @@ class GroupSet(Generic[ReplicaT]):
             # It may be needed for a majority while another node is down.
             others = [node for node in copy.place.nodes if node != host.node_id]
             if others and all(map(host.peers.is_alive, others)):
-                self._send(host.store.raft.leader, Broken(group))
+                self._send(host.store.leader, Broken(group))
         if copy.is_broken and belongs:
-            self._send(host.store.raft.leader, Broken(group))
+            self._send(host.store.leader, Broken(group))
             self._ask_voters(copy.place)
         elif copy.is_joining and belongs:
             self._broadcast(Joins(group))
@@ -424,7 +424,7 @@ class GroupSet(Generic[ReplicaT]):
 
     def _broadcast(self, message: AboutGroup) -> None:
         # To all: the group's leader may be a node that shall give its copy away.
-        for node in self._host.store.raft.configuration.identifiers:
+        for node in self._host.store.configuration.identifiers:
             if node != self._host.node_id:
                 self._host.post(node, message)
 

@@ -12,7 +12,7 @@ from quorate.hosting.groups.group_set import GroupSet
 from quorate.hosting.groups.hosted_group import HostedGroup, ReplicaT
 from quorate.hosting.groups.messages import CreateGroup, Dismissed, GroupMessage
 from quorate.hosting.groups.replica import GroupKind
-from quorate.hosting.host import Host
+from quorate.hosting.host import Host, NodeParts
 from quorate.protocol.raft import Message
 from quorate.protocol.raft.messages import VoteRequest
 from quorate.runtime.host.journal import Journal
@@ -21,7 +21,7 @@ from quorate.runtime.host.journal import Journal
 class Groups:
     """Passes the node's events to the groups of all kinds."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: NodeParts) -> None:
         self._host = host
         self._sets: dict[int, GroupSet[Any]] = {}
 
@@ -55,7 +55,7 @@ class Groups:
         """Handle a message about a group."""
         for number, each in self._sets.items():
             if isinstance(message, CreateGroup):
-                if message.kind == number and sender == self._host.store.raft.leader:
+                if message.kind == number and sender == self._host.store.leader:
                     each.refresh(lambda _: None)
                 elif message.kind == number:
                     each.planner.create(message.name)

@@ -130,7 +130,7 @@ class HostedGroup(Generic[ReplicaT]):
         self._recovered = events.log.recovered.pop(self.log_number, None)
         self._scope = TaskScope(lambda _, error: None if self._closed else host.fail(error))
         """The tasks of this copy. They must end before its files are deleted."""
-        raft: RaftConfig = host.tuning.raft
+        raft: RaftConfig = host.settings.raft
         window = min(
             raft.window_bytes, WINDOW_BYTES if events.kind.has_own_log else raft.window_bytes
         )

@@ -94,7 +94,7 @@ class OwnLog(GroupsLog):
         return await super().open()
 
     def _read(self, salt: int) -> dict[int, RecoveredGroup]:
-        files, size = self._host.ports.files, self._host.tuning.segment_bytes
+        files, size = self._host.ports.files, self._host.settings.segment_bytes
         groups: dict[int, RecoveredGroup] = {}
         if self._wal is None:  # else the call that has opened it was cancelled, or has failed
             self._wal, groups, self._damage = open_log(
@@ -102,7 +102,7 @@ class OwnLog(GroupsLog):
                 self._path,
                 segment_bytes=size,
                 salt=salt,
-                is_alone=lambda _: len(self._host.store.raft.configuration.members) == 1,
+                is_alone=lambda _: len(self._host.store.configuration.members) == 1,
             )
         parent = self._path.rpartition("/")[0]
         for directory in (parent, parent.rpartition("/")[0]):

@@ -22,7 +22,7 @@ from quorate.hosting.groups.catalogue import (
 )
 from quorate.hosting.groups.messages import CreateGroup
 from quorate.hosting.groups.replica import GroupKind
-from quorate.hosting.host import Host
+from quorate.hosting.host import NodeParts
 from quorate.hosting.proposals import refusal_for
 from quorate.kv.commands import Refusal, RefusalCode, SetSystem, internal_envelope
 from quorate.protocol.quorum import quorum_size
@@ -48,7 +48,7 @@ class Planner:
 
     def __init__(
         self,
-        host: Host,
+        host: NodeParts,
         kind: GroupKind,
         *,
         ask_voters: Callable[[Place], None],
@@ -127,7 +127,7 @@ class Planner:
 
     def plan_soon(self, seconds: float = COLLECT_SECONDS) -> None:
         """Check all groups again in a moment."""
-        if self._closed or not self.catalogue.places or not self._host.store.is_current_leader:
+        if self._closed or not self.catalogue.places or not self._host.store.leads:
             return
         loop = asyncio.get_running_loop()
         if self._timer is None or self._timer.when() > loop.time() + seconds:
@@ -147,7 +147,7 @@ class Planner:
 
     def _advance(self) -> None:
         host = self._host
-        if not host.store.is_current_leader:
+        if not host.store.leads:
             self._planned_for = None
             self._wanted.clear()
             self._voters.clear()
@@ -177,7 +177,7 @@ class Planner:
         view = host.placement.view
         state = (
             self.version,
-            host.store.raft.configuration,
+            host.store.configuration,
             view and view.wanted,
             host.replication.copies,
         )
@@ -189,13 +189,13 @@ class Planner:
     def _report_created(self, name: str, refusal: Refusal | None) -> None:
         """Let the other nodes ask for the commit. The next heartbeat would tell them later."""
         host = self._host
-        for node in host.store.raft.configuration.identifiers if refusal is None else ():
+        for node in host.store.configuration.identifiers if refusal is None else ():
             if node != host.node_id:
                 host.post(node, CreateGroup(name, self._kind.number))
 
     def _plan(self) -> Plan:
         host = self._host
-        members = host.store.raft.configuration.identifiers
+        members = host.store.configuration.identifiers
         return Plan(
             self.catalogue,
             host.placement.voting_holders(),
@@ -257,7 +257,7 @@ class Planner:
         self._proposing = True
         version, encoded = self.version, encode_catalogue(catalogue)
         command = SetSystem(self._kind.name, version, encoded)
-        self._host.store.propose(internal_envelope([command]), done)
+        self._host.group.propose(internal_envelope([command]), done)
 
     def _register(self) -> tuple[int, bytes]:
         return self._host.replay.register(self._kind.name)

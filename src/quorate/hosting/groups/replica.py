@@ -131,7 +131,7 @@ class GroupLog:
         told = (host.peers.version(node, service) for node in raft.configuration.identifiers)
         return (
             not host.settings.keep_formats
-            and not host.peers.older(host.store.raft.configuration.identifiers, service, version)
+            and not host.peers.older(host.store.configuration.identifiers, service, version)
             and (None not in told or self._is_new())
         )
 

@@ -117,7 +117,7 @@ class Staging:
 
     def _check(self) -> None:
         self._timer = None
-        staged = self._planner.catalogue.staged if self._host.store.is_current_leader else {}
+        staged = self._planner.catalogue.staged if self._host.store.leads else {}
         self._silence = {e.token: self._silence.get(e.token, 0) + 1 for e in staged.values()}
         for name, each in staged.items():
             if self._silence[each.token] > CHECKS_MAX:

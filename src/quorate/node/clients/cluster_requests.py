@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from quorate.errors import InvalidRequest
-from quorate.hosting.host import Host
+from quorate.hosting.host import NodeParts
 from quorate.hosting.service import Caller, Service
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
@@ -48,7 +48,7 @@ _NOT_LEADER: Final = Refusal(RefusalCode.NOT_LEADER, "this node does not lead")
 class ClusterRequests:
     """The handlers of these requests on one node."""
 
-    def __init__(self, host: Host, services: Sequence[Service], health: Health) -> None:
+    def __init__(self, host: NodeParts, services: Sequence[Service], health: Health) -> None:
         self._host = host
         self._services = services
         self._health = health
@@ -91,11 +91,11 @@ class ClusterRequests:
         self._host.scope.spawn(change(), "change-members")
 
     def _answer(self, request: int, caller: Caller, refusal: Refusal | None) -> None:
-        leader = self._host.address_of(self._host.store.raft.leader)
+        leader = self._host.address_of(self._host.store.leader)
         caller.reply(Done(request) if refusal is None else Failed(request, refusal, leader))
 
     async def _change(self, change: Change, *, force: bool) -> Refusal | None:
-        store, loop = self._host.store, asyncio.get_running_loop()
+        store, loop = self._host.group, asyncio.get_running_loop()
         until = loop.time() + BLOCKED_SECONDS
         while store.raft.role is Role.LEADER:
             members = store.raft.configuration
@@ -126,11 +126,11 @@ class ClusterRequests:
     async def _removal_blocker(self, node: int, *, force: bool) -> str:
         """Return why a member can't be removed now, or ""."""
         host = self._host
-        if not host.store.is_current_leader:
+        if not host.store.leads:
             return "the new leader is catching up: try again in a moment"
-        member = host.store.raft.configuration.member(node)
+        member = host.store.configuration.member(node)
         assert member is not None
-        if host.store.raft.configuration.voters == (node,):
+        if host.store.configuration.voters == (node,):
             return ""  # Raft will say what is wrong with that
         findings = await self._health.find(SURVEY_SECONDS)
         is_up = node in findings.reports

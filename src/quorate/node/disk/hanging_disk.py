@@ -40,7 +40,7 @@ def _has_hung_too_long(host: Host) -> bool:
 async def _is_spare(host: Host, survey: Survey) -> bool:
     """Return whether a majority of the voters is up, and has disks that answer."""
     reports = await survey.run()
-    voters = host.store.raft.configuration.voters
+    voters = host.store.configuration.voters
     disks = [reports[node].disks for node in voters if node in reports and node != host.node_id]
     working = sum(not each or each[0].fault in ("", DISK_FULL) for each in disks)
     return working >= quorum_size(len(voters))

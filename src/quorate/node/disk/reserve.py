@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from quorate.hosting.groups.groups import Groups
-from quorate.hosting.host import STORE_GROUP, Host
+from quorate.hosting.host import STORE_GROUP, NodeParts
 from quorate.hosting.service import Service
 from quorate.kv.growth import Allowance
 from quorate.kv.versions import HOSTING
@@ -64,12 +64,12 @@ class DiskIsFull(msgspec.Struct, array_like=True, frozen=True, tag=95):
 class Reserve:
     """The reserve of one node. It tells the journal what may still be written."""
 
-    def __init__(self, host: Host, groups: Groups, services: Sequence[Service]) -> None:
+    def __init__(self, host: NodeParts, groups: Groups, services: Sequence[Service]) -> None:
         self._host = host
         self._groups = groups
         self._services = services
         self._path = f"{host.directory}/{RESERVE}"
-        self._segment_bytes: int = host.tuning.segment_bytes
+        self._segment_bytes: int = host.settings.segment_bytes
         self._notices: dict[int, tuple[float, DiskIsFull]] = {}
         """What other nodes have said, and until when that counts."""
         self._allowance = Allowance()
@@ -115,7 +115,7 @@ class Reserve:
         """Note that another node is full."""
         self._notices[sender] = asyncio.get_running_loop().time() + NOTICE_SECONDS, notice
         self._judge()
-        store = self._host.store
+        store = self._host.group
         core = store.raft.core
         # A paused node answers no AppendRequest, so Raft does not find out that it lags.
         if notice.is_paused and core.snapshot is not None:
@@ -208,14 +208,14 @@ class Reserve:
         if not any(each.is_nearly_spent for each in full.values()):
             return False
         out = [node for node, each in full.items() if each.is_nearly_spent or each.is_paused]
-        voters = host.store.raft.configuration.voters
+        voters = host.store.configuration.voters
         able = sum(host.peers.is_alive(node) for node in voters if node not in out)
         return able < quorum_size(len(voters))
 
     def _is_dispensable(self) -> bool:
         """Return whether the other voters are a majority that takes entries."""
         host = self._host
-        own, voters = (host.store.applied_index, host.node_id), host.store.raft.configuration.voters
+        own, voters = (host.group.applied_index, host.node_id), host.store.configuration.voters
         paused = [
             node
             for node, notice in self._full_peers().items()
@@ -254,10 +254,10 @@ class Reserve:
         """Return the voters that are not known to be full."""
         host, full = self._host, list(self._full_peers())
         full += [host.node_id] if host.journal.is_short else []
-        return [node for node in host.store.raft.configuration.voters if node not in full]
+        return [node for node in host.store.configuration.voters if node not in full]
 
     def _judge(self) -> None:
-        voters, roomy = self._host.store.raft.configuration.voters, self._with_space()
+        voters, roomy = self._host.store.configuration.voters, self._with_space()
         alive = sum(map(self._host.peers.is_alive, roomy))
         self._host.journal.refuses_growth = len(roomy) < len(voters) and (
             alive < quorum_size(len(voters))
@@ -268,8 +268,8 @@ class Reserve:
     def _while_short(self) -> None:
         host, now = self._host, asyncio.get_running_loop().time()
         is_paused = host.journal.is_paused or host.journal.disk_full
-        notice = DiskIsFull(is_paused, host.store.applied_index, self._is_nearly_spent())
-        for node in host.store.raft.configuration.identifiers:
+        notice = DiskIsFull(is_paused, host.group.applied_index, self._is_nearly_spent())
+        for node in host.store.configuration.identifiers:
             if node != host.node_id and host.peers.version(node, HOSTING):
                 host.post(node, notice)
                 self._noticed_until = now + NOTICE_SECONDS
@@ -278,8 +278,8 @@ class Reserve:
         self._reclaim_at = now + RECLAIM_SECONDS
         roomy = list(filter(host.peers.is_alive, self._with_space()))
         if roomy and not host.journal.refuses_growth:
-            if host.store.is_current_leader:
-                host.store.transfer(roomy[0])
+            if host.store.leads:
+                host.group.transfer(roomy[0])
             self._groups.on_disk_full()
         # A snapshot that can't fit would take the last space from deletions while it tries.
         host.journal.reclaim(but=() if host.machine.size_bytes < self._free else (STORE_GROUP,))

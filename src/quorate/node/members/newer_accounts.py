@@ -48,7 +48,7 @@ class NewerAccounts:
         while True:
             is_full, leader = (
                 host.journal.is_short or host.journal.disk_full,
-                host.store.raft.leader,
+                host.store.leader,
             )
             version = host.peers.version(leader, HOSTING) or 0
             if is_full and leader != host.node_id and version >= RECOVERY_VERSION:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, TypeAlias
 
-from quorate.hosting.host import Host
+from quorate.hosting.host import NodeParts
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
@@ -61,7 +61,7 @@ class Findings:
 class Health:
     """The cluster's health as this node finds it."""
 
-    def __init__(self, host: Host, services: Sequence[Service]) -> None:
+    def __init__(self, host: NodeParts, services: Sequence[Service]) -> None:
         self.survey = Survey(host, services)
         self.last: ClusterHealth | None = None
         """The result of the last survey, without names of data."""
@@ -94,7 +94,7 @@ class Health:
             statuses = {node: report.of(each.name) for node, report in reports.items()}
             sets = list(await each.replica_sets(statuses))
             found.append(Found(each.name, each.unit, each.title, sets, statuses, each.remedy))
-        voters = self._host.store.raft.configuration.voters
+        voters = self._host.store.configuration.voters
         keep = quorum_size(len(voters) - 1)
         log = ReplicaSet("", voters, len(voters), quorum_size(len(voters)), keep, 0)
         statuses = {node: report.of(STORE) for node, report in reports.items()}
@@ -106,7 +106,7 @@ class Health:
         reasons: dict[int, str] = {}
         for each in sets:
             for node in set(each.nodes).difference(each.usable(found.statuses)):
-                member = self._host.store.raft.configuration.member(node)
+                member = self._host.store.configuration.member(node)
                 if member is None:
                     reasons[node] = "a node was removed"
                 elif node in found.statuses:
@@ -134,7 +134,7 @@ class Health:
             summary = _summary(found, findings.reports, cuts)
             own = [*self._problems(found, may_see), *_blocked(found, may_see)]
             own += _overruled(found, may_see)
-            leaderless = found is findings.store and not self._host.store.raft.leader
+            leaderless = found is findings.store and not self._host.store.leader
             if leaderless and not summary.unavailable:
                 summary = ServiceHealth(STORE, found.unit, 1, 1, 0, 0)
                 text = "the store is unavailable: it has no leader"
@@ -162,7 +162,7 @@ class Health:
         )
 
     def _name(self, node: int) -> str:
-        member = self._host.store.raft.configuration.member(node)
+        member = self._host.store.configuration.member(node)
         return member.name if member else f"{node:x}"
 
     def _cut_links(self, cuts: Sequence[Cut]) -> Iterator[Problem]:
@@ -186,7 +186,7 @@ class Health:
 
     def _notes(self, findings: Findings, may_see: Callable[[str, str], bool]) -> Iterator[str]:
         for found in findings.services:
-            for member in self._host.store.raft.configuration.members:
+            for member in self._host.store.configuration.members:
                 status = found.statuses.get(member.id)
                 for path, name in status.kept.items() if status else ():
                     if may_see(found.name, name):
@@ -229,7 +229,7 @@ class Health:
         view = self._host.placement.view
         placed = {each.identifier: each for each in view.wanted} if view else {}
         held = {found.name: _held(found) for found in findings.services}
-        for member in self._host.store.raft.configuration.members:
+        for member in self._host.store.configuration.members:
             node = placed.get(member.id) or PlacedNode(member.id)
             report = findings.reports.get(member.id) or NodeReport()
             statuses = report.services

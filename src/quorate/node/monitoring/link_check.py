@@ -38,7 +38,7 @@ class LinkCheck:
     async def unreached(self) -> tuple[int, ...]:
         """Return the members that don't answer. Those of older releases need only a link."""
         host, peers = self._host, self._host.peers
-        silent = set(host.store.raft.configuration.identifiers) - {host.node_id}
+        silent = set(host.store.configuration.identifiers) - {host.node_id}
         self._last = number = self._last + 1
         for node in sorted(filter(peers.is_linked, silent)):
             if (peers.version(node, HOSTING) or 0) >= HEALING_VERSION:

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.hosting.damage import Damaged
-from quorate.hosting.host import Host
+from quorate.hosting.host import NodeParts
 from quorate.hosting.service import Service
 from quorate.hosting.status import ALL, LACKS_ENTRIES, ServiceStatus
 from quorate.kv.versions import HOSTING
@@ -80,7 +80,7 @@ Reports: TypeAlias = dict[int, NodeReport]
 class Survey:
     """Asks the other nodes, and answers them."""
 
-    def __init__(self, host: Host, services: Sequence[Service]) -> None:
+    def __init__(self, host: NodeParts, services: Sequence[Service]) -> None:
         self.last_scrub_ms: Callable[[], int] = lambda: 0
         self._links = LinkCheck(host)
         self._host = host
@@ -100,7 +100,7 @@ class Survey:
         disks = [DiskHealth("data", host.directory, free, total, fault)]
         disks += [disk for each in self._services for disk in each.disks()]
         statuses = {each.name: each.status() for each in self._services}
-        if host.store.raft.core.floor is not None:
+        if host.group.raft.core.floor is not None:
             statuses[STORE] = ServiceStatus(unusable={ALL: LACKS_ENTRIES})
         damage, healed = host.damage.report(), host.damage.healed_total.total()
         return NodeReport(
@@ -127,7 +127,7 @@ class Survey:
                 complete.set()
 
         self._last = number = self._last + 1
-        for node in host.store.raft.configuration.identifiers:
+        for node in host.store.configuration.identifiers:
             if node == host.node_id or not peers.is_linked(node):
                 continue
             if peers.version(node, HOSTING):

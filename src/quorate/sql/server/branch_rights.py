@@ -10,8 +10,8 @@ import re
 from collections import OrderedDict
 from typing import Final
 
+from quorate.hosting.store_view import StoreState
 from quorate.kv.accounts import Rights
-from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import permission_denied
 from quorate.kv.scopes.transaction_rules import may_use, name_in
 from quorate.sql.requests import End, RunInTransaction, SqlRequest
@@ -25,7 +25,7 @@ _ENDS: Final = (End.PREPARE, End.COMMIT_PREPARED, End.ROLL_BACK_PREPARED)
 class BranchRights:
     """The check on one node, by the store as this node has it."""
 
-    def __init__(self, machine: KeyValueMachine) -> None:
+    def __init__(self, machine: StoreState) -> None:
         self._machine = machine
         self._preparers: OrderedDict[str, Rights] = OrderedDict()
         """Who prepared each branch here. This node may not have applied its record yet."""

@@ -383,7 +383,7 @@ class Databases(GroupService[DatabaseReplica]):
 
     def _change(self, request: DeleteDatabase | SetDatabaseCopies, caller: Caller) -> None:
         def answer(refusal: Refusal | None) -> None:
-            leader = self.host.address_of(self.host.store.raft.leader)
+            leader = self.host.address_of(self.host.store.leader)
             done = StatementsRan(request.id, 0, b"")
             caller.reply(done if refusal is None else Failed(request.id, refusal, leader))
 
@@ -408,7 +408,7 @@ class Databases(GroupService[DatabaseReplica]):
     def _about(self, name: str) -> DatabaseAbout:
         place = self.all.places[name]
         copy = self.all.hosted.get(place.group)
-        members = self.host.store.raft.configuration.identifiers
+        members = self.host.store.configuration.identifiers
         return DatabaseAbout(
             name,
             tuple(map(self.host.address_of, place.nodes)),

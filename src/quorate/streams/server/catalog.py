@@ -116,7 +116,7 @@ class Catalog:
 
     def _load_key(self) -> tuple[int, int]:
         host = self._host
-        return host.store.raft.core.term, host.machine.history.count(TOPICS, prefix_end(TOPICS))
+        return host.store.term, host.machine.history.count(TOPICS, prefix_end(TOPICS))
 
     def deleted(self, shard: int) -> list[int]:
         """Return the ids of the deleted topics that a shard may still have."""
@@ -129,16 +129,16 @@ class Catalog:
     def report_dropped(self, shard: int, topic_id: int) -> None:
         """Let the store's leader forget a deletion that a shard has committed."""
         host = self._host
-        if host.store.raft.leader == host.node_id:
-            host.propose([Delete(DELETED + b"%d/%d" % (shard, topic_id))])
-        elif host.store.raft.leader:
-            host.post(host.store.raft.leader, TopicDropped(shard, topic_id))
+        if host.store.leader == host.node_id:
+            host.store.propose([Delete(DELETED + b"%d/%d" % (shard, topic_id))])
+        elif host.store.leader:
+            host.post(host.store.leader, TopicDropped(shard, topic_id))
 
     async def change(self, request: TopicRequest) -> TopicRecord | None:
         """Create, alter or delete a topic, and return what it is then. Raises QuorateError."""
         check_name(request.name)
         async with self._turn:
-            if not self._host.store.is_current_leader or not await self.is_current():
+            if not self._host.store.leads or not await self.is_current():
                 raise NotLeader("this node does not lead the cluster")
             topic = self.topic(request.name)
             if isinstance(request, DeleteTopic):
@@ -154,7 +154,7 @@ class Catalog:
     async def _create(self, request: CreateTopic) -> TopicRecord:
         host = self._host
         check_settings(request.settings)
-        members = host.store.raft.configuration.identifiers
+        members = host.store.configuration.identifiers
         if older := host.peers.older(members, SERVICE, 1):
             address = host.address_of(older[0])
             raise InvalidRequest(f"topics need all nodes upgraded, and {address} is not")
@@ -171,7 +171,7 @@ class Catalog:
     async def _save(
         self, old: TopicRecord | None, topic: TopicRecord, partitions: int, settings: Any
     ) -> TopicRecord:
-        term = self._host.store.raft.core.term
+        term = self._host.store.term
         taken = self._partitions()
         self._load_of = (0, -1)  # until the outcome is known
         check_partitions(partitions, len(topic.shards), taken.total())
@@ -179,11 +179,11 @@ class Catalog:
         added = spread(more, await self._shards_for(more, taken), taken) if more else ()
         new = msgspec.structs.replace(topic, shards=topic.shards + added, settings=settings)
         # Another leader may have changed topics and shards meanwhile.
-        is_unchanged = self._host.store.raft.core.term == term and self.topic(new.name) == old
+        is_unchanged = self._host.store.term == term and self.topic(new.name) == old
         put = Put(TOPICS + new.name.encode(), encode_topic(new))
         if not is_unchanged:
             raise Unavailable("the change of the topic was not saved: try again")
-        await self._host.require_commit([put])
+        await self._host.store.require_commit([put])
         if self.topic(new.name) != new:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
         taken.update(added)
@@ -211,7 +211,7 @@ class Catalog:
 
     def _takes_partitions(self, place: Place) -> bool:
         # A shard that keeps a removed node may have lost its majority while it was changing.
-        members = self._host.store.raft.configuration.identifiers
+        members = self._host.store.configuration.identifiers
         return self.is_up(place) and all(node in members for node in place.nodes)
 
     async def _create_shard(self, name: str) -> None:
@@ -225,7 +225,7 @@ class Catalog:
     async def _delete(self, topic: TopicRecord) -> None:
         shards = sorted(set(topic.shards))
         marks = [Put(DELETED + b"%d/%d" % (shard, topic.id), b"") for shard in shards]
-        await self._host.require_commit([Delete(TOPICS + topic.name.encode()), *marks])
+        await self._host.store.require_commit([Delete(TOPICS + topic.name.encode()), *marks])
         if self.topic(topic.name) is not None:
             raise QuotaExceeded("the store takes no new keys: see quorate status")
         # Offsets that stay after a crash have the old topic's id, so nobody uses them.
@@ -242,11 +242,11 @@ class Catalog:
     async def _delete_prefixes(self, prefixes: Sequence[bytes]) -> None:
         deletions: list[Operation] = [DeleteRange(each, prefix_end(each)) for each in prefixes]
         for at in range(0, len(deletions), OPERATIONS_MAX):
-            await self._host.commit(deletions[at : at + OPERATIONS_MAX])
+            await self._host.store.commit(deletions[at : at + OPERATIONS_MAX])
 
     async def collect_shards(self) -> None:
         """Delete the shards whose last topic was deleted, if this node leads the store."""
-        if self._host.store.is_current_leader and self._unused():
+        if self._host.store.leads and self._unused():
             async with self._turn:
                 with suppress(QuorateError):
                     await self._delete_unused()

@@ -184,7 +184,7 @@ class Streams(GroupService[ShardReplica]):
         try:
             topic = await self.catalog.change(request)
         except QuorateError as error:
-            leader = self.host.address_of(self.host.store.raft.leader)
+            leader = self.host.address_of(self.host.store.leader)
             caller.reply(Failed(request.id, refusal_of(error), leader))
         else:
             caller.reply(TopicsDescribed(request.id, (topic,) if topic else ()))
@@ -228,7 +228,7 @@ class Streams(GroupService[ShardReplica]):
         if isinstance(message, SpaceLeft):
             self._space.received(sender, message)
         elif isinstance(message, TopicDropped):
-            if self.host.store.is_current_leader:
+            if self.host.store.leads:
                 self.catalog.report_dropped(message.shard, message.topic_id)
         elif (copy := self.all.hosted.get(message.group)) is None or copy.trouble:
             if isinstance(message, AskRange):

@@ -117,7 +117,7 @@ class ShardReplica:
     async def open(self, founders: bytes) -> None:
         """Read the state file, or create it."""
         host = self._host
-        self.storage = ShardStorage(host.ports, self.directory, host.tuning.segment_bytes)
+        self.storage = ShardStorage(host.ports, self.directory, host.settings.segment_bytes)
         try:
             await self.storage.open(founders)
         except BaseException as error:
@@ -238,7 +238,7 @@ class ShardReplica:
     def _donors(self) -> list[int]:
         host = self._host
         # A new copy does not know the members before it has its first snapshot.
-        others = set(self.log.members or host.store.raft.configuration.identifiers)
+        others = set(self.log.members or host.store.configuration.identifiers)
         alive = filter(host.peers.is_alive, sorted({*others, self.log.leader} - {host.node_id, 0}))
         # The leader is asked last: it has the most to do.
         return sorted(alive, key=lambda node: node == self.log.leader)

@@ -52,7 +52,7 @@ class Space:
         host = self._host
         room = min(room, 0) if host.journal.is_short else room - self._unwritten()
         if room < LOW_BYTES or self._room(host.node_id) < math.inf:
-            for node in host.store.raft.configuration.identifiers:
+            for node in host.store.configuration.identifiers:
                 if node != host.node_id and host.peers.version(node, SERVICE):
                     host.post(node, SpaceLeft(room))
             self.received(host.node_id, SpaceLeft(room))

@@ -122,7 +122,7 @@ class Znodes(GroupService[TreeReplica]):
         host, place = self.host, self.all.places.get(NAME)
         if place is not None:
             return "" if host.node_id in place.nodes else "this node has no copy of the tree"
-        if older := host.peers.older(host.store.raft.configuration.identifiers, SERVICE, VERSION):
+        if older := host.peers.older(host.store.configuration.identifiers, SERVICE, VERSION):
             return f"{host.address_of(older[0])} runs a release without znodes: upgrade it"
         self.all.create(NAME)
         return ""
@@ -236,10 +236,10 @@ class Znodes(GroupService[TreeReplica]):
         """Have the store's leader delete the group. Without a copy, it can't judge that itself."""
         host = self.host
         for _ in range(GIVE_UP_POLLS):
-            if host.store.raft.leader == host.node_id:
+            if host.store.leader == host.node_id:
                 self.received(host.node_id, GiveUp(group))
-            elif host.store.raft.leader:
-                host.post(host.store.raft.leader, GiveUp(group))
+            elif host.store.leader:
+                host.post(host.store.leader, GiveUp(group))
             await asyncio.sleep(GIVE_UP_POLL_SECONDS)
             if not self.all.has(group):
                 caller.reply(ZnodesChanged(request.id, 0))

@@ -119,12 +119,12 @@ class OnlineRecovery(Generic[ReplicaT]):
         """Handle a message about a group of this kind."""
         if not isinstance(message, Succeed):
             self._surveys.received(sender, message)
-        elif self._host.store.is_current_leader:
+        elif self._host.store.leads:
             self._take_step(sender, message)
 
     async def _survey(self, place: Place, seconds: float) -> dict[int, CopyState]:
         host = self._host
-        alive = list(filter(host.peers.is_alive, host.store.raft.configuration.identifiers))
+        alive = list(filter(host.peers.is_alive, host.store.configuration.identifiers))
         if older := host.peers.older(alive, HOSTING, RECOVERY_VERSION):
             raise InvalidRequest(
                 f"a recovery needs the new release on all nodes: upgrade "
@@ -214,7 +214,7 @@ class OnlineRecovery(Generic[ReplicaT]):
                     await asyncio.sleep(POLL_SECONDS)
 
     def _tell_leader(self, step: Succeed) -> None:
-        host, leader = self._host, self._host.store.raft.leader
+        host, leader = self._host, self._host.store.leader
         if leader == host.node_id:
             self.received(leader, step)
         elif leader and (host.peers.version(leader, HOSTING) or 0) >= RECOVERY_VERSION:
@@ -234,7 +234,7 @@ class OnlineRecovery(Generic[ReplicaT]):
             staging.discard(name, step.token, _ignore)
         elif staging.has(name, step.token):
             for at in range(0, len(step.puts), PUTS_MAX):
-                self._host.propose(step.puts[at : at + PUTS_MAX])
+                self._host.store.propose(step.puts[at : at + PUTS_MAX])
             staging.publish(name, groups.staged[name].place.group, step.group, _ignore)
 
 

@@ -29,7 +29,7 @@ class Loads:
     def older_member(self) -> str:
         """Return the address of a member whose release can't load files, or ""."""
         host = self._host
-        older = host.peers.older(host.store.raft.configuration.identifiers, SERVICE, LOADS)
+        older = host.peers.older(host.store.configuration.identifiers, SERVICE, LOADS)
         return host.address_of(older[0]) if older else ""
 
     def control(self, request: ControlLoad, caller: Caller) -> None:
@@ -38,14 +38,14 @@ class Loads:
 
         def answer(refusal: Refusal | None) -> None:
             if refusal is not None:
-                caller.reply(Failed(request.id, refusal, host.address_of(host.store.raft.leader)))
+                caller.reply(Failed(request.id, refusal, host.address_of(host.store.leader)))
             elif staged := self._groups.staged.get(name):
                 nodes = tuple(map(host.address_of, staged.place.nodes))
                 caller.reply(LoadStaged(request.id, staged.place.group, nodes))
             else:
                 caller.reply(LoadStaged(request.id, 0, ()))
 
-        if not host.store.is_current_leader:
+        if not host.store.leads:
             answer(NOT_LEADER)
         elif request.step is Step.RENEW:
             staging.renew(request.token)

@@ -102,6 +102,6 @@ class PreparedTransactions:
 
         host = self._host
         now_ms = host.ports.clock.wall() // MILLISECOND
-        members = [each.address for each in host.store.raft.configuration.members]
+        members = [each.address for each in host.store.configuration.members]
         async with connected(members, host.settings.tls, host.root_login(), host.ports) as client:
             return await Orphans(*client).end(database, name, now_ms)
