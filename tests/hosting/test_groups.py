@@ -14,7 +14,6 @@ import apsw
 import pytest
 from tests.conformance.cluster import Cluster, until
 from tests.seeds import seeds_of_run
-from tests.simulation.workloads.databases import DATABASE
 from tests.simulation.workloads.mixes import MIXES
 
 from quorate import AsyncClient, ReadConsistency
@@ -27,6 +26,7 @@ from quorate.protocol.raft.membership import AddLearner, Member
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import WorkloadContext
+from quorate.simulation.workloads.databases import DATABASE
 from quorate.simulation.world import World
 from quorate.sql.client.streams import read_parts
 from quorate.sql.server.copies.group_replica import DatabaseReplica

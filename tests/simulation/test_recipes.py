@@ -13,14 +13,10 @@ from tests.simulation.workloads.accounts import AttemptLog
 from tests.simulation.workloads.barriers import PartyLog
 from tests.simulation.workloads.calls import CallLog
 from tests.simulation.workloads.counters import GrantLog
-from tests.simulation.workloads.databases import Transfer
-from tests.simulation.workloads.files import FileOperation
 from tests.simulation.workloads.locks import SharedHold
 from tests.simulation.workloads.maps import MapCall, MapOperation
 from tests.simulation.workloads.mixes import MIXES
-from tests.simulation.workloads.streams import Seen, Sent
 from tests.simulation.workloads.transactions import TransactionLog
-from tests.simulation.workloads.znodes import Checked
 
 from quorate.recipes import (
     Barrier,
@@ -43,6 +39,10 @@ from quorate.recipes.locks import _CountedLock
 from quorate.recipes.registry import KeptRegistration
 from quorate.simulation.history import Outcome, RunHistory
 from quorate.simulation.plan import draw_plan
+from quorate.simulation.workloads.databases import Transfer
+from quorate.simulation.workloads.files import FileOperation
+from quorate.simulation.workloads.streams import Seen, Sent
+from quorate.simulation.workloads.znodes import Checked
 from quorate.simulation.world import World
 from quorate.store.types import Event, EventKind, KeyValue, Put, Range, ReadConsistency, prefix_end
 

@@ -29,6 +29,7 @@ from quorate.errors import InvalidRequest
 from quorate.simulation.plan import FaultKind, Plan, draw_plan
 from quorate.simulation.shrink import shrink
 from quorate.simulation.timeline import page, timeline
+from quorate.simulation.workloads.mixes import OFFERED
 from quorate.simulation.world import Result, World
 
 HOUR: Final = 3600.0
@@ -42,6 +43,7 @@ class Settings(msgspec.Struct, frozen=True):
     nodes: int
     seconds: float
     kinds: tuple[FaultKind, ...]
+    workload: str = "store"
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of one seed."""
@@ -51,6 +53,12 @@ class Settings(msgspec.Struct, frozen=True):
 def build_parser() -> argparse.ArgumentParser:
     """Return the parser of this command."""
     parser = new_parser("simulate", __doc__ or "", example="quorate simulate --seeds 0-99")
+    parser.add_argument(
+        "--workload",
+        choices=list(OFFERED),
+        default="store",
+        help="what the clients use (default: %(default)s)",
+    )
     parser.add_argument("--seed", type=int, metavar="N", help="run this seed only")
     parser.add_argument(
         "--seeds", default="0-99", metavar="A-B", help="run these seeds (default: %(default)s)"
@@ -99,7 +107,7 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Run the seeds; return 1 if a guarantee was broken."""
     parsed = build_parser().parse_args(arguments)
-    settings = Settings(parsed.nodes, parsed.seconds, _kinds(parsed.faults))
+    settings = Settings(parsed.nodes, parsed.seconds, _kinds(parsed.faults), parsed.workload)
     seeds = [parsed.seed] if parsed.seed is not None else _seeds(parsed.seeds, parsed.minutes)
     begin = time.perf_counter()
     results = list(_run_all(seeds, settings, parsed.workers))
@@ -141,7 +149,7 @@ def _until(seed: int, deadline: float) -> Iterator[int]:
 
 def _run_one(task: tuple[int, Settings]) -> Result:
     seed, settings = task
-    return World(settings.plan(seed)).run()
+    return World(settings.plan(seed), OFFERED[settings.workload]).run()
 
 
 def _run_all(seeds: Any, settings: Settings, workers: int) -> Iterator[Result]:
@@ -226,18 +234,19 @@ def _print_summary(results: list[Result], wall: float) -> None:
 
 def _replay(result: Result, settings: Settings, arguments: argparse.Namespace) -> None:
     """Replay one run to print and write its events, with fewer faults if `--shrink` is given."""
-    plan = settings.plan(result.seed)
+    plan, mix = settings.plan(result.seed), OFFERED[settings.workload]
     out = sys.stderr
     if arguments.shrink and result.violations:
         before = len(plan.faults)
-        plan = shrink(plan, result.violations[0].checker, lambda _, __: None)
+        plan = shrink(plan, result.violations[0].checker, lambda _, __: None, mix=mix)
         print(f"\nof {before} faults the failure needs these {len(plan.faults)}:", file=out)
         for fault in plan.faults:
             print(f"  {fault}", file=out)
-    world = World(plan, keep_lines=True)
+    world = World(plan, mix, keep_lines=True)
     again = world.run()
     lines = world.scheduler.trace.lines or []
     command = f"quorate simulate --seed {result.seed}"
+    command += f" --workload {settings.workload}" if settings.workload != "store" else ""
     command += f" --nodes {settings.nodes}" if settings.nodes else ""
     command += f" --seconds {settings.seconds:g}" if settings.seconds != 30.0 else ""
     command += f" --faults '{arguments.faults}'" if arguments.faults != "all" else ""

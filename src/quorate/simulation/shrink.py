@@ -12,12 +12,15 @@ from collections.abc import Callable
 import msgspec
 
 from quorate.simulation.plan import Fault, Plan
+from quorate.simulation.workloads import STORE, Mix
 from quorate.simulation.world import Result, World
 
 Progress = Callable[[int, int], None]
 
 
-def shrink(plan: Plan, checker: str, progress: Progress, tries_max: int = 400) -> Plan:
+def shrink(
+    plan: Plan, checker: str, progress: Progress, tries_max: int = 400, mix: Mix = STORE
+) -> Plan:
     """Return a smaller plan that still fails by `checker`.
 
     Calls `progress` with the number of runs so far, and of the faults that are left.
@@ -28,7 +31,7 @@ def shrink(plan: Plan, checker: str, progress: Progress, tries_max: int = 400) -
         nonlocal tries
         tries += 1
         progress(tries, len(candidate.faults))
-        return _fails(World(candidate).run(), checker)
+        return _fails(World(candidate, mix).run(), checker)
 
     size = max(1, len(plan.faults) // 2)
     while tries < tries_max:
@@ -36,7 +39,7 @@ def shrink(plan: Plan, checker: str, progress: Progress, tries_max: int = 400) -
         if size == 1 and not removed:
             break
         size = max(1, size // 2)
-    operations = World(plan).run().operations
+    operations = World(plan, mix).run().operations
     while operations > 1 and tries < tries_max:
         smaller = msgspec.structs.replace(plan, operations_max=operations // 2)
         if not fails(smaller):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from tests.simulation.workloads import streams, znodes
 from tests.simulation.workloads.accounts import (
     ROOT,
     AttemptLog,
@@ -35,12 +34,7 @@ from tests.simulation.workloads.counters import (
     spender,
     teller,
 )
-from tests.simulation.workloads.databases import auditor, banker
-from tests.simulation.workloads.databases import check as check_databases
 from tests.simulation.workloads.etcd import etcd_leaseholder, etcd_register, etcd_watcher
-from tests.simulation.workloads.files import check as check_files
-from tests.simulation.workloads.files import keeper as file_keeper
-from tests.simulation.workloads.files import writer as file_writer
 from tests.simulation.workloads.groups import (
     MemberLog,
     RegistrationLog,
@@ -90,6 +84,7 @@ from quorate.simulation.checkers.locks import check_holders
 from quorate.simulation.history import RunHistory
 from quorate.simulation.plan import DRIFT_MAX
 from quorate.simulation.workloads import Mix, register, watcher
+from quorate.simulation.workloads.mixes import DATABASES, FILES, STREAMS, ZNODES
 from quorate.store.credentials import Credentials
 
 
@@ -238,26 +233,8 @@ MAPS: Final = Mix(
     MAP_FUNCTIONS,
 )
 """Maps of all kinds, next to a client of the store."""
-DATABASES: Final = Mix((banker, banker, banker, banker, auditor, register), check_databases)
-"""Clients of a SQL database."""
-FILES: Final = Mix((file_writer, file_writer, file_writer, file_keeper, register), check_files)
-"""Clients of files."""
 TRANSACTIONS: Final = Mix((buyer, buyer, buyer, worker, worker, register), check_transactions)
 """Clients that run transactions over services."""
-STREAMS: Final = Mix(
-    (
-        *(streams.sender, streams.sender, streams.updater, streams.transactor),
-        *(streams.member, streams.member, streams.counter, streams.counter, streams.auditor),
-    ),
-    streams.check,
-)
-"""Producers, and groups of consumers."""
-ZNODES: Final = Mix(
-    (znodes.writer, znodes.writer, znodes.watcher, znodes.locker, znodes.locker, znodes.locker),
-    znodes.check,
-    gateway=znodes.serve,
-)
-"""Sessions of ZooKeeper's clients."""
 MIXES: Final = {
     "numbers": NUMBERS,
     "presence": PRESENCE,

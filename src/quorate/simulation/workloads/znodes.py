@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from random import Random
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -35,6 +36,8 @@ TRUSTED_NS = int(0.64 * TIMEOUT * SECOND)
 """Two thirds of the timeout, less the drift of clocks."""
 SET_WATCHES = 101
 SHARED = "/shared"
+Reply: TypeAlias = tuple[int, Reader]
+"""The code of a reply, and its body."""
 
 
 class Holding(msgspec.Struct):
@@ -52,6 +55,7 @@ class Checked(msgspec.Struct):
 
 
 async def serve(node: Node, process: Process) -> None:
+    """Open a node's gateway on the simulated network."""
     await process.ports.network.listen(
         partial(Connection, Frontend(node)), node.config.name, PORT, None
     )
@@ -64,14 +68,15 @@ class Link(asyncio.Protocol):
         self.session = session
         self.loop = asyncio.get_running_loop()
         self.handshake = self.loop.create_future()
-        self.waiting = deque()
+        self.waiting: deque[tuple[int, int, asyncio.Future[Reply]]] = deque()
         self.data = b""
         self.xid = 0
         self.heard_at = self.sent_at = self.loop.time()
         self.is_open = True
-        self.transport = None
+        self.transport: Any = None
 
-    def connection_made(self, transport) -> None:
+    def connection_made(self, transport: Any) -> None:
+        """Send the handshake."""
         self.transport = transport
         session = self.session
         hello = records.connect(session.zxid, int(TIMEOUT * 1000), session.id, session.password)
@@ -79,6 +84,7 @@ class Link(asyncio.Protocol):
         self.tick()
 
     def tick(self) -> None:
+        """Ping, and give up a silent server."""
         if self.loop.time() - self.heard_at > TIMEOUT * 2 / 3:
             self.close()
         elif self.is_open:
@@ -86,7 +92,8 @@ class Link(asyncio.Protocol):
                 self.call(Operation.PING, b"")
             self.loop.call_later(0.1, self.tick)
 
-    def call(self, opcode: int, body: bytes) -> asyncio.Future[tuple[int, Reader]]:
+    def call(self, opcode: int, body: bytes) -> asyncio.Future[Reply]:
+        """Send a request."""
         answer = self.loop.create_future()
         answer.add_done_callback(lambda done: done.cancelled() or done.exception())
         if not self.is_open:
@@ -99,6 +106,7 @@ class Link(asyncio.Protocol):
         return answer
 
     def data_received(self, data: bytes) -> None:
+        """Cut the bytes into frames."""
         self.heard_at = self.loop.time()
         self.data += data
         while self.is_open and len(self.data) >= (end := 4 + int.from_bytes(self.data[:4], "big")):
@@ -106,6 +114,7 @@ class Link(asyncio.Protocol):
             self.received(Reader(frame))
 
     def received(self, reader: Reader) -> None:
+        """Take one frame, and check its order and its zxid."""
         session = self.session
         if self.handshake.cancelled():
             return
@@ -123,7 +132,8 @@ class Link(asyncio.Protocol):
         if not answer.done():
             answer.set_result((header.code, reader))
 
-    def connection_lost(self, _) -> None:
+    def connection_lost(self, _: Exception | None) -> None:
+        """Fail all calls."""
         self.is_open = False
         for answer in (self.handshake, *(each[2] for each in self.waiting)):
             if not answer.done():
@@ -131,6 +141,7 @@ class Link(asyncio.Protocol):
                 answer.exception()
 
     def close(self) -> None:
+        """End the connection at once."""
         if self.transport is not None:
             self.transport.abort()
         self.connection_lost(None)
@@ -143,15 +154,17 @@ class Session:
         self.context, self.name, self.rng = context, name, rng
         self.id = self.zxid = self.trusted_until = 0
         self.password = b""
-        self.events = []
+        self.events: list[tuple[int, records.Notification]] = []
         """Each with the xid of the last reply before it."""
         self.link: Link
 
     def expect(self, condition: object, text: str) -> None:
+        """Report a violation unless the condition holds."""
         if not condition:
             self.context.history.violation("sessions", f"{self.name} {text}")
 
     def note(self, what: str) -> None:
+        """Count something that was checked."""
         self.context.history.logs(Checked).append(Checked(what))
 
     async def run(self, work: Callable[[bool], Awaitable[None]]) -> None:
@@ -174,6 +187,7 @@ class Session:
             await asyncio.sleep(self.rng.expovariate(20.0))
 
     async def connect(self) -> bool:
+        """Connect to any node. Return whether the session was resumed."""
         network = self.context.processes[self.name].ports.network
         async with asyncio.timeout(TIMEOUT / 3):
             await network.connect(
@@ -190,13 +204,16 @@ class Session:
         return bool(resumes)
 
     async def create(self, path: str, mode: CreateMode = CreateMode.PERSISTENT) -> int:
+        """Create a znode, and return the code of the reply."""
         return (await self.link.call(Operation.CREATE, records.create(path, b"", mode, ANYONE)))[0]
 
-    def read(self, opcode: int, path: str, *, watch: bool = False):
+    def read(self, opcode: int, path: str, *, watch: bool = False) -> asyncio.Future[Reply]:
+        """Ask for a znode's data or its children."""
         return self.link.call(opcode, records.text(path) + records.boolean(watch))
 
 
-def version_in(reply: tuple[int, Reader], *, has_data: bool = True) -> int:
+def version_in(reply: Reply, *, has_data: bool = True) -> int:
+    """Return a znode's version. Raises ConnectionError for a refusal."""
     code, reader = reply
     if code:
         raise ConnectionError  # the disks are full
@@ -210,7 +227,7 @@ async def writer(context: WorkloadContext, _: AsyncClient, name: str, rng: Rando
     session, path = Session(context, name, rng), f"/{name}-{context.scheduler.now}"
     least = most = 0
 
-    async def work(is_resumed) -> None:
+    async def work(is_resumed: bool) -> None:  # noqa: FBT001  a callback
         nonlocal least, most
         if await session.create(path) == Code.QUOTA_EXCEEDED:
             raise ConnectionError
@@ -242,9 +259,10 @@ async def writer(context: WorkloadContext, _: AsyncClient, name: str, rng: Rando
 
 async def watcher(context: WorkloadContext, _: AsyncClient, name: str, rng: Random) -> None:
     """Watch what the writers change, and poll it too."""
-    session, watched = Session(context, name, rng), None
+    session = Session(context, name, rng)
+    watched: int | None = None
 
-    async def work(is_resumed) -> None:
+    async def work(is_resumed: bool) -> None:  # noqa: FBT001  a callback
         nonlocal watched
         if not is_resumed or session.events:
             watched = None
@@ -278,7 +296,7 @@ async def locker(context: WorkloadContext, _: AsyncClient, name: str, rng: Rando
         code, reader = await session.read(Operation.GET_CHILDREN, "/lock", watch=True)
         return [] if code else sorted(reader.texts(), key=lambda each: each[-10:])
 
-    async def work(_is_resumed) -> None:
+    async def work(_: bool) -> None:  # noqa: FBT001  a callback
         nonlocal owned
         await session.create("/lock")
         prefix, names = f"{session.id}-", await queue()

@@ -31,7 +31,7 @@ DATABASE = "bank"
 SETUP = (
     "CREATE TABLE IF NOT EXISTS account(id INTEGER PRIMARY KEY, balance INTEGER, last INTEGER)",
     "CREATE TABLE IF NOT EXISTS moved(number, account, before, PRIMARY KEY(account, number))",
-    *(f"INSERT OR IGNORE INTO account VALUES ({each}, {BALANCE}, 0)" for each in range(ACCOUNTS)),
+    *(f"INSERT OR IGNORE INTO account VALUES ({each}, {BALANCE}, 0)" for each in range(ACCOUNTS)),  # noqa: S608  constants
 )
 NOTE = "INSERT INTO moved SELECT ?, id, last FROM account WHERE id = ?"
 MOVE = "UPDATE account SET balance = balance + ?, last = ? WHERE id = ?"

@@ -113,7 +113,7 @@ async def _send(context: WorkloadContext, client: AsyncClient, sent: Sent) -> No
     sent.returned = context.scheduler.now
 
 
-async def sender(context: WorkloadContext, client: AsyncClient, _: str, rng: Random) -> None:
+async def sender(context: WorkloadContext, client: AsyncClient, _name: str, rng: Random) -> None:
     """Send single messages, some at once, and bursts by a producer."""
     for name in (EVENTS, SHORT):
         await _create(client, name)
@@ -127,7 +127,8 @@ async def sender(context: WorkloadContext, client: AsyncClient, _: str, rng: Ran
             notes = [_note(context, topic, key) for key in keys[: rng.randint(1, 4)]]
             await asyncio.gather(*(_send(context, client, each) for each in notes))
             continue
-        run, burst = len(context.history.logs(Sent)) + 1, []
+        run = len(context.history.logs(Sent)) + 1
+        burst: list[Sent] = []
         with suppress(*EXPECTED):
             async with client.topic(topic).producer() as producer:
                 for _ in range(rng.randrange(2, 12)):
@@ -310,8 +311,8 @@ def _disorder(sent: Sequence[Sent], seen: Sequence[Seen]) -> Iterator[str]:
             yield f"{reader} got the offsets {offsets}"
     offset_of = {each.value: each.offset for each in seen if each.topic == EVENTS}
     by_key: dict[bytes, list[Sent]] = defaultdict(list)
-    for each in sent:
-        by_key[each.key] += [each] if each.topic == EVENTS else []
+    for one in sent:
+        by_key[one.key] += [one] if one.topic == EVENTS else []
     for messages in by_key.values():
         for at, late in enumerate(messages):
             for early in messages[:at] if late.value in offset_of else ():
