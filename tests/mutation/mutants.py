@@ -27,6 +27,9 @@ SQL = "sql/server/"
 FILES = "files/"
 STREAMS = "streams/"
 TRANSACTIONS = "transactions/"
+GROUPS = "hosting/groups/"
+TREE = "tree/"
+CUTS = "partition,isolated leader,pause,client cut off"
 CRASHES = "power cut,power cut of all,kill -9,partition"
 BLACKOUTS = "power cut of all,slow disk"
 """The faults that lose everything that is not on disk yet, on all nodes at once."""
@@ -799,5 +802,99 @@ MUTANTS = (
         STREAMS + "client/consumer.py",
         "                if assignment.awaited:\n                    return\n",
         "",
+    ),
+    Mutant(
+        "an entry that may yet commit is refused as not done",
+        "hosting/proposals.py",
+        "if failure.placed:",
+        "if False:",
+        CUTS,
+    ),
+    Mutant(
+        "writes that share an entry get the first one's outcome",
+        GROUPS + "batcher.py",
+        "            start = end\n",
+        "",
+    ),
+    Mutant(
+        "a failed entry is answered with another one's outcomes",
+        GROUPS + "batcher.py",
+        "if refusal is None else refusal)",
+        "if len(outcomes) >= end else refusal)",
+        CUTS,
+    ),
+    Mutant(
+        "a failed entry stays in flight for ever",
+        GROUPS + "batcher.py",
+        "self._in_flight -= 1\n",
+        "self._in_flight -= refusal is None\n",
+        CUTS,
+    ),
+    Mutant(
+        "a group's log is dropped without a checkpoint of its files",
+        GROUPS + "snapshots.py",
+        "size = await self._replica.checkpoint(_base_of(meta))",
+        "size = 1",
+        CRASHES,
+    ),
+    Mutant(
+        "a snapshot is acknowledged and not installed",
+        GROUPS + "snapshots.py",
+        "            await self._replica.install(_base_of(meta), self._store.read_chunks(meta))\n",
+        "",
+        CRASHES,
+    ),
+    Mutant(
+        "a group's log is forgotten at a restart",
+        GROUPS + "hosted_group.py",
+        "self._recovered = events.log.recovered.pop(self.log_number, None)",
+        "self._recovered = None",
+        CRASHES,
+    ),
+    Mutant(
+        "a new copy reads the log of the one that it replaces",
+        GROUPS + "copies.py",
+        "group | copy << SHIFT",
+        "group",
+        "flipped bit,kill -9,rolling restart",
+    ),
+    Mutant(
+        "a write that a gateway sends again happens twice",
+        TREE + "machine.py",
+        "write.operations[session.writes - write.first :]",
+        "write.operations",
+        CUTS,
+    ),
+    Mutant(
+        "a session's writes overtake those that were lost",
+        TREE + "machine.py",
+        " or write.first > session.writes:",
+        ":",
+        "message loss,overtaking messages,connection resets,leadership transfer",
+    ),
+    Mutant(
+        "a reply comes before the event of its change",
+        TREE + "machine.py",
+        "            self._report()\n            listener.answered(token, result)\n",
+        "            listener.answered(token, result)\n",
+    ),
+    Mutant(
+        "ephemerals outlive their session",
+        TREE + "machine.py",
+        "        self.tree.remove_all(sorted(self.tree.ephemerals.get(session, ())))\n",
+        "",
+    ),
+    Mutant(
+        "a new leader gives sessions no full timeout",
+        TREE + "server/expiry.py",
+        "deadline or now + session.timeout_ms * MILLISECOND",
+        "deadline or now + STALL_NS",
+    ),
+    Mutant(
+        "a session's old connection still writes",
+        TREE + "machine.py",
+        "session is None or session.token != token or write",
+        "session is None or write",
+        CUTS,
     ),
 )

@@ -37,11 +37,15 @@ OWNERS = (
 """The code that the owners of a key run among themselves. It has its own random schedules."""
 WORLDS = 12
 """One in this number of runs for `OWNERS` uses a whole cluster with clients."""
-DATABASES = ("sql/", "hosting/groups/")
-FILES = ("files/",)
-STREAMS = ("streams/",)
-TRANSACTIONS = ("transactions/", "ledger/", "protocol/commit/")
-MAPS = (DHT, LEADERLESS, "runtime/storage.py", "protocol/placement/")
+MIXES = {
+    "streams": ("streams/", "hosting/groups/batcher.py"),
+    "databases": ("sql/", "hosting/"),
+    "znodes": ("tree/",),
+    "files": ("files/",),
+    "transactions": ("transactions/", "ledger/", "protocol/commit/"),
+    "maps": (DHT, LEADERLESS, "runtime/storage.py", "protocol/placement/"),
+}
+"""The workloads that use some files. The first that fits is taken."""
 
 
 def first_violation(mutant: Mutant, seed: int) -> str:
@@ -57,16 +61,9 @@ def first_violation(mutant: Mutant, seed: int) -> str:
 
 def mix_for(mutant: Mutant) -> Any:
     """Return the workloads that use the mutant's code: maps, databases, or the store."""
-    if mutant.file.startswith(DATABASES):
-        return import_module("tests.simulation.workloads.mixes").DATABASES
-    if mutant.file.startswith(STREAMS):
-        return import_module("tests.simulation.workloads.mixes").STREAMS
-    if mutant.file.startswith(FILES):
-        return import_module("tests.simulation.workloads.mixes").FILES
-    if mutant.file.startswith(TRANSACTIONS):
-        return import_module("tests.simulation.workloads.mixes").TRANSACTIONS
-    if mutant.file.startswith(MAPS):
-        return import_module("tests.simulation.workloads.mixes").MAPS
+    for name, files in MIXES.items():
+        if mutant.file.startswith(files):
+            return import_module("tests.simulation.workloads.mixes").MIXES[name]
     return import_module("quorate.simulation.workloads").STORE
 
 

@@ -7,14 +7,13 @@ from random import Random
 
 import msgspec
 import pytest
-from tests.simulation.workloads import znodes
-from tests.simulation.workloads.znodes import TIMEOUT, Link, Session
 
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import CreateMode, Operation
 from quorate.hosting.groups.hosted_group import HostedGroup
 from quorate.simulation.plan import draw_plan
-from quorate.simulation.workloads import Mix
+from quorate.simulation.workloads import Mix, znodes
+from quorate.simulation.workloads.znodes import TIMEOUT, Link, Session
 from quorate.simulation.world import World
 from quorate.tree.server.leader import TreeLeader
 
