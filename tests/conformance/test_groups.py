@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from tests.conformance.cluster import ROOT, Cluster, until, within
 from tests.conformance.kinds import KINDS, Kind
+from tests.conformance.kinds.databases import DATABASE
+from tests.conformance.kinds.topics import TOPIC
 from tests.operations.simulated import SimulatedSite
 from tests.operations.site import Halt
 
@@ -26,12 +28,14 @@ from quorate.hosting.groups import batcher, leaders
 from quorate.hosting.groups.hosted_group import HostedGroup
 from quorate.hosting.groups.service import GroupService
 from quorate.hosting.recovery import Damage
-from quorate.kv.commands import RefusalCode
+from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
+from quorate.kv.versions import HOSTING, HOSTING_VERSION
 from quorate.node.config import Tuning
 from quorate.node.services import SERVICES
 from quorate.simulation.cluster import DATA, SimulatedNode
 from quorate.simulation.disk import VirtualFiles
+from quorate.sql.client.router import LeaderOfDatabase
 
 GROUP_SERVICES = {each.name: each for each in SERVICES if issubclass(each, GroupService)}
 GROUP_KINDS = [each for each in KINDS if each.service in GROUP_SERVICES]
@@ -70,7 +74,7 @@ def refusals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Failed]]:
 
 
 async def lose_majority(
-    cluster: Cluster, client: AsyncClient, kind: Kind
+    cluster: Cluster, client: AsyncClient, kind: Kind, after_second=lambda: asyncio.sleep(0)
 ) -> tuple[SimulatedNode, list[SimulatedNode]]:
     """Write "first", then "second" without one of three holders. Leave only that one up."""
     for node in cluster.nodes[3:]:
@@ -81,6 +85,7 @@ async def lose_majority(
     survivor, *lost = holders(cluster, kind)
     survivor.kill()
     await kind.write(client, "thing", b"second")
+    await after_second()
     survivor.start()
     for node in lost:
         node.kill()
@@ -401,7 +406,7 @@ def test_the_lead_does_not_go_back_to_a_node_with_a_full_disk(kind: Kind) -> Non
 
 
 def test_a_database_keeps_its_leader_while_a_transaction_is_open() -> None:
-    (kind,) = (each for each in GROUP_KINDS if each.service == "databases")
+    kind = DATABASE
 
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -421,7 +426,7 @@ def test_a_database_keeps_its_leader_while_a_transaction_is_open() -> None:
 
 
 def test_many_groups_are_led_evenly_again_after_all_but_one_node_were_restarted() -> None:
-    (kind,) = (each for each in GROUP_KINDS if each.service == "databases")
+    kind = DATABASE
 
     def leads(cluster: Cluster) -> list[int]:
         return sorted(Counter(e.leader for e in copies_on(cluster.nodes[2], kind)).values())
@@ -441,3 +446,26 @@ def test_many_groups_are_led_evenly_again_after_all_but_one_node_were_restarted(
             assert leads(cluster) == [4, 4, 4]
 
     Cluster().run(test)
+
+
+def test_a_group_that_has_read_lost_messages_gets_those_that_take_their_offsets() -> None:
+    async def consumed(client: AsyncClient) -> list[bytes]:
+        return [each.value async for each in client.topic("thing").consume(group="g", wait=False)]
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await lose_majority(cluster, client, TOPIC, lambda: consumed(client))
+            await TOPIC.recover(client, "thing", True)
+            await TOPIC.write(client, "thing", b"third")
+            assert await consumed(client) == [b"third"]
+
+    Cluster(5, copies=3).run(test)
+
+
+def test_a_node_of_an_earlier_release_is_judged_by_its_messages() -> None:
+    route, older, newer = LeaderOfDatabase(), {HOSTING: 2}, {HOSTING: HOSTING_VERSION}
+    proposed = Refusal(RefusalCode.NOT_LEADER, "leadership was lost meanwhile")
+    unseen = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
+    assert route.may_have_happened(proposed, older)
+    assert not route.may_have_happened(unseen, older)
+    assert not route.may_have_happened(proposed, newer)

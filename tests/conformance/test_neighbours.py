@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from tests.conformance.cluster import TEST_SECONDS, Cluster, within
+from tests.conformance.cluster import Cluster, within
 from tests.conformance.kinds import KINDS, every_kind
 from tests.conformance.kinds.kind import Kind
 
@@ -23,9 +23,11 @@ SILENCE_SECONDS = 7
 
 @every_kind
 def test_a_client_that_freezes_with_many_open_requests_leaves_the_others_served(kind: Kind) -> None:
+    is_over = []
+
     async def be_greedy(cluster: Cluster, process: Process, rounds: list[int]) -> None:
         async def work() -> None:
-            while True:
+            while not is_over:
                 with suppress(QuorateError):
                     await (kind.hold or kind.write)(client, SHARED, bytes(2_000))
                     await kind.read(client, SHARED)
@@ -40,10 +42,10 @@ def test_a_client_that_freezes_with_many_open_requests_leaves_the_others_served(
             for each in KINDS:
                 await each.write(client, f"own-{each.id}", b"first")
             neighbour, rounds = Process(cluster.world.network, "greedy", 1, VirtualFiles()), []
-            neighbour.start(be_greedy(cluster, neighbour, rounds))
+            greedy = neighbour.start(be_greedy(cluster, neighbour, rounds))
             while len(rounds) < 3:  # noqa: ASYNC110  in virtual time
                 await asyncio.sleep(0.001)
-            neighbour.loop.pause(TEST_SECONDS * SECOND)
+            neighbour.loop.pause(3 * SILENCE_SECONDS * SECOND)
             for each in KINDS:
                 with within(1):
                     await each.write(client, f"own-{each.id}", b"second")
@@ -51,6 +53,10 @@ def test_a_client_that_freezes_with_many_open_requests_leaves_the_others_served(
             with within(SILENCE_SECONDS):
                 await kind.write(client, SHARED, b"second")
                 assert await kind.read(client, SHARED) == b"second"
+            # A process that is killed in the middle of a read would leave its generators open.
+            is_over.append(True)
+            while not greedy.done():  # noqa: ASYNC110  in virtual time
+                await asyncio.sleep(1)
 
     Cluster().run(test)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import subprocess
@@ -13,6 +14,7 @@ import pytest
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.simulation.workloads.mixes import MIXES
 
+from quorate.cli import simulate
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import STORE, Mix
 from quorate.simulation.world import Result, World
@@ -101,3 +103,17 @@ def test_the_same_seed_gives_the_same_run_under_another_hash_seed(mix: str) -> N
         for hash_seed in ("1", "4711")
     }
     assert len(traces) == 1
+
+
+@pytest.mark.parametrize("workload", ["databases", "files", "streams", "znodes"])
+def test_the_command_runs_the_workload_that_it_is_given(
+    workload: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch
+) -> None:
+    monkeypatch.setattr(simulate, "_prepare_process", lambda: None)
+    monkeypatch.setattr(simulate.logging, "disable", lambda _: None)
+    trace = tmp_path / "trace"
+    arguments = ["--workload", workload, "--seed", "1", "--seconds", "11", "--faults", "none"]
+    assert simulate.run([*arguments, "--trace", str(trace), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["violations"] == []
+    expected = World(draw_plan(1, seconds=11, kinds=()), MIXES[workload]).run()
+    assert trace.read_text().endswith(f"digest {expected.trace}\n")
