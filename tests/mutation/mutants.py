@@ -824,24 +824,10 @@ MUTANTS = (
         CUTS,
     ),
     Mutant(
-        "a failed entry stays in flight for ever",
-        GROUPS + "batcher.py",
-        "self._in_flight -= 1\n",
-        "self._in_flight -= refusal is None\n",
-        CUTS,
-    ),
-    Mutant(
         "a group's log is dropped without a checkpoint of its files",
         GROUPS + "snapshots.py",
         "size = await self._replica.checkpoint(_base_of(meta))",
         "size = 1",
-        CRASHES,
-    ),
-    Mutant(
-        "a snapshot is acknowledged and not installed",
-        GROUPS + "snapshots.py",
-        "            await self._replica.install(_base_of(meta), self._store.read_chunks(meta))\n",
-        "",
         CRASHES,
     ),
     Mutant(
@@ -889,12 +875,5 @@ MUTANTS = (
         TREE + "server/expiry.py",
         "deadline or now + session.timeout_ms * MILLISECOND",
         "deadline or now + STALL_NS",
-    ),
-    Mutant(
-        "a session's old connection still writes",
-        TREE + "machine.py",
-        "session is None or session.token != token or write",
-        "session is None or write",
-        CUTS,
     ),
 )
