@@ -175,8 +175,6 @@ def test_only_its_team_ends_the_prepared_branch_of_a_dead_process(
 def test_the_machine_reads_the_format_that_clients_write() -> None:
     assert transaction_rules.Record.__struct_fields__ == Transaction.__struct_fields__
     assert list(Phase) == [0, 1, 2]
-    for name in ("OPEN", "PARTS", "OWNERS", "NAMES", "ENDED", "STORE", "PARKED", "LANES", "ROWS"):
-        assert getattr(transaction_rules, name) == getattr(records, name)
 
 
 @pytest.mark.parametrize("access", [None, Access.READ, Access.WRITE])

@@ -9,7 +9,7 @@ from tests.growth.row import Run, alone, at_once, grows, stays
 
 from quorate import AsyncClient
 
-PACKAGES = ("transactions",)
+PACKAGES = ("transactions", "ledger")
 
 
 async def ended(client: AsyncClient) -> None:
