@@ -144,7 +144,7 @@ def test_without_descriptors_reads_wait_and_nothing_is_damaged(tmp_path: Path) -
             await topic.send(b"message")
             await client.database("shop").execute("CREATE TABLE orders (id)")
             await client.files.write("d/file", bytes(300_000))
-            for replica in node.service(Streams)._open_copies():
+            for replica in node.service(Streams).open_replicas():
                 await replica.storage.flush()
             assert await messages() == [b"message"]
             await node.scrub()

@@ -251,7 +251,7 @@ class NodePool:
         error = call.error = error_of(refusal)
         if refusal.code in RETRYABLE:
             call.route.failed(link.address, answer.leader)
-            call.in_doubt |= call.route.may_have_happened(refusal, link.versions)
+            call.in_doubt |= call.route.is_doubtful(refusal, link.versions)
             self._fail_over(call, in_doubt=error.may_have_happened)
         elif (
             refusal.code is RefusalCode.UNAUTHENTICATED and self._login and call.logins < LOGINS_MAX

@@ -121,10 +121,14 @@ class Route:
     def failed(self, address: str, leader: str) -> None:
         """Note that a node has not. It may have named the `leader`."""
 
-    def may_have_happened(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
-        """Return True if a write may take effect, though a node of these `versions` refused it."""
-        del versions
+    def may_have_happened(self, refusal: Refusal) -> bool:
+        """Return True if a write may take effect despite this refusal."""
         return refusal.code is RefusalCode.OUTCOME_UNKNOWN
+
+    def is_doubtful(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
+        """Return `may_have_happened`, for a node whose services have these `versions`."""
+        del versions
+        return self.may_have_happened(refusal)
 
     def is_outcome(self, refusal: Refusal) -> bool:
         """Return True if this refusal proves that no earlier attempt took effect either."""

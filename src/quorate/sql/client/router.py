@@ -133,9 +133,9 @@ class LeaderOfDatabase(LeaderOf):
 
     __slots__ = ()
 
-    def may_have_happened(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
+    def is_doubtful(self, refusal: Refusal, versions: Mapping[str, int]) -> bool:
         """Return True if a write may be committed despite this refusal."""
-        return super().may_have_happened(refusal, versions) or is_doubtful(refusal, versions)
+        return self.may_have_happened(refusal) or is_doubtful(refusal, versions)
 
     def is_outcome(self, refusal: Refusal) -> bool:
         """Return True if this refusal proves that no earlier attempt was committed."""
