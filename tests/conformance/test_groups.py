@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from tests.operations.simulated import SimulatedSite
 from tests.operations.site import Halt
 
 from quorate import Access, AsyncClient, Credentials
+from quorate.codecs.kafka.batches import BatchBuilder
 from quorate.engines.cluster.pool import NodePool
 from quorate.errors import (
     InvalidRequest,
@@ -36,6 +38,7 @@ from quorate.node.services import SERVICES
 from quorate.simulation.cluster import DATA, SimulatedNode
 from quorate.simulation.disk import VirtualFiles
 from quorate.sql.client.router import LeaderOfDatabase
+from quorate.streams.commands import Append, Code
 
 GROUP_SERVICES = {each.name: each for each in SERVICES if issubclass(each, GroupService)}
 GROUP_KINDS = [each for each in KINDS if each.service in GROUP_SERVICES]
@@ -74,7 +77,12 @@ def refusals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Failed]]:
 
 
 async def lose_majority(
-    cluster: Cluster, client: AsyncClient, kind: Kind, after_second=lambda: asyncio.sleep(0)
+    cluster: Cluster,
+    client: AsyncClient,
+    kind: Kind,
+    after_second=lambda: asyncio.sleep(0),
+    *,
+    restarts: bool = True,
 ) -> tuple[SimulatedNode, list[SimulatedNode]]:
     """Write "first", then "second" without one of three holders. Leave only that one up."""
     for node in cluster.nodes[3:]:
@@ -82,13 +90,20 @@ async def lose_majority(
     await kind.write(client, "thing", b"first")
     await cluster.replicated(client)
     await asyncio.sleep(1)  # virtual time, in which the last follower gets the entry
-    survivor, *lost = holders(cluster, kind)
-    survivor.kill()
+    leader = await cluster.leader_of(kind.service)
+    survivor, *lost = sorted(holders(cluster, kind), key=lambda node: node is leader)
+    if restarts:
+        survivor.kill()
+    else:
+        survivor.node.cut_off(cut=True)
     await kind.write(client, "thing", b"second")
     await after_second()
-    survivor.start()
     for node in lost:
         node.kill()
+    if restarts:
+        survivor.start()
+    else:
+        survivor.node.cut_off(cut=False)
     for node in cluster.nodes[3:]:
         await cluster.store(client).place_node(cluster.id_of(node), weight=1)
     return survivor, lost
@@ -448,16 +463,120 @@ def test_many_groups_are_led_evenly_again_after_all_but_one_node_were_restarted(
     Cluster().run(test)
 
 
-def test_a_group_that_has_read_lost_messages_gets_those_that_take_their_offsets() -> None:
-    async def consumed(client: AsyncClient) -> list[bytes]:
-        return [each.value async for each in client.topic("thing").consume(group="g", wait=False)]
+def test_a_running_consumer_that_has_read_lost_messages_skips_no_new_one() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=60) as client:
+            messages = client.topic("thing").consume(group="g")
 
+            async def read(count: int) -> list[bytes]:
+                return [(await anext(messages)).value for _ in range(count)]
+
+            await lose_majority(cluster, client, TOPIC, lambda: read(2))
+            await TOPIC.recover(client, "thing", True)
+            for value in (b"third", b"fourth"):
+                await TOPIC.write(client, "thing", value)
+            assert await read(2) == [b"third", b"fourth"]
+            await messages.aclose()
+            assert await TOPIC.scan(client, "thing") == [b"first", b"third", b"fourth"]
+
+    Cluster(5, copies=3).run(test)
+
+
+def test_after_a_recovery_a_producer_goes_on_with_its_sequence_and_no_retry_doubles() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
-            await lose_majority(cluster, client, TOPIC, lambda: consumed(client))
+            broker = client.topic("thing")._broker
+
+            async def append(sequence: int) -> Code:
+                (topic,) = (await broker.describe(["thing"])).topics
+                batch = BatchBuilder()
+                batch.add(None, b"%d" % sequence, (), 0)
+                command = Append(topic.partition(0), batch.build(7, 0, sequence))
+                return (await broker.write(topic.shards[0], [command]))[0].code
+
+            async def write(_client: AsyncClient, name: str, value: bytes) -> None:
+                await client.topic(name).create()
+                await append(int(value == b"second"))
+
+            await lose_majority(cluster, client, replace(TOPIC, write=write), restarts=False)
             await TOPIC.recover(client, "thing", True)
-            await TOPIC.write(client, "thing", b"third")
-            assert await consumed(client) == [b"third"]
+            assert [await append(each) for each in (0, 2, 2, 4)] == [
+                *(Code.OK, Code.OK, Code.OK),
+                Code.OUT_OF_SEQUENCE,
+            ]
+            assert await TOPIC.scan(client, "thing") == [b"0", b"2"]
+
+    Cluster(5, copies=3).run(test)
+
+
+@group_kinds
+@pytest.mark.parametrize("others_restart", [False, True])
+def test_removed_nodes_that_come_back_do_not_serve_their_old_copies(
+    kind: Kind, *, others_restart: bool
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=20) as client:
+            _, lost = await lose_majority(cluster, client, kind)
+            await kind.recover(client, "thing", True)
+            for node in lost:
+                await cluster.remove_now(client, node, force=True)
+            for number in range(30):  # a snapshot replaces the entries of the removals
+                await client.kv.put("key", str(number))
+            for node in (each for each in cluster.nodes if others_restart and each not in lost):
+                node.kill()
+                node.start()
+            for node in lost:
+                node.start()
+        for node in (each for each in cluster.nodes if each not in lost):
+            cluster.world.network.links.block("clients", node.name)
+        await asyncio.sleep(10)  # virtual time, longer than a node waits for the store
+        async with cluster.client(first=lost[0]) as client:
+            with pytest.raises(Unavailable):
+                await kind.write(client, "thing", b"astray")
+
+    Cluster(5, copies=3, snapshot_entries=10).run(test)
+
+
+@group_kinds
+def test_a_copy_that_was_away_for_all_writes_is_not_recovered(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for node in cluster.nodes[3:]:
+                await cluster.drain(client, node)
+            away, *lost = cluster.nodes[:3]
+            away.kill()
+            await kind.write(client, "thing", b"1")
+            for node in lost:
+                node.kill()
+            away.start()
+            await asyncio.sleep(5)  # virtual time, for the store's election
+            with pytest.raises(Unavailable, match="that has any data"):
+                await kind.recover(client, "thing", True)
+            for node in lost:
+                node.start()
+            assert await kind.read(client, "thing") == b"1"
+
+    Cluster(5, copies=3).run(test)
+
+
+@group_kinds
+def test_a_recovery_whose_answer_is_lost_is_reported_as_done(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            survivor, _ = await lose_majority(cluster, client, kind)
+            await kind.recover(client, "thing", False)
+            recovery = survivor.node.service(GROUP_SERVICES[kind.service]).recovery
+
+            async def never_answer(_: str) -> None:
+                published.set()
+                await asyncio.Event().wait()
+
+            published, recovery._wait_for_copies = Flag(), never_answer
+            recovering = asyncio.create_task(kind.recover(client, "thing", True))
+            await until(published.is_set)
+            survivor.kill()
+            survivor.start()
+            assert (await recovering).is_done
 
     Cluster(5, copies=3).run(test)
 
@@ -466,6 +585,6 @@ def test_a_node_of_an_earlier_release_is_judged_by_its_messages() -> None:
     route, older, newer = LeaderOfDatabase(), {HOSTING: 2}, {HOSTING: HOSTING_VERSION}
     proposed = Refusal(RefusalCode.NOT_LEADER, "leadership was lost meanwhile")
     unseen = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
-    assert route.may_have_happened(proposed, older)
-    assert not route.may_have_happened(unseen, older)
-    assert not route.may_have_happened(proposed, newer)
+    assert route.is_doubtful(proposed, older)
+    assert not route.is_doubtful(unseen, older)
+    assert not route.is_doubtful(proposed, newer)

@@ -15,10 +15,24 @@ class Peers:
         """Returns whether the link to another node is open. That of a frozen node is."""
         self.is_suspected: Callable[[int], bool] = lambda _: False
         """Returns whether gossip finds that a node does not answer."""
+        self._denying: set[int] = set()
+
+    def denied(self, node: int) -> None:
+        """Note that a node does not count this one as a member of its cluster."""
+        self._denying.add(node)
+
+    def confirmed(self) -> None:
+        """Note that this node has all that the store has committed, and so is a member."""
+        self._denying.clear()
+
+    def is_disowned(self) -> bool:
+        """Return whether a node's last word was that this one is no member."""
+        return bool(self._denying)
 
     def met(self, node: int, versions: Mapping[str, int]) -> None:
         """Note the versions that a node sent in its handshake."""
         self._versions[node] = versions
+        self._denying.discard(node)
 
     def is_alive(self, node: int) -> bool:
         """Return whether a node is worth giving new copies to."""

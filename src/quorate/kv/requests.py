@@ -444,7 +444,8 @@ class GroupRecovered(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """The answer to `RecoverGroup`. Without a `source`, nothing was done."""
 
     id: int
-    exists: bool = True
+    group: int = 0
+    """The number of the group that had the name; 0 if none had."""
     has_majority: bool = False
     source: str = ""
     """The address of the node with the best copy."""

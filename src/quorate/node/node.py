@@ -638,6 +638,7 @@ class Node:
         events = LinkEvents(
             on_up=self._met,
             on_down=self._lost_peer,
+            on_denied=self._host.peers.denied,
             on_error=lambda _, error: self._fail(error),
         )
         links = PeerLinks(dialer, self._hello, self._randomness, events)
@@ -747,6 +748,10 @@ class Node:
         ):
             raise HandshakeRefused(refusal.message)
         self._host.peers.met(node, welcome.services or versions_of(AdmissionInfo(welcome.features)))
+        own = self.configuration.member(self._identity.node_id)
+        is_ahead = welcome.commit_index > self._group.raft.commit_index
+        if own is not None and is_ahead and own.address not in welcome.members:
+            self._host.peers.denied(node)  # since its restart, it only knows who is a member now
         self._part.heard(node, AdmissionInfo(welcome.features))
         self.gossip.meet(node)
         self._peer_changed(node, up=True)

@@ -34,7 +34,9 @@ class GroupRecovery:
         if self.last_write_ms:
             time = datetime.fromtimestamp(self.last_write_ms / 1000, UTC)
             text += f", whose last write is of {time:%Y-%m-%d %H:%M:%S} UTC"
-        lost = ", ".join(node or "a removed node" for node in self.lost) or "other nodes"
+        lost = (
+            ", ".join(dict.fromkeys(node or "removed nodes" for node in self.lost)) or "other nodes"
+        )
         text += f". Later writes that reached only {lost} are lost with that."
         return text + "".join(f" Also, {each}." for each in self.gaps)
 
@@ -59,20 +61,31 @@ async def recover_group(
             raise InvalidRequest(
                 f"a recovery needs the new release on all nodes: upgrade {status.name} first"
             )
-    # The call's time must last for the surveys of two nodes: any one, and that with the best copy.
-    answer: GroupRecovered = await pool.call(
-        LeaderOf(),
-        lambda number: request(number, name, force, pool.timeout / 4),
-        retry=Retry.SAFE if force else Retry.READ,
-        patient=True,
-    )
-    if answer.has_majority or not answer.exists:
+    route = LeaderOf()
+
+    async def ask(*, force: bool) -> GroupRecovered:
+        # The time must last for the surveys of two nodes: any one, and that with the best copy.
+        answer: GroupRecovered = await pool.call(
+            route,
+            lambda number: request(number, name, force, pool.timeout / 4),
+            retry=Retry.SAFE if force else Retry.READ,
+            patient=True,
+        )
+        return answer
+
+    found = await ask(force=False)
+    if force and found.source:
+        plan, found = found, await ask(force=True)
+        if found.has_majority and found.group != plan.group:
+            found = plan  # it was done, by an attempt whose answer was lost or by somebody else
+    if found.has_majority or not found.group:
         return None
-    if not answer.source:
-        raise Unavailable(f"no copy of {title} can be reached: start one of its nodes, or {remedy}")
-    return GroupRecovery(
-        title, answer.source, answer.last_write_ms, answer.lost, force, answer.gaps
-    )
+    if not found.source:
+        raise Unavailable(
+            f"no copy of {title} that has any data can be reached: start one of its nodes, or "
+            f"{remedy}"
+        )
+    return GroupRecovery(title, found.source, found.last_write_ms, found.lost, force, found.gaps)
 
 
 def _soon(pool: NodePool) -> float:

@@ -3,7 +3,8 @@
 A group may have been replaced or deleted while a majority of its nodes was stopped or frozen. When
 these return, they could elect a leader and take writes before they hear of it. So a node that has
 not heard from the store lately asks it first. Groups work without the store: if it has no leader,
-requests go on after a short wait.
+requests go on after a short wait. That does not hold for a node that others have removed: it would
+never hear of the change.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ RETRY_SECONDS: Final = 0.05
 class Freshness:
     """`refresh(then)` applies all that the store has committed, and says whether it could."""
 
-    def __init__(self, refresh: Callable[[Callable[[bool], None]], None]) -> None:
+    def __init__(
+        self, refresh: Callable[[Callable[[bool], None]], None], is_disowned: Callable[[], bool]
+    ) -> None:
+        self._is_disowned = is_disowned
         self._refresh = refresh
         self._asked_at = -math.inf
         """When the last attempt began that has ended: with an answer, or after `WAIT_SECONDS`."""
@@ -80,7 +84,11 @@ class Freshness:
             self._end(began, began)
 
     def _give_up(self, began: float) -> None:
-        self._end(began, asyncio.get_running_loop().time())
+        if self._is_disowned():
+            self.close()
+            self.is_fresh()  # another attempt, for those that wait
+        else:
+            self._end(began, asyncio.get_running_loop().time())
 
     def _end(self, began: float, asked_at: float) -> None:
         self.close()

@@ -61,7 +61,7 @@ class GroupSet(Generic[ReplicaT]):
         """The copies on this node, by the number of their group."""
         self.planner = Planner(host, kind, ask_voters=self._ask_voters, on_change=self._follow)
         self.staging = Staging(host, self.planner)
-        self.freshness = Freshness(self.refresh)
+        self.freshness = Freshness(self.refresh, host.peers.is_disowned)
         self.on_change: Callable[[], None] = lambda: None
         """Called when the catalogue has changed, before copies are opened and deleted."""
         self.on_recovery: Callable[[int, RecoveryMessage], None] = lambda *_: None
@@ -125,6 +125,8 @@ class GroupSet(Generic[ReplicaT]):
         def ready(answer: ReadAnswer) -> None:
             if not timer.cancelled():
                 timer.cancel()
+                if answer is ReadAnswer.READY:
+                    self._host.peers.confirmed()
                 self.planner.update()
                 then(answer is ReadAnswer.READY)
 

@@ -173,6 +173,11 @@ class HostedGroup(Generic[ReplicaT]):
         return not (self.trouble or self.is_joining or self.is_unseeded)
 
     @property
+    def is_empty(self) -> bool:
+        """Whether it is open, and neither its files nor its log have a write."""
+        return not (self.trouble or self.replica.base.index or self._log.entries_after(0))
+
+    @property
     def committed_voters(self) -> int:
         """How many voters the group has, or 0 while these change."""
         if self.trouble:

@@ -7,8 +7,6 @@ from typing import Final, TypeAlias, get_args
 
 import msgspec
 
-from quorate.store.types import Put
-
 
 class CreateGroup(msgspec.Struct, array_like=True, frozen=True, tag=103):
     """Asks the store's leader for a new group, because a client wants to write to it.
@@ -81,6 +79,8 @@ class CopyState(msgspec.Struct, array_like=True, frozen=True, tag=82):
     is_usable: bool = False
     has_majority: bool = False
     is_intact: bool = False
+    is_empty: bool = False
+    """Whether no write has reached it."""
     term: int = 0
     index: int = 0
     """The last entry of its log."""
@@ -101,8 +101,6 @@ class Succeed(msgspec.Struct, array_like=True, frozen=True, tag=83):
     group: int
     step: SuccessionStep
     token: int
-    puts: tuple[Put, ...] = ()
-    """What to write to the store before the successor is published."""
 
 
 RecoveryMessage: TypeAlias = AskCopy | CopyState | Succeed

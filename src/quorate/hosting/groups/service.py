@@ -6,7 +6,7 @@ A kind of data supplies its `Replica`, the reader of its files for a recovery, a
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, Generic
 
@@ -14,7 +14,7 @@ from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.hosted_group import ReplicaT
 from quorate.hosting.groups.leaders import LeaderSpreading
 from quorate.hosting.groups.recovery.offline import CopyFiles, recover_groups
-from quorate.hosting.groups.recovery.online import OnlineRecovery, Seeded
+from quorate.hosting.groups.recovery.online import OnlineRecovery
 from quorate.hosting.groups.replica import Base, GroupKind
 from quorate.hosting.groups.routing import NO_LEADER, detour, is_lost
 from quorate.hosting.host import Host
@@ -53,10 +53,11 @@ class GroupService(Service, Generic[ReplicaT]):
         """Answer a request for a group that does not exist."""
 
     @abstractmethod
-    async def seed(self, replica: ReplicaT, directory: str, base: Base) -> Seeded:
+    async def seed(self, replica: ReplicaT, directory: str, base: Base) -> Sequence[str]:
         """Write the first files of a new group at `base`: a copy, with all entries of its log.
 
-        The copy stays as it is. Raises QuorateError and OSError.
+        The copy stays as it is. Return what is damaged in it, in sentences. Raises
+        QuorateError and OSError.
         """
 
     def knows(self, request: Any) -> bool:  # noqa: ARG002  a hook

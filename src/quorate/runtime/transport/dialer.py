@@ -153,7 +153,9 @@ class _ClientHandshake:
             message = f"{self._address} refused the connection: {answer.message}"
             if answer.code == RefusalCode.BUSY:
                 return Unavailable(message)
-            return HandshakeRefused(message)
+            refused = HandshakeRefused(message)
+            refused.detail = answer.code
+            return refused
         if answer.version != PROTOCOL_VERSION:
             return HandshakeRefused(
                 f"{self._address} speaks protocol version {answer.version}, this side version "

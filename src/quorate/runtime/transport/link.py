@@ -14,7 +14,7 @@ from quorate.errors import HandshakeRefused, TransportError, Unavailable
 from quorate.runtime.ports import Randomness
 from quorate.runtime.transport.connection import Connection, ignore_loss, logger
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import Hello, Role, Welcome
+from quorate.runtime.transport.handshake import Hello, RefusalCode, Role, Welcome
 
 FIRST_DELAY = 0.05
 LARGEST_DELAY = 2.0
@@ -36,6 +36,8 @@ class LinkEvents:
     on_up: Callable[[int, Welcome], None]
     on_down: Callable[[int], None]
     on_error: Callable[[str, BaseException], None]
+    on_denied: Callable[[int], None] = lambda _: None
+    """Called with a node that has refused this one, as no member of its cluster."""
 
 
 class Link:
@@ -84,6 +86,9 @@ class Link:
     def down(self) -> None:
         """Called when the link ended."""
 
+    def denied(self) -> None:
+        """Handle a member that has refused this node as no member."""
+
     async def run(self, dialer: Dialer, hello: Callable[[], Hello], randomness: Randomness) -> None:
         """Keep the link open until the task is cancelled. `hello` is called for each attempt."""
         failures = 0
@@ -96,6 +101,8 @@ class Link:
                 failures += 1
                 self._log(error, failures)
                 self.trouble = str(error)
+                if isinstance(error, HandshakeRefused) and error.detail == RefusalCode.MEMBERSHIP:
+                    self.denied()
             # The exponent is limited, since a node may be away for weeks.
             delay = min(LARGEST_DELAY, FIRST_DELAY * 2 ** min(failures, 10))
             pause = randomness.uniform(delay / 2, delay)
@@ -156,6 +163,10 @@ class PeerLink(Link):
     def __init__(self, node_id: int, address: str, events: LinkEvents) -> None:
         super().__init__(node_id, address)
         self._events = events
+
+    def denied(self) -> None:
+        """Tell the node."""
+        self._events.on_denied(self.node_id)
 
     def up(self, welcome: Welcome) -> None:
         """Report that the link opened."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from shutil import rmtree
 from typing import ClassVar, Final, TypeAlias
@@ -14,7 +14,6 @@ import msgspec
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.hosted_group import HostedGroup
-from quorate.hosting.groups.recovery.online import Seeded
 from quorate.hosting.groups.replica import Base, GroupKind
 from quorate.hosting.groups.routing import NO_LEADER
 from quorate.hosting.groups.service import GroupService
@@ -147,12 +146,12 @@ class Databases(GroupService[DatabaseReplica]):
         self.host.scope.spawn(self._prepared.run(), "prepared")
         self.host.scope.spawn(revive_abandoned(self.all, self.recovery), "revival")
 
-    async def seed(self, replica: DatabaseReplica, directory: str, base: Base) -> Seeded:
+    async def seed(self, replica: DatabaseReplica, directory: str, base: Base) -> Sequence[str]:
         """Write a checked copy of the file, which keeps its prepared transaction."""
         host = self.host
         target = f"{host.ports.local.directory(directory)}/{SEED}"
         await host.bulk.run(write_seed, replica.path, replica.unapplied(), host, target, base.index)
-        return Seeded()
+        return ()
 
     def authorize(self, request: SqlRequest, rights: Rights) -> None:
         """Check the right to read. Only a statement shows whether it writes."""

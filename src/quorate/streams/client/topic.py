@@ -299,7 +299,8 @@ class Topic(Generic[Value]):
             except Unavailable as error:
                 failures.append(error)
         if failures:
-            raise failures[0]
+            said = [f"{each}." for each in failures] + [str(each) for each in found if each]
+            raise Unavailable(" ".join(said)) from failures[0]
         if not any(found):
             raise InvalidRequest(
                 f"no shard of the topic {self.name!r} has lost its majority: it needs no recovery"

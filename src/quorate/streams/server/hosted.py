@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import ClassVar, Final
 
@@ -13,7 +13,6 @@ import msgspec
 from quorate.errors import QuorateError
 from quorate.hosting.groups.copies import group_in
 from quorate.hosting.groups.groups import Groups
-from quorate.hosting.groups.recovery.online import Seeded
 from quorate.hosting.groups.replica import Base, GroupKind
 from quorate.hosting.groups.routing import NO_LEADER
 from quorate.hosting.groups.service import GroupService
@@ -23,6 +22,7 @@ from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
+from quorate.kv.versions import HOSTING, RECOVERY_VERSION
 from quorate.protocol.raft.messages import AppendRequest
 from quorate.runtime.prometheus import Metric, counter, gauge
 from quorate.runtime.tasks import ended
@@ -57,7 +57,7 @@ from quorate.streams.server.messages import (
     TopicDropped,
     Trimmed,
 )
-from quorate.streams.server.recovery import ShardFiles, lowered_offsets, write_seed
+from quorate.streams.server.recovery import Seed, ShardFiles, write_seed
 from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.rights import check_recovery, check_request, may_use
 from quorate.streams.server.space import Space
@@ -213,15 +213,21 @@ class Streams(GroupService[ShardReplica]):
         """Answer as for a lost shard: a restored store may have topics without their shards."""
         self.serve_lost(name, request, caller)
 
-    async def seed(self, replica: ShardReplica, directory: str, base: Base) -> Seeded:
-        """Copy all segments, and move back the groups that have consumed lost messages."""
-        host, deleted = self.host, self.catalog.deleted(int(replica.name))
+    async def seed(self, replica: ShardReplica, directory: str, base: Base) -> Sequence[str]:
+        """Copy all segments. Running clients go on behind the messages that may be lost."""
+        host, number = self.host, int(replica.name)
+        partitions = [
+            topic.partition(index)
+            for topic in self.catalog.topics()
+            for index, shard in enumerate(topic.shards)
+            if shard == number
+        ]
+        # A node of an earlier release would refuse the producers' next batches, and so differ.
+        may_skip = replica.log.may_upgrade(HOSTING, RECOVERY_VERSION)
+        seed = Seed(directory, base, partitions, self.catalog.deleted(number), may_skip)
         async with replica.backfill.turn, replica.storage.lock:  # its files stay as they are
             entries = replica.log.entries_after(0)
-            shard, gaps = await host.bulk.run(
-                write_seed, host.ports.files, replica.directory, entries, deleted, directory, base
-            )
-        return Seeded(gaps, list(lowered_offsets(host.machine.history, {int(replica.name): shard})))
+            return await host.bulk.run(write_seed, host.ports, replica.directory, entries, seed)
 
     def received(self, sender: int, message: StreamMessage) -> None:
         """Handle a message of another node."""

@@ -43,6 +43,8 @@ SHARED_PRODUCERS_MAX: Final = 20_000
 """Before `Upgrade`, all topics of a shard share so many pairs, as on nodes of version 1."""
 DROPPED_MAX: Final = 1_000
 SEQUENCES: Final = 1 << 31
+LOST_BATCHES: Final = (-1, 0, -1)
+"""As a producer's last batch: a recovery may have lost some, so any sequence may follow."""
 MARK_SHARE: Final = 16
 """A mark covers at most this share of a partition's time and size: the precision of retention."""
 MARK_MS_MIN: Final = 100
@@ -171,6 +173,12 @@ class ShardMachine:
         partitions = list(self.partitions.items())
         rest = self.onces, self._checked, self.dropped, self.is_upgraded
         return _encode(Image(partitions, producers, *rest))
+
+    def let_producers_skip(self) -> None:
+        """Take any next sequence of each producer, once. Their retries are still recognised."""
+        for producer in self._producers.values():
+            if LOST_BATCHES not in producer.batches:
+                producer.batches = [*producer.batches, LOST_BATCHES]
 
     def open_transactions(self, partition: Partition) -> list[tuple[int, int, int]]:
         """Return the producer, epoch and serial of each open transaction of a partition."""
@@ -355,6 +363,8 @@ def _check_sequence(
     if is_transactional != producer.is_open or (producer.is_open and header.epoch > producer.epoch):
         return Written(Code.NO_TRANSACTION, message="the batch is not of the open transaction")
     expected = (earlier[-1][0] + earlier[-1][1]) % SEQUENCES if earlier else 0
+    if producer.batches and producer.batches[-1] == LOST_BATCHES:
+        expected, earlier = header.sequence, earlier[:-1]
     if header.sequence != expected and (producer.batches or (producer.is_known and not is_oldest)):
         message = f"the batch has the sequence {header.sequence}, and the next one is {expected}"
         return Written(Code.OUT_OF_SEQUENCE, start=state.start, message=message)

@@ -11,17 +11,17 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.codecs.kafka.batches import split
+from quorate.codecs.kafka.batches import empty_batch, split
 from quorate.errors import FileDamaged, SnapshotDamaged
 from quorate.hosting.groups.recovery.offline import Copy, CopyFiles, EntriesAfter, Found, Taken
 from quorate.hosting.groups.replica import Base
 from quorate.hosting.recovery import StoppedNode, Survivors
 from quorate.kv.history import History
 from quorate.runtime.disk_errors import disk_errors
-from quorate.runtime.ports import Files
+from quorate.runtime.ports import Files, Ports
 from quorate.store.types import Put, prefix_end
 from quorate.streams import offsets
-from quorate.streams.commands import Drop, Entry, Trim, decode_entry
+from quorate.streams.commands import Command, Drop, Entry, Load, Trim, decode_entry
 from quorate.streams.server.partition_log import PartitionLog, Stored, window
 from quorate.streams.server.segments import Segment, SegmentFiles
 from quorate.streams.server.shard import Shard
@@ -35,6 +35,7 @@ from quorate.streams.server.state_file import (
 from quorate.streams.topics import DELETED, TOPICS, Partition, decode_topic
 
 READ_BYTES: Final = 8 * 1024 * 1024
+OFFSET_RAISE: Final = 1_000_000_000
 
 
 class Source(NamedTuple):
@@ -102,8 +103,8 @@ class ShardFiles(CopyFiles[Source]):
         return f"shard {name}, with partitions of {', '.join(names)}," if names else ""
 
     def puts(self) -> Sequence[Put]:
-        """Return the `lowered_offsets`."""
-        return list(lowered_offsets(self._history, self._taken))
+        """Return the groups' offsets that lie behind the end now, moved back."""
+        return list(_lowered_offsets(self._history, self._taken))
 
     def _deleted_in(self, shard: str) -> list[int]:
         prefix = DELETED + f"{shard}/".encode()
@@ -111,30 +112,43 @@ class ShardFiles(CopyFiles[Source]):
         return [int(e) for each in found if (e := each.key.removeprefix(prefix)).isdigit()]
 
 
-def write_seed(
-    files: Files,
-    source: str,
-    log: Sequence[tuple[int, bytes]],
-    deleted: Sequence[int],
-    directory: str,
-    base: Base,
-) -> tuple[Shard, list[str]]:
-    """Copy the shard in `source` with the rest of its `log`, and return it with what it lacks.
+class Seed(NamedTuple):
+    """Where the first files of a shard's successor go, and what they need of the store."""
 
-    `deleted` are the ids of deleted topics. Raises StorageError.
+    directory: str
+    base: Base
+    partitions: Sequence[Partition]
+    deleted: Sequence[int]
+    """The ids of deleted topics."""
+    lets_producers_skip: bool
+
+
+def write_seed(
+    ports: Ports, source: str, log: Sequence[tuple[int, bytes]], seed: Seed
+) -> list[str]:
+    """Copy the shard in `source` with the rest of its `log`, and return what it lacks.
+
+    Each partition gets a gap, since running consumers may have read lost messages: they would skip
+    new ones with the same offsets. Raises StorageError.
     """
+    files, directory = ports.files, seed.directory
     found = _read(files, source, lambda reached: [e for e in log if e[0] > reached.index])
     if found is None:
         raise SnapshotDamaged(f"{source} has lost its file `state`")
     shard = found.content.shard
-    _drop(shard, deleted)
+    _drop(shard, seed.deleted)
+    ends = {each: shard.state(each).end + OFFSET_RAISE for each in seed.partitions}
+    loads: list[Command] = [Load(each, empty_batch(end - 1)) for each, end in ends.items()]
+    shard.apply(Entry(ports.clock.wall() // 1_000_000, loads))
+    if seed.lets_producers_skip:
+        shard.machine.let_producers_skip()
     with disk_errors(directory):
         partitions, gaps = _gather([found.content], SegmentFiles(files, directory), in_place=False)
-        _save(files, directory, ShardState(base, shard.machine.capture(), partitions))
-    return shard, gaps
+        _save(files, directory, ShardState(seed.base, shard.machine.capture(), partitions))
+    return gaps
 
 
-def lowered_offsets(history: History, shards: Mapping[int, Shard]) -> Iterator[Put]:
+def _lowered_offsets(history: History, shards: Mapping[int, Shard]) -> Iterator[Put]:
     """Move back the groups that have consumed lost messages: new ones will get those offsets."""
     for each in history.live_ascending(offsets.GROUPS, prefix_end(offsets.GROUPS)):
         _, kind, name, index = offsets.parse_key(each.key)

@@ -11,7 +11,6 @@ from typing import ClassVar, Final, TypeAlias
 
 from quorate.errors import QuorateError
 from quorate.hosting.groups.groups import Groups
-from quorate.hosting.groups.recovery.online import Seeded
 from quorate.hosting.groups.replica import Base, GroupKind
 from quorate.hosting.groups.routing import is_lost
 from quorate.hosting.groups.service import GroupService
@@ -105,11 +104,11 @@ class Znodes(GroupService[TreeReplica]):
         copy = self.all.copy_of(NAME)
         return copy.replica if copy is not None and copy.serves else None
 
-    async def seed(self, replica: TreeReplica, directory: str, base: Base) -> Seeded:
+    async def seed(self, replica: TreeReplica, directory: str, base: Base) -> Sequence[str]:
         """Write the tree without its sessions."""
         state, entries = replica.machine.capture(), replica.log.entries_after(replica.applied)
         await self.host.bulk.run(write_seed, self.host.ports, state, entries, directory, base)
-        return Seeded()
+        return ()
 
     async def scrub(self) -> None:
         """Verify the file of this node's copy, and write it anew if it is damaged."""
@@ -143,9 +142,13 @@ class Znodes(GroupService[TreeReplica]):
         elif isinstance(message, GiveUp):
             with suppress(QuorateError):  # the sender sees that the group stays
                 self.all.delete(NAME, message.group, lambda _: None)
-        elif self.all.freshness.is_fresh() or isinstance(message, Renew):
+        elif self.all.freshness.is_fresh():
             self._lead(sender, message)
-        else:  # a recovery may have replaced the tree while this node was away
+        elif self.host.peers.is_disowned():
+            return  # a recovery may have replaced the tree, and its sessions have to end here
+        elif isinstance(message, Renew):
+            self._lead(sender, message)  # a store without a leader must not let sessions expire
+        else:
             self.all.freshness.wait(partial(self._lead, sender, message), None)
 
     def _lead(self, sender: int, message: Forward | Renew) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, Generic, NamedTuple
+from typing import Final, Generic
 
 from quorate.errors import InvalidRequest, OutcomeUnknown, QuorateError, StorageFailed, Unavailable
 from quorate.hosting.groups.catalogue import Place
@@ -28,7 +28,6 @@ from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed, GroupRecovered, RecoverGroup
 from quorate.kv.versions import HOSTING, RECOVERY_VERSION
 from quorate.runtime.tasks import result_of
-from quorate.store.types import Put
 
 ELECTION_SECONDS: Final = 3.0
 """How long the copies get to find a leader, at most, before the majority counts as lost."""
@@ -38,19 +37,8 @@ STEP_SECONDS: Final = 10.0
 RENEW_SECONDS: Final = 5.0
 GROW_SECONDS: Final = 60.0
 """How long a recovery waits for the other nodes to get their copies. They go on without it."""
-PUTS_MAX: Final = 100
-"""In one commit."""
 
 logger = logging.getLogger("quorate.groups")
-
-
-class Seeded(NamedTuple):
-    """The first files of a successor."""
-
-    gaps: Sequence[str] = ()
-    """What is damaged in them, in sentences."""
-    puts: Sequence[Put] = ()
-    """The changes to the store that must come before the successor serves."""
 
 
 class BetterCopyError(Exception):
@@ -68,7 +56,7 @@ class OnlineRecovery(Generic[ReplicaT]):
         self,
         host: Host,
         groups: GroupSet[ReplicaT],
-        seed: Callable[[ReplicaT, str, Base], Awaitable[Seeded]],
+        seed: Callable[[ReplicaT, str, Base], Awaitable[Sequence[str]]],
     ) -> None:
         self._host = host
         self._groups = groups
@@ -98,21 +86,23 @@ class OnlineRecovery(Generic[ReplicaT]):
             raise Unavailable(NO_LEADER.message)
         place = self._groups.places.get(name)
         if place is None:
-            return GroupRecovered(request.id, exists=False)
+            return GroupRecovered(request.id)
         states = await self._survey(place, request.seconds)
-        if not states or _has_majority(states):
-            return GroupRecovered(request.id, has_majority=bool(states))
-        last_write_ms, seeded = self._own_if_best(place, states).replica.last_write_ms, Seeded()
+        if _has_majority(states) or all(each.is_empty for each in states.values()):
+            return GroupRecovered(request.id, place.group, has_majority=_has_majority(states))
+        last_write_ms = self._own_if_best(place, states).replica.last_write_ms
+        gaps: Sequence[str] = ()
         if request.force:
             async with self._turn:
-                seeded = await self._succeed(name, place, request.seconds)
+                gaps = await self._succeed(name, place, request.seconds)
             await self._wait_for_copies(name)
         return GroupRecovered(
             request.id,
+            place.group,
             source=host.address_of(host.node_id),
             last_write_ms=last_write_ms,
             lost=tuple(host.address_of(node) for node in place.nodes if node not in states),
-            gaps=tuple(seeded.gaps),
+            gaps=tuple(gaps),
         )
 
     def received(self, sender: int, message: RecoveryMessage) -> None:
@@ -136,6 +126,8 @@ class OnlineRecovery(Generic[ReplicaT]):
         """Order the copies as Raft orders logs, but those last that are known to be damaged."""
         own = self._host.node_id
         ranks = {node: (e.is_intact, e.term, e.index, node == own) for node, e in states.items()}
+        # A copy that was away for all writes would make the data read as empty.
+        ranks = {node: rank for node, rank in ranks.items() if not states[node].is_empty}
         best = max(ranks, key=ranks.__getitem__, default=own)
         if best != own:
             raise BetterCopyError(self._host.address_of(best))
@@ -147,7 +139,7 @@ class OnlineRecovery(Generic[ReplicaT]):
             raise Unavailable("this node's copy was closed during the recovery")
         return copy
 
-    async def _succeed(self, name: str, old: Place, seconds: float) -> Seeded:
+    async def _succeed(self, name: str, old: Place, seconds: float) -> Sequence[str]:
         """Replace a group by one that begins with this node's copy."""
         groups, token = self._groups, self._host.ports.randomness.bits(62)
         renewing = self._host.scope.spawn(self._renew(old, token), "recover-group")
@@ -155,8 +147,8 @@ class OnlineRecovery(Generic[ReplicaT]):
             stage = Succeed(old.group, SuccessionStep.STAGE, token)
             await self._ask(stage, lambda: groups.staging.has(name, token))
             new = groups.staged[name].place
-            seeded = await self._write_seed(old, new, seconds)
-            publish = Succeed(old.group, SuccessionStep.PUBLISH, token, tuple(seeded.puts))
+            gaps = await self._write_seed(old, new, seconds)
+            publish = Succeed(old.group, SuccessionStep.PUBLISH, token)
             await self._ask(publish, lambda: groups.has(new.group))
         except Exception:
             self._tell_leader(Succeed(old.group, SuccessionStep.DISCARD, token))
@@ -164,23 +156,23 @@ class OnlineRecovery(Generic[ReplicaT]):
         finally:
             renewing.cancel()
         logger.warning("the %s %r was recovered from this node's copy", groups.kind.noun, name)
-        return seeded
+        return gaps
 
-    async def _write_seed(self, old: Place, new: Place, seconds: float) -> Seeded:
+    async def _write_seed(self, old: Place, new: Place, seconds: float) -> Sequence[str]:
         """Write the successor's first files, and check that they still are the best there is."""
         assert new.founders == new.nodes == (self._host.node_id,)
         copy = self._own(old)
         last = copy.last_entry()
         base = Base(new.start, 1)  # any term above 0 makes its log newer than an empty one
         try:
-            seeded = await self._seed(copy.replica, self._groups.reserve(new.group), base)
+            gaps = await self._seed(copy.replica, self._groups.reserve(new.group), base)
         except OSError as error:
             raise StorageFailed(f"{copy.title} can't be copied: {error}") from error
         # Nodes may have come back meanwhile, and taken writes.
         states = await self._survey(old, seconds)
         if _has_majority(states) or self._own_if_best(old, states).last_entry() != last:
             raise Unavailable(f"other nodes of {copy.title} have come back")
-        return seeded
+        return gaps
 
     async def _renew(self, old: Place, token: int) -> None:
         while True:
@@ -233,8 +225,6 @@ class OnlineRecovery(Generic[ReplicaT]):
         elif step.step is SuccessionStep.DISCARD:
             staging.discard(name, step.token, _ignore)
         elif staging.has(name, step.token):
-            for at in range(0, len(step.puts), PUTS_MAX):
-                self._host.store.propose(step.puts[at : at + PUTS_MAX])
             staging.publish(name, groups.staged[name].place.group, step.group, _ignore)
 
 

@@ -38,6 +38,7 @@ async def state_of(copy: HostedGroup[Any] | None, asked: AskCopy) -> CopyState:
         is_usable=True,
         has_majority=has_majority and not replica.differs,
         is_intact=not (replica.is_damaged or replica.differs),
+        is_empty=copy.is_empty,
         term=log.last_term,
         index=log.last_index,
     )
