@@ -530,7 +530,7 @@ def test_removed_nodes_that_come_back_do_not_serve_their_old_copies(
         for node in (each for each in cluster.nodes if each not in lost):
             cluster.world.network.links.block("clients", node.name)
         await asyncio.sleep(10)  # virtual time, longer than a node waits for the store
-        async with cluster.client(first=lost[0]) as client:
+        async with cluster.client(timeout=60, first=lost[0]) as client:
             with pytest.raises(Unavailable):
                 await kind.write(client, "thing", b"astray")
 
