@@ -26,7 +26,9 @@ from quorate.sql.client.database import Database
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]
 ROOT = Path(__file__).parents[2]
-LATEST = "5c133d7"
+WITH_STREAMS = "9dee3d4e"
+"""The last version in which each kind of Raft group ran in its own way."""
+WITHOUT_TRANSACTIONS = "5c133d7"
 """The last version before transactions."""
 WITHOUT_LINEAGES = "a61d43b"
 """The last version that could not tell two histories apart."""
@@ -142,7 +144,8 @@ async def replace(node: LocalNode, cluster: LocalCluster, *options: str) -> None
 @pytest.mark.parametrize(
     ("version", "kinds"),
     [
-        pytest.param(LATEST, ALL, id="latest"),
+        pytest.param(WITH_STREAMS, (*ALL, "topic", "znode"), id="with streams"),
+        pytest.param(WITHOUT_TRANSACTIONS, ALL, id="without transactions"),
         pytest.param(WITHOUT_LINEAGES, ALL, id="without lineages"),
         pytest.param(OLDEST, ALL[:3], id="oldest"),
     ],
@@ -172,6 +175,10 @@ def test_clients_do_not_notice_an_upgrade(
                 await asyncio.gather(*(each.go_on() for each in running.values()))
                 done = {name: await each.end() for name, each in running.items()}
             await check(client, done)
+            for name, rounds in done.items() if "topic" in kinds else ():
+                read = [int(each.value) async for each in client.topic(name).consume(wait=False)]
+                assert read == list(range(rounds["topic"]))
+                assert int((await client.znodes.get(f"/{name}")).data) == rounds["znode"] - 1
         await same_state(cluster)
 
     monkeypatch.setenv("PYTHONPATH", earlier)
@@ -186,7 +193,7 @@ def test_a_transaction_over_databases_waits_for_the_upgrade_of_all_nodes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An older node can't read its entries: its copy of the database would stop."""
-    earlier = source_of(LATEST, tmp_path / "earlier")
+    earlier = source_of(WITHOUT_TRANSACTIONS, tmp_path / "earlier")
     cluster = LocalCluster(tmp_path / "cluster", 3, 0)
 
     async def body() -> None:

@@ -72,6 +72,19 @@ class Load:
         await self._client.files.write(path, data)
         assert await self._client.files.read(path) == data
 
+    async def topic(self, number: int) -> None:
+        await self._client.topic(self._name).send(str(number).encode())
+
+    async def znode(self, number: int) -> None:
+        path, data = f"/{self._name}", str(number).encode()
+        try:
+            await self._client.znodes.put(path, data)
+        except quorate.OutcomeUnknown:  # as documented, the client does not repeat it
+            await self._client.znodes.put(path, data)
+        found = await self._client.znodes.get(path)
+        assert found is not None
+        assert found.data == data
+
     async def repeat(self, kind: str, ended: asyncio.Event) -> None:
         """Do rounds of one kind until the end."""
         work: Callable[[int], Awaitable[None]] = getattr(self, kind)
