@@ -82,7 +82,7 @@ class NodeLink:
         self._last = 0
         self.versions: Mapping[str, int] = {}
         """Those of the node's services, as of the last connection."""
-        self.is_silent = False
+        self.is_silent: bool = False
         """Whether the node was left for its silence, and has answered no new connection since."""
         self.on_members: Callable[[Sequence[str]], None] = lambda _: None
         """Called with the addresses of all members when the node tells them."""
