@@ -44,7 +44,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.topic
     import quorate.cli.transaction
     import quorate.cli.user
-    import quorate.cli.znode  # noqa: F401
+    import quorate.cli.znode  # noqa: F401  for the import rules
 
 GROUPS: Final = {
     "Run a cluster": {

@@ -33,7 +33,7 @@ from quorate.errors import (
 from quorate.loading import LazyModule
 
 if TYPE_CHECKING:  # for the import rules
-    import quorate.cli.completion  # noqa: F401
+    import quorate.cli.completion  # noqa: F401  for the import rules
 
 GROUPS: Final = {
     **commands.GROUPS,

@@ -41,7 +41,7 @@ from quorate.runtime.transport.address import split_address
 
 if TYPE_CHECKING:  # for the import rules
     import quorate.gateways.console.application
-    import quorate.gateways.libsql.application  # noqa: F401
+    import quorate.gateways.libsql.application  # noqa: F401  for the import rules
 
 PR_SET_PDEATHSIG: Final = 1
 LIBSQL: Final = LazyModule("quorate.gateways.libsql.application")

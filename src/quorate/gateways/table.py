@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.gateways.kafka.server
     import quorate.gateways.s3.node_server
     import quorate.gateways.s3.schedule
-    import quorate.gateways.zookeeper.server  # noqa: F401
+    import quorate.gateways.zookeeper.server  # noqa: F401  for the import rules
 
 
 class Gateway(NamedTuple):

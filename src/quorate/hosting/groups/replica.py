@@ -80,7 +80,7 @@ class GroupLog:
         """Whether nothing should begin here now that the end of the lead would break."""
         return self._group.now < self._gives_way_until
 
-    def last_entry(self) -> bytes:
+    def last_proposal(self) -> bytes:
         """Return the last entry that a replica has proposed, or b"" if the log has none."""
         log = self._group.raft.core.log
         found = self.entries(max(log.first_index, log.last_index - NEW_ENTRIES), log.last_index)

@@ -288,7 +288,7 @@ async def watcher(context: WorkloadContext, _: AsyncClient, name: str, rng: Rand
     await session.run(work)
 
 
-async def locker(context: WorkloadContext, _: AsyncClient, name: str, rng: Random) -> None:  # noqa: C901
+async def locker(context: WorkloadContext, _: AsyncClient, name: str, rng: Random) -> None:  # noqa: C901  one recipe
     """Take the classic lock, and keep it for as long as the connection answers."""
     session, owned = Session(context, name, rng), ""
 

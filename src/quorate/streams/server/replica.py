@@ -98,7 +98,7 @@ class ShardReplica:
     @property
     def last_write_ms(self) -> int:
         """The time of the last entry in its log."""
-        entry = self.log.last_entry()
+        entry = self.log.last_proposal()
         return decode_entry(entry).time_ms if entry else 0
 
     def report_damage(self) -> None:

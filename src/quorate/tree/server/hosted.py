@@ -12,7 +12,7 @@ from typing import ClassVar, Final, TypeAlias
 from quorate.errors import QuorateError
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.replica import Base, GroupKind
-from quorate.hosting.groups.routing import is_lost
+from quorate.hosting.groups.routing import NO_LEADER, is_lost
 from quorate.hosting.groups.service import GroupService
 from quorate.hosting.host import Host
 from quorate.hosting.service import Caller
@@ -247,7 +247,7 @@ class Znodes(GroupService[TreeReplica]):
             if not self.all.has(group):
                 caller.reply(ZnodesChanged(request.id, 0))
                 return
-        _refuse(request, caller, RefusalCode.OUTCOME_UNKNOWN, "the cluster has no leader now")
+        _refuse(request, caller, RefusalCode.OUTCOME_UNKNOWN, NO_LEADER.message)
 
     def _read_confirmed(
         self,

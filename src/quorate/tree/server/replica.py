@@ -69,7 +69,7 @@ class TreeReplica:
     @property
     def last_write_ms(self) -> int:
         """The time of the last entry in its log."""
-        entry = self.log.last_entry()
+        entry = self.log.last_proposal()
         return decode_entry(entry).time_ms if entry else 0
 
     async def open(self, founders: bytes) -> None:
