@@ -1,6 +1,6 @@
-"""Real database servers on this machine: Debian's PostgreSQL and MariaDB.
+"""Real database servers on this machine: Debian's PostgreSQL, PgBouncer and MariaDB.
 
-Both refuse to run as root, so that root's tests run them as their own users. The directories are
+They refuse to run as root, so that root's tests run them as their own users. The directories are
 outside of pytest's, which are closed to other users.
 """
 
@@ -25,13 +25,14 @@ from quorate.cli.local_cluster import free_ports
 HOW_TO_GET: Final = "the database servers are not installed: run `make peers`"
 MARIADBD: Final = shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin")
 """Debian has it in a directory that is only on root's PATH."""
+PGBOUNCER: Final = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
 LOCK_SECONDS: Final = 20
 """How long a statement waits for a lock. A test that forgets a branch fails, and does not hang."""
 
 
 def is_installed() -> bool:
     """Whether there are servers to start."""
-    return _postgres_programs() is not None and MARIADBD is not None
+    return None not in (_postgres_programs(), MARIADBD, PGBOUNCER)
 
 
 class Server(ABC):
@@ -153,6 +154,58 @@ class PostgreSql(Server):
         return str(found / name)
 
 
+class Standby(PostgreSql):
+    """A copy of a running PostgreSQL, which follows it until it is promoted."""
+
+    def __init__(self, primary: PostgreSql) -> None:
+        self._primary = primary
+        super().__init__()
+
+    def promote(self) -> None:
+        """Make it a primary, with what it has received."""
+        self._run(self._program("pg_ctl"), "promote", "--wait", "-D", str(self.directory / "data"))
+
+    def _install(self) -> None:
+        self._run(
+            *(self._program("pg_basebackup"), "-D", str(self.directory / "data"), "--no-sync"),
+            *("-h", "127.0.0.1", "-p", str(self._primary.port), "-U", "postgres"),
+            *("--write-recovery-conf", "--checkpoint=fast"),
+        )
+
+
+class PgBouncer(Server):
+    """A pooler in transaction mode, before all databases of the PostgreSQL at a port."""
+
+    account = "postgres"
+
+    def __init__(self, to_port: int, *, pool_size: int = 20, users: Sequence[str] = ()) -> None:
+        self._to_port, self._pool_size, self._users = to_port, pool_size, ("postgres", *users)
+        super().__init__()
+
+    @property
+    def address(self) -> str:
+        """What follows the driver in a URL."""
+        return f"postgres@127.0.0.1:{self.port}/postgres"
+
+    def _install(self) -> None:
+        (self.directory / "users").write_text("".join(f'"{each}" ""\n' for each in self._users))
+        (self.directory / "pgbouncer.ini").write_text(
+            f"[databases]\n* = host=127.0.0.1 port={self._to_port}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            f"auth_type = trust\nauth_file = {self.directory}/users\nadmin_users = postgres\n"
+            f"pool_mode = transaction\ndefault_pool_size = {self._pool_size}\n"
+            "max_client_conn = 500\nserver_login_retry = 0.2\n"
+            # So that a client's next transaction is likely to get another connection.
+            "server_round_robin = 1\n"
+        )
+
+    def _command(self) -> Sequence[str]:
+        return [str(PGBOUNCER), str(self.directory / "pgbouncer.ini")]
+
+    def _is_ready(self) -> bool:
+        return _listens(self.port)
+
+
 class MariaDb(Server):
     """One MariaDB server, with a database `test`."""
 
@@ -181,9 +234,13 @@ class MariaDb(Server):
         ]
 
     def _is_ready(self) -> bool:
-        with suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
-            return True
-        return False
+        return _listens(self.port)
+
+
+def _listens(port: int) -> bool:
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1):
+        return True
+    return False
 
 
 def _postgres_programs() -> Path | None:
