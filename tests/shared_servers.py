@@ -14,14 +14,24 @@ import signal
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from urllib.parse import urlsplit
+from uuid import uuid4
 
 import pytest
 from tests.engines.etcd_servers import EtcdServers
 from tests.engines.servers import Servers
 from tests.engines.zookeeper_servers import TICK_MILLISECONDS, ZooKeeperServers
 from tests.gateways.zookeeper.ensembles import Nodes
-from tests.transactions.databases.servers import MariaDb, PostgreSql, Server
+from tests.transactions.databases.servers import (
+    HOW_TO_GET,
+    MariaDb,
+    PgBouncer,
+    PostgreSql,
+    Server,
+    is_installed,
+)
 from tests.waiting import until
 
 from quorate.cli.local_cluster import START_SECONDS, LocalCluster
@@ -64,6 +74,18 @@ class SharedServers:
     def postgresql(self) -> str:
         """One PostgreSQL: the part of its URL after the driver."""
         return self._once("postgresql", _start_database(PostgreSql))
+
+    def pgbouncer(self) -> str:
+        """A PgBouncer in transaction mode before `postgresql`: the part after the driver."""
+        port = urlsplit(f"//{self.postgresql()}").port
+        return self._once("pgbouncer", _start_database(partial(PgBouncer, port)))
+
+    def postgresql_store(self, *, pooled: bool = False) -> str:
+        """The URL of a new store in `postgresql`, directly or through `pgbouncer`."""
+        if not is_installed():
+            pytest.skip(HOW_TO_GET)
+        address = self.pgbouncer() if pooled else self.postgresql()
+        return f"postgresql://{address}?schema=store_{uuid4().hex}"
 
     def mariadb(self) -> str:
         """One MariaDB: the part of its URL after the driver."""
@@ -113,7 +135,7 @@ def _start_zookeeper_gateway(home: Path) -> Started:
     return f"zookeeper://{nodes.hosts}/quorate", [node.process]
 
 
-def _start_database(kind: type[Server]) -> Callable[[Path], Started]:
+def _start_database(kind: Callable[[], Server]) -> Callable[[Path], Started]:
     def start(home: Path) -> Started:
         server = kind()
         server.start()

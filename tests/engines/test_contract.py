@@ -16,6 +16,7 @@ from quorate.embedded import FileStore
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.etcd import EtcdStore
 from quorate.engines.memory import MemoryStore
+from quorate.engines.postgresql import PostgreSqlStore
 from quorate.engines.zookeeper import ZooKeeperStore
 from quorate.store import Store
 from quorate.testing.contract import StoreContract
@@ -61,6 +62,30 @@ class TestCluster(StoreContract):
         store = ClusterStore(self.addresses)
         yield store
         await store.close()
+
+
+@pytest.mark.system
+class TestPostgreSql(StoreContract):
+    url: ClassVar[str]
+    pooled: ClassVar = False
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def _url(cls, shared_servers: SharedServers) -> None:
+        cls.url = shared_servers.postgresql_store(pooled=cls.pooled)
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Store]:
+        store = PostgreSqlStore(self.url)
+        try:
+            yield store
+        finally:
+            await store.close()
+
+
+@pytest.mark.slow
+class TestPgBouncer(TestPostgreSql):
+    pooled = True
 
 
 @pytest.mark.system

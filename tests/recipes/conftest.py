@@ -15,6 +15,8 @@ ENGINES: Final = (
     "quorate",
     "etcd",
     pytest.param("zookeeper", marks=pytest.mark.skipif(not installed(), reason=HOW_TO_GET)),
+    "postgresql",
+    pytest.param("pgbouncer", marks=pytest.mark.soak),
 )
 ALWAYS: Final = ("memory", "quorate")
 """Recipes know only the Store port, whose contract is tested on every engine. So most tests of
@@ -30,6 +32,8 @@ def url(request: pytest.FixtureRequest, shared_servers: SharedServers, tmp_path:
         "quorate": shared_servers.cluster,
         "etcd": shared_servers.etcd,
         "zookeeper": shared_servers.zookeeper,
+        "postgresql": shared_servers.postgresql_store,
+        "pgbouncer": lambda: shared_servers.postgresql_store(pooled=True),
     }
     return start[request.param]()
 

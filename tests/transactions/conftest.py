@@ -31,6 +31,8 @@ def url(request: pytest.FixtureRequest, shared_servers: SharedServers, tmp_path:
         "quorate": shared_servers.cluster,
         "etcd": shared_servers.etcd,
         "zookeeper": shared_servers.zookeeper,
+        "postgresql": shared_servers.postgresql_store,
+        "pgbouncer": lambda: shared_servers.postgresql_store(pooled=True),
     }
     return start[request.param]()
 

@@ -15,9 +15,10 @@ import msgspec
 from quorate.cli.connection import credentials_of
 from quorate.cli.options import add_json, add_user, client_tls_of, new_parser
 from quorate.cli.serve import add_settings, config_of
-from quorate.client.async_client import parse_addresses, resolve_url, split_login
+from quorate.client.async_client import resolve_url
 from quorate.doctor.examination import examine_cluster, examine_node
 from quorate.doctor.finding import Finding, State, problem
+from quorate.engines.urls import parse_addresses, split_login
 from quorate.errors import ConfigurationError
 from quorate.store.credentials import Credentials, without_password
 

@@ -16,7 +16,8 @@ from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from quorate.cli.options import client_tls_of, tls_of
-from quorate.client.async_client import ZOOKEEPER_PORT, AsyncClient, parse_addresses, split_login
+from quorate.client.async_client import AsyncClient
+from quorate.engines.urls import ZOOKEEPER_PORT, parse_addresses, split_login
 from quorate.errors import InvalidRequest
 from quorate.tree.client.migration import ZnodesCopied, copy_znodes
 

@@ -1,9 +1,10 @@
 """`AsyncClient`: the async client. Its URL says which engine it uses.
 
 URLs: `memory:` (private), `memory:NAME` (shared in this process), `file:PATH`,
-`quorate://[user:password@]host:port,...`, `etcd://[user:password@]host:port,...` and
-`zookeeper://[user:password@]host:port,.../root`. The default is the environment's QUORATE_URL, else
-a cluster on this machine. Better keep passwords out of URLs: see `Credentials`.
+`postgresql://[user:password@]host:port/database`, `quorate://[user:password@]host:port,...`,
+`etcd://[user:password@]host:port,...` and `zookeeper://[user:password@]host:port,.../root`. The
+default is the environment's QUORATE_URL, else a cluster on this machine. Better keep passwords out
+of URLs: see `Credentials`.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ from functools import partial
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
-from urllib.parse import unquote
 
 from quorate.client import lazy
+from quorate.client.engine_table import open_store
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.kv import AsyncKV
 from quorate.dht.writes import MapWrites
+from quorate.engines.options import EngineOptions
 from quorate.errors import (
     CLIENT_CLOSED,
-    ConfigurationError,
     InvalidRequest,
     Unavailable,
     UnsupportedByEngine,
@@ -63,9 +64,6 @@ if TYPE_CHECKING:  # a program loads an engine, maps, databases or files when it
     from quorate.streams.client.broker import Broker
     from quorate.streams.kafka.address import KafkaAddress
 
-DEFAULT_PORT: Final = 7400
-ETCD_PORT: Final = 2379
-ZOOKEEPER_PORT: Final = 2181
 DEFAULT_URL: Final = "quorate://127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 """The nodes of `quorate dev`, so that any one of them may be down."""
 
@@ -107,9 +105,8 @@ class AsyncClient:
         self._scheme = url.partition(":")[0]
         simulated = ports is not None
         ports = ports or real_ports()
-        self._store = open_store(
-            url, tls=tls, credentials=credentials, timeout=timeout, ports=ports
-        )
+        credentials = credentials or Credentials.of_environment()
+        self._store = open_store(url, EngineOptions(tls, credentials, timeout, ports))
         self._store.home = home  # type: ignore[attr-defined]  # engines don't need it
         self._scope = TaskScope(_failed, closed=lambda: Unavailable(CLIENT_CLOSED))
         self._closed = False
@@ -265,7 +262,7 @@ class AsyncClient:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
         With a `near_cache`, most reads come from this process's memory. Raises
-        `UnsupportedByEngine` for etcd and ZooKeeper.
+        `UnsupportedByEngine` if the engine has none.
         """
         from quorate.dht.client.codecs import codec_for
 
@@ -275,14 +272,14 @@ class AsyncClient:
     def merging_map(self, name: str) -> lazy.MergingMap[lazy.Key]:
         """Return a distributed map of counters, sets and registers that merge concurrent changes.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         return self.maps.merging_map(name)
 
     async def list_maps(self) -> list[lazy.MapInfo]:
         """Return the maps that have entries and that the user may read, with their kinds.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper, and InvalidRequest while a node runs an
+        Raises `UnsupportedByEngine` if the engine has none, and InvalidRequest while a node runs an
         older release.
         """
         return await self.maps.list()
@@ -290,7 +287,7 @@ class AsyncClient:
     def database(self, name: str) -> lazy.Database:
         """Return a SQL database, kept by several nodes. Its first write creates it.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.sql.client.database import Database
 
@@ -299,7 +296,7 @@ class AsyncClient:
     async def databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.sql.client.listing import list_databases
 
@@ -346,7 +343,7 @@ class AsyncClient:
         The other arguments count when the first message creates it. By default it has one
         partition, keeps all messages, and takes those of up to 1 MiB. It deletes messages older
         than `keep`, the oldest beyond `keep_bytes` in a partition, and with `compact` those whose
-        key has a later one. Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        key has a later one. Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.streams.client.topic import settings_of
 
@@ -440,7 +437,7 @@ class AsyncClient:
 
     @property
     def files(self) -> lazy.Files:
-        """The files of the cluster. Raises `UnsupportedByEngine` for etcd and ZooKeeper."""
+        """The files of the cluster. Raises `UnsupportedByEngine` if the engine has none."""
         if self._files is None:
             self._check_open()
             self._chunks = self._chunk_router()
@@ -509,7 +506,7 @@ class AsyncClient:
 
     @property
     def maps(self) -> lazy.MapClient:
-        """Administers all maps. Raises `UnsupportedByEngine` for etcd and ZooKeeper."""
+        """Administers all maps. Raises `UnsupportedByEngine` if the engine has none."""
         if self._maps is None:
             self._check_open()
             from quorate.dht.client.map_client import MapClient
@@ -580,98 +577,3 @@ def _failed(name: str, error: BaseException) -> None:
 def resolve_url(url: str | None) -> str:
     """Return the URL to use."""
     return url or os.environ.get("QUORATE_URL") or DEFAULT_URL
-
-
-def open_store(
-    url: str,
-    *,
-    tls: TlsConfig | None,
-    credentials: Credentials | None,
-    timeout: float,
-    ports: Ports,
-) -> Store:
-    """Return a store for a URL. Raises InvalidRequest if the URL names no engine."""
-    scheme, separator, rest = url.partition(":")
-    credentials = credentials or Credentials.of_environment()
-    if separator and scheme == "memory":
-        from quorate.engines.memory import MemoryStore
-
-        return MemoryStore(clock=ports.clock, randomness=ports.randomness, name=rest)
-    if separator and scheme == "quorate" and rest.startswith("//"):
-        credentials, hosts = split_login(rest[2:], credentials)
-        from quorate.engines.cluster import ClusterStore
-
-        return ClusterStore(
-            parse_addresses(hosts), tls=tls, credentials=credentials, timeout=timeout, ports=ports
-        )
-    if separator and scheme == "file" and rest:
-        # The node's code is large, so only programs that run one load it.
-        from quorate.embedded import FileStore
-
-        return FileStore(rest.removeprefix("//"), timeout=timeout)
-    if separator and scheme == "etcd" and rest.startswith("//"):
-        return _open_etcd(rest[2:], tls=tls, credentials=credentials, timeout=timeout)
-    if separator and scheme == "zookeeper" and rest.startswith("//"):
-        credentials, hosts = split_login(rest[2:], credentials)
-        hosts, _, root = hosts.partition("/")
-        # Large as well.
-        from quorate.engines.zookeeper import ZooKeeperStore
-
-        return ZooKeeperStore(
-            parse_addresses(hosts, ZOOKEEPER_PORT),
-            f"/{root}",
-            tls=tls,
-            user=_user(credentials),
-            timeout=timeout,
-            ports=ports,
-        )
-    raise InvalidRequest(
-        f"{without_password(url)!r} names no engine: use memory:, file:PATH, "
-        "quorate://host:port,host:port, etcd://host:port or zookeeper://host:port/root"
-    )
-
-
-def _open_etcd(
-    rest: str, *, tls: TlsConfig | None, credentials: Credentials | None, timeout: float
-) -> Store:
-    credentials, hosts = split_login(rest, credentials)
-    try:
-        # gRPC is large and needed only here, so it is an optional dependency.
-        from quorate.engines.etcd import EtcdStore
-    except ImportError as error:
-        raise ConfigurationError(f"etcd:// needs gRPC ({error}): pip install grpcio") from error
-    return EtcdStore(
-        parse_addresses(hosts, ETCD_PORT), tls=tls, user=_user(credentials), timeout=timeout
-    )
-
-
-def split_login(rest: str, credentials: Credentials | None) -> tuple[Credentials | None, str]:
-    """Split "user:password@hosts" into credentials and hosts; the default is `credentials`."""
-    login, _, hosts = rest.rpartition("@")
-    if not login:
-        return credentials, hosts
-    name, _, password = login.partition(":")
-    return Credentials(user=unquote(name), password=unquote(password)), hosts
-
-
-def _user(credentials: Credentials | None) -> tuple[str, str] | None:
-    if credentials is None:
-        return None
-    if credentials.token:
-        raise ConfigurationError("only quorate:// accepts tokens: give a user and its password")
-    return credentials.user, credentials.password
-
-
-def parse_addresses(text: str, default_port: int = DEFAULT_PORT) -> list[str]:
-    """Split "host:port,host" into addresses. A missing port is `default_port`."""
-    addresses = []
-    for part in text.rstrip("/").split(","):
-        host, colon, port = part.rpartition(":")
-        if not colon:
-            host, port = part, str(default_port)
-        if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            # In a URL that was cut before its "@", a password stands where the port would.
-            shown = without_password(f"any://{part}").removeprefix("any://")
-            raise InvalidRequest(f"{shown!r} is not an address: write host:port")
-        addresses.append(f"{host}:{port}")
-    return addresses

@@ -10,6 +10,7 @@ import msgspec
 from quorate.client.event_stream import TIMEOUT_SECONDS, EventStream
 from quorate.errors import Compacted, InvalidRequest
 from quorate.store.arguments import checked
+from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.types import (
     CommitResult,
@@ -123,7 +124,7 @@ class AsyncKV:
         past = self._store.capabilities.past_revisions
         while True:
             try:
-                page = await self._store.range(query)
+                page = await read_page(self._store, query)
             except Compacted:
                 query = msgspec.structs.replace(query, revision=0)
                 continue

@@ -80,15 +80,18 @@ def check_revision(revision: int, current: int, compact_revision: int) -> None:
     if revision <= 0:
         return
     if revision > current:
-        raise CommandRefusedError(
-            Refusal(
-                RefusalCode.FUTURE_REVISION,
-                f"revision {revision} does not exist yet; the store is at {current}",
-                current,
-            )
-        )
+        raise CommandRefusedError(future(revision, current))
     if revision < compact_revision:
         raise CommandRefusedError(compacted(revision, compact_revision))
+
+
+def future(revision: int, current: int) -> Refusal:
+    """Return the refusal for a revision that does not exist yet."""
+    return Refusal(
+        RefusalCode.FUTURE_REVISION,
+        f"revision {revision} does not exist yet; the store is at {current}",
+        current,
+    )
 
 
 def compacted(revision: int, compact_revision: int) -> Refusal:

@@ -9,6 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from quorate.errors import Compacted, LockTimeout
+from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.types import KeyValue, Range, RangeResult, WatchRequest
 
@@ -26,7 +27,7 @@ async def read_key(store: Store, key: bytes) -> tuple[KeyValue | None, int]:
 
 async def read_range(store: Store, query: Range) -> tuple[list[KeyValue], int]:
     """Return all items of a range, sorted by key, and the revision."""
-    page = await store.range(query)
+    page = await read_page(store, query)
     return await read_pages(store, query, page), page.revision
 
 
@@ -37,7 +38,7 @@ async def read_pages(store: Store, query: Range, page: RangeResult) -> list[KeyV
         following = msgspec.structs.replace(
             query, start=items[-1].key + b"\x00", revision=page.revision
         )
-        page = await store.range(following)
+        page = await read_page(store, following)
         items += page.items
     return items
 

@@ -39,6 +39,7 @@ from quorate.runtime.ports import Clock
 from quorate.runtime.tasks import TaskScope, current_owner
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
+from quorate.store.optional import is_lost
 from quorate.store.port import Store
 from quorate.store.types import (
     Commit,
@@ -372,9 +373,9 @@ class Claim(abc.ABC):
     async def release(self) -> None:
         """Release the lock. Raises LockNotHeld if nobody holds it through this object.
 
-        Like a `threading.Lock`, another task than the holder may release it. If another error is
-        raised, the lock may still be taken. It is then released in the background, or when its
-        lease ends.
+        Like a `threading.Lock`, another task than the holder may release it. Raises LockLost if
+        the store has lost the grant in a failover. If another error is raised, the lock may still
+        be taken. It is then released in the background, or when its lease ends.
         """
         held = self.held
         if held is None:
@@ -504,6 +505,11 @@ class Claim(abc.ABC):
             self._give_up(held.key, held.lease)
             raise
         self._turns.exit(held.key)
+        if is_lost(self._store, held.token):
+            raise LockLost(
+                f"the {self.kind} {self._name!r} (token {held.token}) was lost in a failover of "
+                "the store while it was held: another client may have held it, too"
+            )
 
     async def _create(self, key: bytes, lease: SharedLease, look: Range) -> Queued:
         """Create the key. If the engine can, read the queue in the same step.

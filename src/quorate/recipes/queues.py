@@ -33,6 +33,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
+from quorate.store.optional import read_page
 from quorate.store.types import (
     Commit,
     CommitResult,
@@ -253,7 +254,7 @@ class Queue:
         taken, began, pause = None, 0, math.inf
         while start is not None and taken is None:
             everything = Range(start, prefix_end(self._elements), limit=SCAN_ELEMENTS)
-            page = await self._store.range(everything)
+            page = await read_page(self._store, everything)
             began = began or page.revision
             end = page.items[-1].key + b"\x00" if page.more else None
             items = list(filter(self._is_element, page.items))

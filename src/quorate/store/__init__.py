@@ -4,6 +4,7 @@ Engines implement `Store`; locks, elections and all other recipes are written ag
 """
 
 from quorate.store.compare import create_revision, lease, mod_revision, value, version
+from quorate.store.optional import read_page
 from quorate.store.port import Capabilities, Limits, Store, Watch
 from quorate.store.types import (
     Commit,
@@ -74,6 +75,7 @@ __all__ = [
     "mod_revision",
     "prefix_end",
     "prefix_range",
+    "read_page",
     "value",
     "version",
 ]

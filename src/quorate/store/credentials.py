@@ -47,6 +47,13 @@ def without_password(url: str) -> str:
     A password may contain any character, so it reaches up to the last "@". If a shell has cut the
     URL before that, the password stands where a port would.
     """
+    # First, since such a parameter may have an "@" in it.
+    url = re.sub(
+        r"((?:^|[?&;\s'\"])(?:(?:ssl)?password|\w+_secret|scram_\w+_key)\s*=).*",
+        r"\1...",
+        url,
+        flags=re.IGNORECASE | re.DOTALL,
+    )
     login, _, hosts = url.rpartition("@")
     if login and not re.match(r"(file|memory):(?!//[^/])", url):
         scheme = re.match(r"[^:]*://", login)
@@ -54,4 +61,4 @@ def without_password(url: str) -> str:
         url = f"{login[:start]}{login[start:].partition(':')[0]}@{hosts}"
     elif not login:
         url = re.sub(r"(?s)^(\W?[\w+]+://[^:/\[,]*):(?!\d*(?:[/,?'\"]|$)).*", r"\1:...", url)
-    return re.sub(r"([?&;]password=).*", r"\1...", url, flags=re.IGNORECASE | re.DOTALL)
+    return url

@@ -15,11 +15,11 @@ from typing import Any, Final
 from urllib.parse import quote
 
 import quorate.drivers.dbapi
-from quorate.client.async_client import split_login
 from quorate.client.sync_client import Client
 from quorate.drivers.dbapi.connections import Connection, Cursor
 from quorate.drivers.dbapi.links import tls_for
 from quorate.drivers.dbapi.urls import parse_url
+from quorate.engines.urls import split_login
 from quorate.store.credentials import Credentials, without_password
 
 try:

@@ -1,0 +1,142 @@
+"""The table of engines: which scheme of a URL opens which store.
+
+The engines are in `quorate.engines`. The table is above them because `file:` runs a node. Each
+engine is imported only when it is used. Another package adds one by an entry point in the group
+`quorate.engines`: its name is the scheme, and its object an `OpenStore`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final, NamedTuple, TypeAlias
+
+from quorate.engines.options import EngineOptions
+from quorate.engines.urls import ETCD_PORT, ZOOKEEPER_PORT, parse_addresses, split_login, user_of
+from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.store.credentials import without_password
+from quorate.store.port import Store
+
+ENTRY_POINTS: Final = "quorate.engines"
+
+OpenStore: TypeAlias = Callable[[str, EngineOptions], Store]
+"""Returns the store at a URL. It is called in the client's event loop, and must not wait."""
+
+
+class Engine(NamedTuple):
+    """An engine: a pattern for the beginning of its URLs, an example, and how to open it."""
+
+    pattern: str
+    example: str
+    open: OpenStore
+
+
+def _open_memory(url: str, options: EngineOptions) -> Store:
+    from quorate.engines.memory import MemoryStore
+
+    ports = options.ports
+    return MemoryStore(clock=ports.clock, randomness=ports.randomness, name=url.partition(":")[2])
+
+
+def _open_file(url: str, options: EngineOptions) -> Store:
+    from quorate.embedded import FileStore
+
+    return FileStore(url.partition(":")[2].removeprefix("//"), timeout=options.timeout)
+
+
+def _open_postgresql(url: str, options: EngineOptions) -> Store:
+    try:
+        from quorate.engines.postgresql import PostgreSqlStore
+    except ImportError as error:
+        # Without libpq, psycopg's message has several lines.
+        reason = str(error).partition("\n")[0]
+        raise ConfigurationError(
+            f"postgresql:// needs psycopg 3 ({reason}): pip install 'quorate[postgresql]'"
+        ) from error
+    user = user_of(options.credentials)
+    return PostgreSqlStore(url, tls=options.tls, user=user, timeout=options.timeout)
+
+
+def _open_cluster(url: str, options: EngineOptions) -> Store:
+    from quorate.engines.cluster import ClusterStore
+
+    credentials, hosts = split_login(url.partition("://")[2], options.credentials)
+    return ClusterStore(
+        parse_addresses(hosts),
+        tls=options.tls,
+        credentials=credentials,
+        timeout=options.timeout,
+        ports=options.ports,
+    )
+
+
+def _open_etcd(url: str, options: EngineOptions) -> Store:
+    credentials, hosts = split_login(url.partition("://")[2], options.credentials)
+    try:
+        from quorate.engines.etcd import EtcdStore
+    except ImportError as error:
+        raise ConfigurationError(f"etcd:// needs gRPC ({error}): pip install grpcio") from error
+    return EtcdStore(
+        parse_addresses(hosts, ETCD_PORT),
+        tls=options.tls,
+        user=user_of(credentials),
+        timeout=options.timeout,
+    )
+
+
+def _open_zookeeper(url: str, options: EngineOptions) -> Store:
+    from quorate.engines.zookeeper import ZooKeeperStore
+
+    credentials, place = split_login(url.partition("://")[2], options.credentials)
+    hosts, _, root = place.partition("/")
+    return ZooKeeperStore(
+        parse_addresses(hosts, ZOOKEEPER_PORT),
+        f"/{root}",
+        tls=options.tls,
+        user=user_of(credentials),
+        timeout=options.timeout,
+        ports=options.ports,
+    )
+
+
+ENGINES: Final = (
+    Engine("memory:", "memory:", _open_memory),
+    Engine("file:.", "file:PATH", _open_file),
+    # SQLAlchemy's URLs name a driver, which does not matter here.
+    Engine(r"postgres(ql)?(\+psycopg\w*)?://", "postgresql://host/database", _open_postgresql),
+    Engine("quorate://", "quorate://host:port,host:port", _open_cluster),
+    Engine("etcd://", "etcd://host:port", _open_etcd),
+    Engine("zookeeper://", "zookeeper://host:port/root", _open_zookeeper),
+)
+
+
+def open_store(url: str, options: EngineOptions) -> Store:
+    """Return a store for a URL.
+
+    Raises InvalidRequest if the URL names no engine, and ConfigurationError if a package that the
+    engine needs is missing.
+    """
+    for engine in ENGINES:
+        if re.match(engine.pattern, url, re.DOTALL):
+            return engine.open(url, options)
+    return _added_engine(url)(url, options)
+
+
+def _added_engine(url: str) -> OpenStore:
+    from importlib.metadata import entry_points
+
+    added = entry_points(group=ENTRY_POINTS)
+    scheme, colon, _ = url.partition(":")
+    if not colon or scheme not in added.names:
+        *others, last = (
+            *(each.example for each in ENGINES),
+            *map("{}:".format, sorted(added.names)),
+        )
+        raise InvalidRequest(
+            f"{without_password(url)!r} names no engine: use {', '.join(others)} or {last}"
+        )
+    try:
+        opener: OpenStore = added[scheme].load()
+    except (ImportError, AttributeError) as error:
+        raise ConfigurationError(f"can't load the engine for {scheme}: ({error})") from error
+    return opener

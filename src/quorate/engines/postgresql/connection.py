@@ -1,0 +1,196 @@
+"""One connection to PostgreSQL, which runs one script at a time.
+
+A script is a single message of the simple query protocol, with its own BEGIN and COMMIT. The server
+starts only when it has all of it, and then needs nothing more from the client. So a frozen client
+holds no lock, and a pooler finds no state that outlives a transaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import selectors
+from collections.abc import Callable
+from typing import Any, Final
+
+import psycopg
+from psycopg import pq
+from psycopg.pq.abc import PGresult
+
+CONNECT_SECONDS_MIN: Final = 2
+"""The shortest `connect_timeout` that libpq takes."""
+
+
+class ConnectionFailedError(Exception):
+    """The connection could not be made, ended, or stayed silent. A script may have run."""
+
+
+class LoginFailedError(ConnectionFailedError):
+    """The server asked for a password, and did not let the client in."""
+
+
+class ScriptFailedError(Exception):
+    """The server refused a script with this SQLSTATE, and has rolled it back."""
+
+    def __init__(self, message: str, code: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class Connection:
+    """An open connection. It reads all the time, so it notices its end while it is idle."""
+
+    def __init__(self, opened: psycopg.AsyncConnection[Any]) -> None:
+        self._opened = opened  # it would close the connection if it were garbage
+        self._libpq = opened.pgconn
+        self._libpq.notice_handler = None
+        # libpq closes its own descriptor at an error. If a forked child has a copy of it, the event
+        # loop could then never stop watching it.
+        self._socket = os.dup(self._libpq.socket)
+        self._loop = asyncio.get_running_loop()
+        self._results: list[PGresult] = []
+        self._answered: asyncio.Future[None] | None = None
+        self._silence: asyncio.TimerHandle | None = None
+        self._heard_at = 0.0
+        self.is_open = True
+        self.is_direct = False
+        """Whether no pooler is in between."""
+        self.channel = ""
+        """The channel that it listens on."""
+        self.on_notification: Callable[[bytes], None] | None = None
+        self.on_end: Callable[[], None] | None = None
+        self._loop.add_reader(self._socket, self._read)
+
+    @classmethod
+    async def open(cls, parameters: dict[str, Any], patience: float) -> Connection:
+        """Connect to one server. Raises ConnectionFailedError."""
+        if "PGCONNECT_TIMEOUT" not in os.environ:
+            parameters.setdefault("connect_timeout", max(round(patience), CONNECT_SECONDS_MIN))
+        try:
+            return cls(await psycopg.AsyncConnection.connect(autocommit=True, **parameters))
+        except psycopg.Error as error:
+            # libpq has no SQLSTATE for a failed login.
+            tried = error.pgconn
+            asked = tried is not None and (tried.needs_password or tried.used_password)
+            failure = (LoginFailedError if asked else ConnectionFailedError)(_first_line(error))
+        finally:
+            parameters.clear()
+        raise failure  # not from psycopg's error, which refers to the password
+
+    @property
+    def process(self) -> int:
+        """The id of the server's process, as the other end told it. A pooler makes one up."""
+        return self._libpq.backend_pid
+
+    async def run(self, script: bytes, patience: float) -> bytes:
+        """Run a script, and return the last value that it selected.
+
+        Raises ScriptFailedError, or ConnectionFailedError, also after `patience` seconds in which
+        no byte moved. After an error the connection is closed.
+        """
+        if not self.is_open:
+            raise ConnectionFailedError("the connection has ended")
+        self._answered = answered = self._loop.create_future()
+        self._heard_at = self._loop.time()
+        self._silence = self._loop.call_later(patience, self._check_silence, patience)
+        try:
+            self._send(script)
+            await answered
+            return self._value_of(self._results)
+        except BaseException:
+            self._answered = None
+            self.close()
+            raise
+        finally:
+            self._silence.cancel()
+            self._answered, self._results = None, []
+
+    def close(self, reason: str = "the connection was closed") -> None:
+        """End the connection at once."""
+        if not self.is_open:
+            return
+        self.is_open = False
+        self._loop.remove_reader(self._socket)
+        self._loop.remove_writer(self._socket)
+        os.close(self._socket)
+        self._libpq.finish()
+        if self._answered is not None and not self._answered.done():
+            self._answered.set_exception(ConnectionFailedError(reason))
+        if self.on_end is not None:
+            self.on_end()
+
+    def _send(self, script: bytes) -> None:
+        try:
+            self._libpq.send_query(script)
+            if self._libpq.flush():
+                self._loop.add_writer(self._socket, self._write)
+        except psycopg.Error as error:
+            self.close(_first_line(error))
+
+    def _write(self) -> None:
+        self._heard_at = self._loop.time()
+        try:
+            if not self._libpq.flush():
+                self._loop.remove_writer(self._socket)
+        except psycopg.Error as error:
+            self.close(_first_line(error))
+
+    def _read(self) -> None:
+        libpq, answered = self._libpq, self._answered
+        self._heard_at = self._loop.time()
+        try:
+            libpq.consume_input()
+            while answered is not None and not answered.done() and not libpq.is_busy():
+                if (result := libpq.get_result()) is None:
+                    answered.set_result(None)
+                else:
+                    self._results.append(result)
+        except psycopg.Error as error:
+            last_words = [
+                each for each in self._results if each.status == pq.ExecStatus.FATAL_ERROR
+            ]
+            self.close(_message_of(last_words[0]) if last_words else _first_line(error))
+            return
+        while (notification := libpq.notifies()) is not None:
+            if self.on_notification is not None:
+                self.on_notification(notification.extra)
+
+    def _check_silence(self, patience: float) -> None:
+        # If this process was frozen itself, the answer may be waiting.
+        heard_at = self._heard_at
+        if self.is_open and _is_readable(self._socket):
+            heard_at = self._loop.time()
+        left = heard_at + patience - self._loop.time()
+        if left > 0.001:
+            self._silence = self._loop.call_later(left, self._check_silence, patience)
+        else:
+            self.close(f"the server did not answer within {patience:.3g} s")
+
+    def _value_of(self, results: list[PGresult]) -> bytes:
+        value = b""
+        for result in results:
+            if result.status == pq.ExecStatus.TUPLES_OK:
+                value = result.get_value(0, 0) or b""
+            elif result.status != pq.ExecStatus.COMMAND_OK:
+                # Only a failed transaction that is still open proves that nothing was committed.
+                if self.is_open and self._libpq.transaction_status == pq.TransactionStatus.INERROR:
+                    code = result.error_field(pq.DiagnosticField.SQLSTATE) or b""
+                    raise ScriptFailedError(_message_of(result), code.decode())
+                raise ConnectionFailedError(_message_of(result))
+        return value
+
+
+def _is_readable(socket: int) -> bool:
+    with selectors.PollSelector() as selector:
+        selector.register(socket, selectors.EVENT_READ)
+        return bool(selector.select(0))
+
+
+def _message_of(result: PGresult) -> str:
+    """Return the message without the details, which may quote keys and values."""
+    message = result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or result.error_message
+    return _first_line(message.decode(errors="replace"))
+
+
+def _first_line(error: object) -> str:
+    return " ".join(str(error).partition("\n")[0].split())

@@ -1,0 +1,142 @@
+"""Finds the primary among the servers of a URL, and holds what a client's two connections share."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final
+
+from quorate.engines.postgresql.address import Address
+from quorate.engines.postgresql.connection import (
+    Connection,
+    ConnectionFailedError,
+    LoginFailedError,
+)
+from quorate.engines.postgresql.eras import Eras
+from quorate.engines.postgresql.requests import Era, Reply, decode_reply
+from quorate.engines.postgresql.schema import Schema
+from quorate.errors import Unauthenticated
+from quorate.store.connection import ServerConnection
+
+PATIENCE_SHARE: Final = 0.25
+"""A connection that is silent for this part of the timeout is replaced."""
+PATIENCE_SECONDS_MAX: Final = 2.5
+"""So that a lease with the default ttl outlasts a silent connection, whatever the timeout."""
+LOGIN_SECONDS: Final = 1.5
+"""How long a first login is tried. A full server refuses it like one with a wrong password."""
+
+
+class Servers:
+    """The servers at `address`. `timeout` (seconds) is that of a call."""
+
+    def __init__(self, address: Address, timeout: float) -> None:
+        self._address = address
+        self._schema = Schema(address.schema, timeout)
+        self._loop = asyncio.get_running_loop()
+        self._preferred = 0
+        self._server_of: dict[Connection, int] = {}
+        self._refused_since = math.inf
+        self._has_logged_in = False
+        self.shown = address.shown
+        self.timeout = timeout
+        self.patience = min(timeout * PATIENCE_SHARE, PATIENCE_SECONDS_MAX)
+        self.eras = Eras(address.shown)
+        self.state = ServerConnection(address.shown)
+        self.upkeep_at = math.inf
+        """When a lease may end or a table needs pruning, in the event loop's time."""
+        self.on_revision: Callable[[], None] = lambda: None
+        """Called when a reply tells of a new revision."""
+
+    async def connect(self) -> Connection:
+        """Return a connection to the primary. Raises the errors of `Schema.prepare`.
+
+        It tries each server once. Raises Unauthenticated if no login has ever worked.
+        """
+        failures: list[ConnectionFailedError] = []
+        first, count = self._preferred, len(self._address)
+        for server in ((first + step) % count for step in range(count)):
+            try:
+                connection = await self._connect_to(server)
+            except ConnectionFailedError as failure:
+                failures.append(failure)
+                continue
+            self._preferred = server
+            self._server_of = {each: at for each, at in self._server_of.items() if each.is_open}
+            self._server_of[connection] = server
+            return connection
+        reason = "; ".join(dict.fromkeys(map(str, failures)))
+        if not self._has_logged_in and any(isinstance(each, LoginFailedError) for each in failures):
+            self._refused_since = min(self._refused_since, self._loop.time())
+            if self._loop.time() - self._refused_since >= min(LOGIN_SECONDS, self.patience):
+                raise Unauthenticated(f"can't log in to {self.shown}: {reason}")
+        self.state.lost(reason)
+        raise ConnectionFailedError(reason)
+
+    async def _connect_to(self, server: int) -> Connection:
+        connection = await Connection.open(self._address.parameters(server), self.patience)
+        self._has_logged_in = True
+        try:
+            await self._schema.prepare(connection, self.patience)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def read(self, connection: Connection, queries: bytes, patience: float) -> Reply:
+        """Call `read_batch` with a JSON list."""
+        call = b"read_batch(%d,%d,'%b')" % (self.eras.current, self.eras.seen, queries)
+        return await self._call(connection, call, patience)
+
+    async def write(
+        self, connection: Connection, session: int, number: int, commands: bytes, patience: float
+    ) -> Reply:
+        """Call `write_batch` with a JSON list."""
+        eras = self.eras
+        void = eras.void_callers
+        call = b"write_batch(%d,%d,%d,'{%b}',%d,%d,%d,'%b')" % (
+            *(eras.current, eras.seen, eras.caller, b",".join(b"%d" % each for each in void)),
+            *(self._address.failover_wait * 1000, session, number, commands),
+        )
+        reply = await self._call(connection, call, patience)
+        if void and reply.status != "new era":
+            eras.void_callers = tuple(each for each in eras.void_callers if each not in void)
+        return reply
+
+    async def keep_up(self, connection: Connection, patience: float) -> None:
+        """Let the store end leases, prune its tables or begin an era, if any of that is due."""
+        await self.write(connection, 0, 0, b"[]", patience)
+
+    async def stored_answers(
+        self, connection: Connection, session: int, number: int, patience: float
+    ) -> Reply:
+        """Return the answers of a batch that has run."""
+        call = b"stored_answers(%d,%d,%d)" % (self.eras.current, session, number)
+        return await self._call(connection, call, patience)
+
+    async def _call(self, connection: Connection, call: bytes, patience: float) -> Reply:
+        eras, era = self.eras, self.eras.current
+        reply = decode_reply(await connection.run(self._schema.call(call), patience))
+        if reply.status == "behind":
+            connection.close()
+            self._preferred = (self._server_of.get(connection, 0) + 1) % len(self._address)
+            reason = (
+                f"the server is at revision {reply.revision}, and this client has seen "
+                f"{eras.seen}: it is a former primary, or its clock is far behind"
+            )
+            self.state.lost(reason)
+            raise ConnectionFailedError(reason)
+        self.state.made(self.shown)
+        if reply.status == "new era":
+            assert isinstance(reply.answers[0], Era)
+            eras.adopt(reply.answers[0])
+            self.on_revision()
+        elif era != eras.current:
+            # The other connection has found a new era meanwhile, which may lack this reply.
+            return Reply("new era", reply.revision, 0, ())
+        elif reply.status not in ("upkeep", "missing"):
+            self.upkeep_at = self._loop.time() + reply.upkeep_in_ms / 1000
+            if reply.revision > eras.seen:
+                eras.seen = reply.revision
+                self.on_revision()
+        return reply

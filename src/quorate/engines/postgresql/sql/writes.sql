@@ -1,0 +1,304 @@
+-- Writes. They run under the store's lock, and keep the rules of `quorate.kv.commits`. Clients
+-- have checked the shape and the limits of each command. A command that is refused has changed
+-- nothing, so a batch needs no savepoints.
+
+CREATE FUNCTION put_key(new_key bytea, new_value bytea, new_lease bigint, rev bigint, pos bigint)
+RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    replaced record;
+BEGIN
+    SELECT ctid, create_revision, mod_revision, version, lease, value INTO replaced
+    FROM keys WHERE stem = stem_of(new_key) AND key = new_key;
+    IF FOUND THEN
+        UPDATE keys
+        SET value = new_value, lease = new_lease, mod_revision = rev, version = version + 1
+        WHERE ctid = replaced.ctid;
+        INSERT INTO history VALUES (
+            rev, pos, replaced.create_revision, replaced.version + 1, new_lease,
+            replaced.create_revision, replaced.mod_revision, replaced.version, replaced.lease,
+            new_key, new_value, replaced.value
+        );
+    ELSE
+        INSERT INTO keys VALUES (
+            rev, rev, 1, new_lease, stem_of(new_key),
+            CASE WHEN length(new_key) > 2000 THEN sha256(new_key) ELSE '' END, new_key, new_value
+        );
+        INSERT INTO history (revision, place, create_revision, version, lease, key, value)
+        VALUES (rev, pos, rev, 1, new_lease, new_key, new_value);
+    END IF;
+    RETURN 1;
+END $$;
+
+CREATE FUNCTION delete_key(gone bytea, rev bigint, pos bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    replaced record;
+BEGIN
+    DELETE FROM keys WHERE stem = stem_of(gone) AND key = gone
+    RETURNING create_revision, mod_revision, version, lease, value INTO replaced;
+    IF NOT FOUND THEN
+        RETURN 0;
+    END IF;
+    INSERT INTO history VALUES (
+        rev, pos, 0, 0, 0, replaced.create_revision, replaced.mod_revision, replaced.version,
+        replaced.lease, gone, '', replaced.value
+    );
+    RETURN 1;
+END $$;
+
+CREATE FUNCTION delete_range(low bytea, high bytea, rev bigint, pos bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    deleted bigint;
+BEGIN
+    WITH gone AS (
+        DELETE FROM keys
+        WHERE stem BETWEEN stem_of(low) AND stem_of(high) AND key >= low AND key < high
+        RETURNING *
+    )
+    INSERT INTO history
+    SELECT rev, pos - 1 + row_number() OVER (ORDER BY key), 0, 0, 0, create_revision,
+        mod_revision, version, lease, key, '', value
+    FROM gone;
+    GET DIAGNOSTICS deleted = ROW_COUNT;
+    RETURN deleted;
+END $$;
+
+-- Deletes a lease and its keys. Returns the revision afterwards, or NULL if there is no such lease.
+CREATE FUNCTION end_lease(ended bigint, current bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM leases WHERE id = ended;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    WITH gone AS (DELETE FROM keys WHERE lease = ended AND lease <> 0 RETURNING *)
+    INSERT INTO history
+    SELECT current + 1, row_number() OVER (ORDER BY key) - 1, 0, 0, 0, create_revision,
+        mod_revision, version, lease, key, '', value
+    FROM gone;
+    RETURN current + FOUND::integer;
+END $$;
+
+-- Whether a Compare holds for one version. An absent key has NULLs.
+CREATE FUNCTION holds_for(
+    target integer, operator integer, text_operand bytea, operand bigint, value bytea,
+    version bigint, created bigint, modified bigint, lease bigint
+) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE sign(CASE target
+        WHEN 0 THEN byteacmp(value, text_operand)
+        ELSE btint8cmp(coalesce(CASE target
+            WHEN 1 THEN version WHEN 2 THEN created WHEN 3 THEN modified ELSE lease END, 0), operand)
+        END)
+        WHEN 0 THEN operator = 0
+        WHEN -1 THEN operator = 1 OR operator = 2
+        WHEN 1 THEN operator = 1 OR operator = 3
+        ELSE false
+    END
+$$;
+
+CREATE FUNCTION holds(compare jsonb) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    low bytea := bytes_of(compare, 0);
+    high bytea;
+    target integer := compare -> 1;
+    operator integer := compare -> 2;
+    text_operand bytea;
+    operand bigint;
+    item record;
+BEGIN
+    IF target = 0 THEN
+        text_operand := bytes_of(compare, 3);
+    ELSE
+        operand := number_of(compare, 3);
+    END IF;
+    IF compare ->> 4 IS NULL THEN
+        SELECT value, version, create_revision, mod_revision, lease INTO item
+        FROM keys WHERE stem = stem_of(low) AND key = low;
+    ELSE
+        -- The first key for which it fails decides. Otherwise any key does, or the absent one.
+        high := end_of(compare, 4);
+        SELECT value, version, create_revision, mod_revision, lease INTO item
+        FROM keys_in(low, high) LIMIT 1;
+        IF FOUND THEN
+            PERFORM FROM keys_in(low, high) WHERE NOT holds_for(
+                target, operator, text_operand, operand, value, version, create_revision,
+                mod_revision, lease
+            ) LIMIT 1;
+            RETURN NOT FOUND;
+        END IF;
+    END IF;
+    RETURN holds_for(
+        target, operator, text_operand, operand, item.value, item.version, item.create_revision,
+        item.mod_revision, item.lease
+    );
+END $$;
+
+-- Evaluates all conditions of a Commit, also nested ones, before anything changes. Returns the
+-- operations of the chosen branches in one list: `[0]` begins a commit, `[1, succeeded]` ends it.
+CREATE FUNCTION choose_steps(command jsonb) RETURNS jsonb[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    conditions jsonb := command -> 1;
+    succeeded boolean := true;
+    branch jsonb;
+    steps jsonb[] := '{[0]}';
+BEGIN
+    FOR place IN 0 .. jsonb_array_length(conditions) - 1 LOOP
+        succeeded := holds(conditions -> place);
+        EXIT WHEN NOT succeeded;
+    END LOOP;
+    branch := command -> (3 - succeeded::integer);
+    FOR place IN 0 .. jsonb_array_length(branch) - 1 LOOP
+        IF branch -> place -> 0 = '15' THEN
+            steps := steps || choose_steps(branch -> place);
+        ELSE
+            steps := array_append(steps, branch -> place);
+        END IF;
+    END LOOP;
+    RETURN array_append(steps, CASE WHEN succeeded THEN '[1,true]' ELSE '[1,false]' END::jsonb);
+END $$;
+
+-- Returns why no key can be attached to a lease now, or NULL if one can.
+CREATE FUNCTION refuse_lease(wanted bigint, wait_ms bigint) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    PERFORM FROM leases WHERE id = wanted AND NOT is_void;
+    IF NOT FOUND THEN
+        RETURN refusal('no lease', wanted, 0);
+    ELSIF wait_ms > 0 THEN
+        RETURN refusal('wait', wanted, wait_ms);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns why some steps can't run, or NULL if they can. Writes are judged before reads.
+CREATE FUNCTION refuse_steps(steps jsonb[], s state, wait_ms bigint) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    step jsonb;
+    past bigint;
+    of_write text;
+    of_read text;
+BEGIN
+    FOREACH step IN ARRAY steps LOOP
+        IF step -> 0 = '12' AND step -> 3 <> '0' THEN
+            of_write := refuse_lease(number_of(step, 3), wait_ms);
+            EXIT WHEN of_write IS NOT NULL;
+        ELSIF of_read IS NULL AND step -> 0 IN ('10', '11') THEN
+            past := number_of(step, CASE step -> 0 WHEN '10' THEN 2 ELSE 4 END);
+            of_read := CASE WHEN past > 0 THEN refuse_revision(past, s) END;
+        END IF;
+    END LOOP;
+    RETURN coalesce(of_write, of_read);
+END $$;
+
+-- Runs steps at the revision after `current`. Returns the answer, and the revision afterwards.
+CREATE FUNCTION run_steps(steps jsonb[], INOUT current bigint, OUT answer text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    rev bigint := current + 1;
+    step jsonb;
+    tag integer;
+    changes bigint := 0;
+    deleted bigint;
+    page record;
+    room bigint := 4194304;
+    results text[] := '{}';
+    first_results integer[] := '{}';
+    first_result integer;
+BEGIN
+    FOREACH step IN ARRAY steps LOOP
+        tag := step -> 0;
+        IF tag = 12 THEN  -- Put
+            changes := changes
+                + put_key(bytes_of(step, 1), bytes_of(step, 2), number_of(step, 3), rev, changes);
+            current := rev;
+            answer := rev;
+        ELSIF tag = 0 THEN
+            first_results := array_append(first_results, cardinality(results) + 1);
+            CONTINUE;
+        ELSIF tag = 1 THEN
+            first_result := first_results[cardinality(first_results)];
+            first_results := first_results[:cardinality(first_results) - 1];
+            answer := concat(
+                '[22,', step ->> 1, ',', current, ',[',
+                array_to_string(results[first_result:], ','), ']]'
+            );
+            results := results[:first_result - 1];
+        ELSIF tag = 10 THEN  -- Get
+            answer := read_key(bytes_of(step, 1), number_of(step, 2));
+        ELSIF tag = 11 THEN  -- Range. All ranges of a commit share the room of one page.
+            page := read_range(step, current, true, room);
+            room := page.room;
+            answer := page.answer;
+        ELSE
+            IF tag = 13 THEN  -- Delete
+                deleted := delete_key(bytes_of(step, 1), rev, changes);
+            ELSE  -- DeleteRange
+                deleted := delete_range(bytes_of(step, 1), end_of(step, 2), rev, changes);
+            END IF;
+            changes := changes + deleted;
+            current := rev - (changes = 0)::integer;
+            answer := concat('[21,', deleted, ',', current, ']');
+        END IF;
+        results := array_append(results, answer);
+    END LOOP;
+END $$;
+
+-- Runs an Enqueue. Returns the answer, and the revision afterwards.
+CREATE FUNCTION enqueue(command jsonb, wait_ms bigint, INOUT current bigint, OUT answer text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    new_key bytea := bytes_of(command, 1) || decode(lpad(to_hex(current + 1), 16, '0'), 'escape');
+    new_lease bigint := number_of(command, 3);
+BEGIN
+    IF new_lease <> 0 THEN
+        answer := refuse_lease(new_lease, wait_ms);
+    END IF;
+    IF answer IS NOT NULL THEN
+        RETURN;
+    ELSIF read_key(new_key, 0) <> 'null' THEN
+        answer := refusal('key exists', current + 1, 0);
+    ELSE
+        current := current + put_key(new_key, bytes_of(command, 2), new_lease, current + 1, 0);
+        answer := concat('[23,', json_bytes(new_key), ',', current, ']');
+    END IF;
+END $$;
+
+-- Runs a command that has no keys in it. Returns the answer, and the state afterwards.
+CREATE FUNCTION administer(command jsonb, caller bigint, INOUT s state, OUT answer text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    tag integer := command -> 0;
+    asked bigint := number_of(command, 1);
+    ends timestamptz;
+    afterwards bigint;
+BEGIN
+    answer := 'null';
+    IF tag = 70 THEN  -- RenewLease
+        UPDATE leases
+        SET deadline = greatest(deadline, clock_timestamp() + ttl_ms * interval '1 ms'),
+            client = caller
+        WHERE id = asked AND NOT is_void RETURNING ttl_ms INTO afterwards;
+        answer := coalesce(afterwards::text, refusal('no lease', asked, 0));
+    ELSIF tag = 31 THEN  -- GrantLease
+        ends := clock_timestamp() + number_of(command, 2) * interval '1 ms';
+        INSERT INTO leases VALUES (asked, number_of(command, 2), ends, caller, false)
+        ON CONFLICT DO NOTHING;
+        answer := CASE WHEN FOUND THEN answer ELSE refusal('lease exists', asked, 0) END;
+        s.expiry := least(s.expiry, ends);
+    ELSIF tag = 32 THEN  -- RevokeLease
+        afterwards := end_lease(asked, s.revision);
+        answer := CASE WHEN afterwards IS NULL THEN refusal('no lease', asked, 0) ELSE answer END;
+        s.revision := coalesce(afterwards, s.revision);
+    ELSIF tag = 39 THEN  -- RaiseRevision
+        s.ahead := s.ahead + greatest(asked - s.revision, 0);
+        s.revision := greatest(asked, s.revision);
+        answer := s.revision;
+    ELSIF asked > s.revision THEN  -- Compact, from here on
+        answer := refusal('future', asked, s.revision);
+    ELSIF asked <= s.compacted THEN
+        answer := refusal('compacted', asked, s.compacted);
+    ELSE
+        s.compacted := asked;
+    END IF;
+END $$;

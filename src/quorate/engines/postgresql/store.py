@@ -1,0 +1,273 @@
+"""`PostgreSqlStore`: the `Store` interface in a schema of a PostgreSQL."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+import msgspec
+
+from quorate.engines.postgresql.address import Address
+from quorate.engines.postgresql.batches import Reads, Writes
+from quorate.engines.postgresql.requests import (
+    Answer,
+    Leases,
+    ListLeases,
+    ReadLease,
+    ReadPage,
+    Refusal,
+    RenewLease,
+    encode,
+    error_of,
+)
+from quorate.engines.postgresql.servers import Servers
+from quorate.engines.postgresql.watches import PostgreSqlWatches
+from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.validation import check_request, retyped
+from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
+from quorate.kv.commands import Compact, Enqueue, GrantLease, RaiseRevision, RevokeLease
+from quorate.runtime.tasks import TaskScope
+from quorate.runtime.transport.tls import TlsConfig
+from quorate.store.connection import ServerConnection
+from quorate.store.port import Capabilities, Limits
+from quorate.store.types import (
+    Commit,
+    CommitResult,
+    Compare,
+    Delete,
+    DeleteRange,
+    DeleteResult,
+    Enqueued,
+    Get,
+    Grant,
+    KeyValue,
+    LeaseStatus,
+    Operation,
+    Put,
+    Range,
+    RangeResult,
+    ReadConsistency,
+    WatchRequest,
+)
+
+logger: logging.Logger = logging.getLogger("quorate.client")
+LIMITS: Final = Limits()
+"""The functions in `sql/` have the limits of keys and pages, too."""
+CAPABILITIES: Final = Capabilities(engine="postgresql")
+LEASE_ID_END: Final = 1 << 63
+REVISION_MAX: Final = 1 << 62
+
+Kind = TypeVar("Kind")
+
+
+class PostgreSqlStore:
+    """A store in the PostgreSQL at `url`. Create it inside a running loop.
+
+    It connects at the first call, which also creates the schema. `timeout` (seconds) limits every
+    call. Raises ConfigurationError for an invalid URL.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        tls: TlsConfig | None = None,
+        user: tuple[str, str] | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        self._servers = Servers(Address(url, tls=tls, user=user), timeout)
+        self._timeout = timeout
+        self._loop = asyncio.get_running_loop()
+        self._scope = TaskScope(_failed)
+        self._reads = Reads(self._servers, self._scope)
+        self._writes = Writes(self._servers, self._scope)
+        self._watches = PostgreSqlWatches(self._servers, self._reads, self._scope)
+        self._closed = False
+
+    @property
+    def connection(self) -> ServerConnection:
+        """Whether a primary answers."""
+        return self._servers.state
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """The features of this engine: all."""
+        return CAPABILITIES
+
+    @property
+    def limits_value_bytes(self) -> int:
+        """The largest value in bytes."""
+        return LIMITS.value_bytes
+
+    async def get(
+        self,
+        key: bytes,
+        *,
+        revision: int = 0,
+        consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,  # noqa: ARG002  # always is
+    ) -> KeyValue | None:
+        """Return the key's version, now or at `revision`; None when it is absent."""
+        found = await self._read(check_request(Get(key, revision), LIMITS))
+        assert found is None or isinstance(found, KeyValue)
+        return found
+
+    async def range(
+        self,
+        query: Range,
+        *,
+        consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,  # noqa: ARG002  # always is
+    ) -> RangeResult:
+        """Return one page of a range. If there is more, counting it costs the whole range."""
+        return _as(RangeResult, await self._read(retyped(query, Range)))
+
+    async def page(self, query: Range) -> RangeResult:
+        """Return one page of a range, without counting the rest: see `quorate.store.read_page`."""
+        return _as(RangeResult, await self._read(ReadPage(retyped(query, Range))))
+
+    async def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
+        """Write one key and return the revision."""
+        return _as(int, await self._write(check_request(Put(key, value, lease), LIMITS)))
+
+    async def delete(self, key: bytes) -> DeleteResult:
+        """Delete one key."""
+        return _as(DeleteResult, await self._write(check_request(Delete(key), LIMITS)))
+
+    async def delete_range(self, start: bytes, end: bytes) -> DeleteResult:
+        """Delete the keys in [start, end); an empty `end` means no upper bound."""
+        return _as(DeleteResult, await self._write(check_request(DeleteRange(start, end), LIMITS)))
+
+    async def commit(
+        self,
+        *,
+        when: Sequence[Compare] = (),
+        then: Sequence[Operation] = (),
+        otherwise: Sequence[Operation] = (),
+    ) -> CommitResult:
+        """Run one branch atomically."""
+        commit = Commit(tuple(when), tuple(then), tuple(otherwise))
+        return _as(CommitResult, await self._write(check_request(commit, LIMITS)))
+
+    async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
+        """Create a new key under `prefix`, after every other that was enqueued there."""
+        return _as(
+            Enqueued, await self._write(check_request(Enqueue(prefix, value, lease), LIMITS))
+        )
+
+    async def grant(self, ttl: float) -> Grant:
+        """Grant a lease of `ttl` seconds, within the limits."""
+        return await self.grant_lease(secrets.randbits(62) + 1, ttl)
+
+    async def grant_lease(self, lease: int, ttl: float) -> Grant:
+        """Grant a lease with an id chosen by the caller. Raises LeaseExists."""
+        if not 0 < lease < LEASE_ID_END:
+            raise InvalidRequest(f"lease id {lease} is not between 1 and 2**63 - 1")
+        ttl_ms = int(min(max(ttl, LIMITS.lease_ttl_min), LIMITS.lease_ttl_max) * 1000)
+        await self._write(retyped(GrantLease(lease, ttl_ms), GrantLease))
+        return Grant(lease, ttl_ms / 1000)
+
+    async def leases(self) -> tuple[int, ...]:
+        """Return the ids of all leases."""
+        return _as(Leases, await self._read(ListLeases())).ids
+
+    async def keep_alive(self, lease: int) -> float:
+        """Renew a lease and return its ttl in seconds."""
+        return _as(int, await self._write(retyped(RenewLease(lease), RenewLease))) / 1000
+
+    async def revoke(self, lease: int) -> None:
+        """End a lease and delete its keys in one step."""
+        await self._write(retyped(RevokeLease(lease), RevokeLease))
+
+    async def time_to_live(self, lease: int) -> LeaseStatus:
+        """Return the remaining time of a lease, and its keys."""
+        return _as(LeaseStatus, await self._read(retyped(ReadLease(lease), ReadLease)))
+
+    def watch(self, request: WatchRequest) -> ResumableWatch:
+        """Watch a key or a range. The iteration raises `Compacted` if its history is gone."""
+        self._check_open()
+        try:
+            checked = retyped(request, WatchRequest)
+            if not checked.key and checked.end is None:
+                raise InvalidRequest("the key to watch is empty")  # noqa: TRY301  as on all engines
+        except InvalidRequest as error:
+            refused = ResumableWatch(self._watches, WatchRequest(b""))
+            refused.fail(error)
+            return refused
+        return self._watches.watch(checked)
+
+    async def compact(self, revision: int) -> None:
+        """Forget versions that were replaced at or before `revision`."""
+        await self._write(retyped(Compact(revision), Compact))
+
+    async def raise_revision(self, revision: int) -> int:
+        """Set the revision to at least `revision`, and return it."""
+        if revision > REVISION_MAX:
+            raise LimitExceeded(f"revision: {revision}, the limit is {REVISION_MAX}")
+        return _as(int, await self._write(retyped(RaiseRevision(revision), RaiseRevision)))
+
+    def is_lost(self, revision: int) -> bool:
+        """Return whether a failover or a restore has lost this revision, as of the last answer."""
+        return self._servers.eras.after_gap(revision) > 0
+
+    async def close(self) -> None:
+        """Close all watches and connections; further calls raise."""
+        self._closed = True
+        await self._watches.close()
+        self._scope.cancel()
+        self._reads.close()
+        self._writes.close()
+        await self._scope.close()
+
+    async def _read(self, query: msgspec.Struct) -> Answer:
+        self._check_open()
+        answer = await self._reads.ask(encode(query), self._timeout)
+        if isinstance(answer, Refusal):
+            raise error_of(answer)
+        return answer
+
+    async def _write(self, command: msgspec.Struct) -> Answer:
+        self._check_open()
+        deadline = self._loop.time() + self._timeout
+        request = encode(command)
+        if self._watches.unplaced:
+            await self._let_watches_begin(deadline)
+        while True:
+            self._check_open()
+            answer = await self._writes.ask(request, deadline - self._loop.time())
+            if not isinstance(answer, Refusal):
+                return answer
+            if answer.reason != "wait":
+                raise error_of(answer)
+            wait, left = answer.bound / 1000, deadline - self._loop.time()
+            await asyncio.sleep(min(wait, left))
+            if wait >= left:
+                raise Unavailable(
+                    f"{self._servers.shown} has failed over, and grants no locks for another "
+                    f"{wait - left:.1f} s, until earlier holders have stopped"
+                )
+
+    async def _let_watches_begin(self, deadline: float) -> None:
+        """Wait for watches that begin at the present, so that they see the caller's next write."""
+        try:
+            async with asyncio.timeout_at(deadline):
+                for watch in list(self._watches.unplaced):
+                    await watch.started()
+        except TimeoutError:
+            raise Unavailable(
+                f"no answer from {self._servers.shown} in {self._timeout:g} s"
+            ) from None
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise InvalidRequest("this store is closed: open another")
+
+
+def _as(kind: type[Kind], answer: object) -> Kind:
+    assert isinstance(answer, kind)
+    return answer
+
+
+def _failed(name: str, error: BaseException) -> None:
+    logger.error("%s failed", name, exc_info=error)

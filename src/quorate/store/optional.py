@@ -1,0 +1,26 @@
+"""Calls that only some engines have, each with what it means on the others."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from quorate.store.port import Store
+from quorate.store.types import Range, RangeResult
+
+
+def read_page(store: Store, query: Range) -> Awaitable[RangeResult]:
+    """Read one page of a range like `Store.range`, for a caller that does not need its `count`.
+
+    If there is `more`, the count may be too low. An engine that has to visit each key to count it
+    offers this as `page`, so that a page of a long range costs no more than one of a short range.
+    """
+    return getattr(store, "page", store.range)(query)
+
+
+def is_lost(store: Store, revision: int) -> bool:
+    """Return whether the store has handed out a revision, and then lost it in a failover.
+
+    An engine whose copies can lag tells by `is_lost`, as of its last answer.
+    """
+    ask = getattr(store, "is_lost", None)
+    return ask is not None and bool(ask(revision))
