@@ -60,6 +60,11 @@ class ResumableWatch:
         """The last revision of which the program has read everything."""
         return self.handed
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether it was closed, or has failed."""
+        return self._closed or self._error is not None
+
     def resumption(self) -> WatchRequest:
         """Return the request that continues after the last event that arrived."""
         if self.seen <= 0:

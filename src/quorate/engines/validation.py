@@ -6,12 +6,13 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from quorate.engines.resumable_watch import ResumableWatch, Source
 from quorate.errors import InvalidRequest
 from quorate.kv.commands import Enqueue
 from quorate.kv.commits import check_commit, check_key_value, commit_depth
 from quorate.kv.refusals import CommandRefusedError, empty_key, error_of
 from quorate.store.port import Limits
-from quorate.store.types import Commit, Delete, DeleteRange, Get, Put
+from quorate.store.types import Commit, Delete, DeleteRange, Get, Put, WatchRequest
 
 ORDER_DIGITS: Final = 16
 """The length of the number at the end of an enqueued key."""
@@ -50,3 +51,18 @@ def check_request(request: Request, limits: Limits) -> Request:
     except CommandRefusedError as refused:
         raise error_of(refused.refusal) from None
     return checked
+
+
+def open_watch(source: Source, request: WatchRequest) -> ResumableWatch:
+    """Open a watch. As in memory, an invalid request makes its iteration raise InvalidRequest."""
+    try:
+        watch = ResumableWatch(source, retyped(request, WatchRequest))
+    except InvalidRequest as error:
+        watch = ResumableWatch(source, WatchRequest(b""))
+        watch.fail(error)
+        return watch
+    if not request.key and request.end is None:
+        watch.fail(InvalidRequest("the key to watch is empty"))
+    else:
+        source.open(watch)
+    return watch

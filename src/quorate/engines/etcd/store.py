@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -14,7 +15,6 @@ from quorate.codecs.etcd.messages import MESSAGES
 from quorate.engines.etcd.accounts import EtcdAccounts
 from quorate.engines.etcd.endpoints import Endpoints
 from quorate.engines.etcd.translation import (
-    checked,
     commit_request,
     commit_result,
     counting_request,
@@ -29,11 +29,11 @@ from quorate.engines.etcd.translation import (
 )
 from quorate.engines.etcd.watches import EtcdWatches
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.validation import check_request
 from quorate.errors import (
     Compacted,
     InvalidRequest,
     LeaseNotFound,
-    LimitExceeded,
     OutcomeUnknown,
     QuorateError,
 )
@@ -42,6 +42,7 @@ from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
+    Commit,
     CommitResult,
     Compare,
     CompareOperator,
@@ -64,8 +65,15 @@ from quorate.store.types import (
 )
 
 logger: logging.Logger = logging.getLogger("quorate.client")
-LIMITS: Final = Limits(value_bytes=Limits().value_bytes - 2 * Limits().key_bytes)
-"""Values are a bit smaller than elsewhere: etcd's limit is for the whole request with its keys."""
+LIMITS: Final = Limits(
+    value_bytes=Limits().value_bytes - 2 * Limits().key_bytes,
+    key_bytes=sys.maxsize,
+    operations_per_commit=sys.maxsize,
+    commit_depth=sys.maxsize,
+    commit_bytes=sys.maxsize,
+)
+"""Values are a bit smaller than elsewhere: etcd's limit is for the whole request with its keys. The
+other limits depend on etcd's settings, so they are left to it."""
 LEASE_TTL_MAX: Final = 9_000_000_000
 """etcd's own limit, in seconds."""
 
@@ -123,18 +131,19 @@ class EtcdStore:
     ) -> RangeResult:
         """Return one page of a range."""
         answer = await self._ask("KV/Range", range_request(query, consistency))
-        page = range_result(answer)
-        if not is_filtered(query) or not (page.more or query.content is Content.COUNT):
+        page = range_result(answer, query)
+        if not is_filtered(query):
             return page
         # etcd counts the keys before it applies the filters.
-        every = msgspec.structs.replace(query, revision=query.revision or page.revision)
+        if not page.more and query.content is not Content.COUNT:
+            return msgspec.structs.replace(page, count=len(page.items))
+        every = msgspec.structs.replace(query, revision=page.revision)
         counted = await self._ask("KV/Range", counting_request(every, consistency))
         return msgspec.structs.replace(page, count=len(counted.kvs))
 
     async def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
         """Write one key and return the revision."""
-        put = Put(key, value, lease)
-        _check(put)
+        put = check_request(Put(key, value, lease), LIMITS)
         answer = await self._ask_once("KV/Put", put_request(put))
         revision: int = answer.header.revision
         return revision
@@ -157,11 +166,9 @@ class EtcdStore:
         otherwise: Sequence[Operation] = (),
     ) -> CommitResult:
         """Run one branch atomically."""
-        for operation in (*then, *otherwise):
-            if isinstance(operation, Put):
-                _check(operation)
-        request = commit_request(when, then, otherwise)
-        return commit_result(await self._ask_once("KV/Txn", request), then, otherwise)
+        commit = check_request(Commit(tuple(when), tuple(then), tuple(otherwise)), LIMITS)
+        request = commit_request(commit.when, commit.then, commit.otherwise)
+        return commit_result(await self._ask_once("KV/Txn", request), commit)
 
     async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
         """Create a new key under `prefix`, after every other that was enqueued there.
@@ -284,15 +291,6 @@ class EtcdStore:
 
 def _failed(name: str, error: BaseException) -> None:
     logger.error("%s failed", name, exc_info=error)
-
-
-def _check(put: Put) -> None:
-    checked(put.key)
-    if len(put.value) > LIMITS.value_bytes:
-        raise LimitExceeded(
-            f"the value of {put.key[:80]!r} has {len(put.value)} bytes, the limit is "
-            f"{LIMITS.value_bytes}"
-        )
 
 
 def _no_lease(lease: int) -> LeaseNotFound:

@@ -61,13 +61,23 @@ _ORDERS: Final = {
 }
 
 
+def bounds(start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """Return the key and the end by which etcd names a range."""
+    if end == FROM_KEY:
+        # No key is below it, but etcd would take all keys from the start on.
+        key = max(start, b"\x01")
+        return key, key
+    return start or FROM_KEY, end or FROM_KEY
+
+
 def range_request(query: Range, consistency: ReadConsistency) -> Any:
     """Make the request for a range."""
     sorted_ = query.order is not RangeOrder.KEY or query.direction
+    key, range_end = bounds(query.start, query.end)
     return MESSAGES["RangeRequest"](
-        key=query.start or FROM_KEY,
-        range_end=query.end or FROM_KEY,
-        limit=min(query.limit or PAGE_ITEMS, PAGE_ITEMS),
+        key=key,
+        range_end=range_end,
+        limit=_page_items(query),
         revision=query.revision,
         sort_order=(2 if query.direction else 1) if sorted_ else 0,
         sort_target=_ORDERS[query.order],
@@ -130,12 +140,10 @@ def commit_request(
     )
 
 
-def commit_result(
-    answer: Any, then: Sequence[Operation], otherwise: Sequence[Operation]
-) -> CommitResult:
-    """Translate the result of a commit. Nested commits get the revision of the outer one."""
-    done = then if answer.succeeded else otherwise
-    return _commit_result(answer, done, answer.header.revision)
+def commit_result(answer: Any, commit: Commit) -> CommitResult:
+    """Translate the result of a commit. Its parts have the new revision from its first change."""
+    results = _CommitResults(answer.header.revision, changes=_changes_keys(answer))
+    return results.of_commit(answer, commit)
 
 
 def key_value(message: Any) -> KeyValue:
@@ -150,12 +158,12 @@ def key_value(message: Any) -> KeyValue:
     )
 
 
-def range_result(answer: Any) -> RangeResult:
-    """Translate one page of a range."""
+def range_result(answer: Any, query: Range) -> RangeResult:
+    """Translate one page of a range. etcd tells its newest revision even for an older one."""
     return RangeResult(
         items=tuple(key_value(each) for each in answer.kvs),
         count=answer.count,
-        revision=answer.header.revision,
+        revision=query.revision if query.revision > 0 else answer.header.revision,
         more=answer.more,
     )
 
@@ -185,8 +193,7 @@ def _compare(condition: Compare) -> Any:
     )
     setattr(message, field, condition.operand)
     if condition.end is not None:
-        message.key = condition.key or FROM_KEY
-        message.range_end = condition.end or FROM_KEY
+        message.key, message.range_end = bounds(condition.key, condition.end)
     return message
 
 
@@ -219,36 +226,61 @@ def delete_request(delete: Delete | DeleteRange) -> Any:
     """Make the request for a deletion."""
     if isinstance(delete, Delete):
         return MESSAGES["DeleteRangeRequest"](key=checked(delete.key))
-    return MESSAGES["DeleteRangeRequest"](
-        key=delete.start or FROM_KEY, range_end=delete.end or FROM_KEY
-    )
+    key, range_end = bounds(delete.start, delete.end)
+    return MESSAGES["DeleteRangeRequest"](key=key, range_end=range_end)
 
 
-def _commit_result(answer: Any, done: Sequence[Operation], revision: int) -> CommitResult:
-    results = tuple(
-        _result(operation, response, revision)
-        for operation, response in zip(done, answer.responses, strict=True)
-    )
-    return CommitResult(answer.succeeded, revision, results)
+class _CommitResults:
+    """Translates the results of one commit, in the order of its operations."""
 
+    def __init__(self, revision: int, *, changes: bool) -> None:
+        self._last = revision
+        self._current = revision - changes
+        """The store's revision at this point of the commit."""
 
-def _result(
-    operation: Operation, response: Any, revision: int
-) -> int | KeyValue | RangeResult | DeleteResult | CommitResult | None:
-    if isinstance(operation, Put):
-        return revision
-    if isinstance(operation, Get):
-        found = response.response_range.kvs
-        return key_value(found[0]) if found else None
-    if isinstance(operation, Range):
-        page = range_result(response.response_range)
-        if not is_filtered(operation):
+    def of_commit(self, answer: Any, commit: Commit) -> CommitResult:
+        done = commit.then if answer.succeeded else commit.otherwise
+        results = tuple(
+            self._of(operation, response)
+            for operation, response in zip(done, answer.responses, strict=True)
+        )
+        return CommitResult(answer.succeeded, self._current, results)
+
+    def _of(
+        self, operation: Operation, response: Any
+    ) -> int | KeyValue | RangeResult | DeleteResult | CommitResult | None:
+        if isinstance(operation, Put):
+            self._current = self._last
+            return self._last
+        if isinstance(operation, Get):
+            found = response.response_range.kvs
+            return key_value(found[0]) if found else None
+        if isinstance(operation, Range):
+            return self._of_range(operation, response.response_range)
+        if isinstance(operation, Commit):
+            return self.of_commit(response.response_txn, operation)
+        if deleted := response.response_delete_range.deleted:
+            self._current = self._last
+        return DeleteResult(deleted, self._current)
+
+    def _of_range(self, query: Range, answer: Any) -> RangeResult:
+        page = range_result(answer, query)
+        revision = query.revision if query.revision > 0 else self._current
+        if not is_filtered(query):
             return RangeResult(page.items, page.count, revision, page.more)
         count = len(page.items)
-        limit = 0 if operation.content is Content.COUNT else operation.limit or PAGE_ITEMS
+        limit = 0 if query.content is Content.COUNT else _page_items(query)
         return RangeResult(page.items[:limit], count, revision, count > limit > 0)
-    if isinstance(operation, Commit):
-        nested = response.response_txn
-        done = operation.then if nested.succeeded else operation.otherwise
-        return _commit_result(nested, done, revision)
-    return DeleteResult(response.response_delete_range.deleted, revision)
+
+
+def _changes_keys(answer: Any) -> bool:
+    return any(
+        each.HasField("response_put")
+        or each.response_delete_range.deleted
+        or _changes_keys(each.response_txn)
+        for each in answer.responses
+    )
+
+
+def _page_items(query: Range) -> int:
+    return query.limit if 0 < query.limit < PAGE_ITEMS else PAGE_ITEMS

@@ -21,8 +21,9 @@ from grpc.aio import EOF, AioRpcError, StreamStreamCall
 
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.engines.etcd.endpoints import PERMISSION_DENIED, Endpoints, has_login_ended
-from quorate.engines.etcd.translation import FROM_KEY, event
+from quorate.engines.etcd.translation import FROM_KEY, bounds, event
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.validation import open_watch
 from quorate.errors import Compacted, PermissionDenied, QuorateError, Refused, Unauthenticated
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import WatchBatch, WatchDetail, WatchRequest
@@ -56,9 +57,7 @@ class EtcdWatches:
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Open a watch."""
-        watch = ResumableWatch(self, request)
-        self.open(watch)
-        return watch
+        return open_watch(self, request)
 
     def open(self, watch: ResumableWatch) -> None:
         """Open a watch with a new id, beginning after the last event that arrived."""
@@ -173,7 +172,7 @@ class EtcdWatches:
     def _take(self, watch: ResumableWatch, response: Any) -> bool:
         """Handle one response. Return False if the stream must be opened again."""
         if response.created and not response.canceled:
-            watch.register(watch.seen + 1 if watch.seen else response.header.revision + 1)
+            watch.register(watch.resumption().from_revision or response.header.revision + 1)
         if response.canceled:
             if response.compact_revision:
                 del self._open[watch.id]
@@ -275,5 +274,5 @@ def _creation(watch: ResumableWatch) -> Any:
         watch_id=watch.id,
     )
     if request.end is not None:
-        create.range_end = request.end or FROM_KEY
+        create.key, create.range_end = bounds(request.key, request.end)
     return MESSAGES["WatchRequest"](create_request=create)

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import Acl, CreateMode, Operation
 from quorate.engines.zookeeper.tree import DIRECTORY, Found, lease_of, parent_of
-from quorate.errors import InvalidRequest, UnsupportedByEngine
+from quorate.errors import UnsupportedByEngine
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Delete, Put
 
 Part = tuple[Operation, bytes]
@@ -64,7 +64,7 @@ def plan(
     own_leases: frozenset[int],
     acl: Acl,
 ) -> Plan:
-    """Plan a commit whose conditions hold. Raises UnsupportedByEngine, InvalidRequest."""
+    """Plan a commit whose conditions hold. Raises UnsupportedByEngine."""
     return _Planner(when, then, seen, own_leases, acl).plan()
 
 
@@ -83,8 +83,6 @@ class _Planner:
         self._own_leases = own_leases
         self._acl = acl
         self._then = {operation.key: operation for operation in then}
-        if len(self._then) < len(then):
-            raise InvalidRequest("zookeeper can't write a key twice in one commit: write it once")
         self._relied_on = list(dict.fromkeys(condition.key for condition in when))
         if len(then) > 1:
             # A key to delete that does not exist must still be absent when the others are written.

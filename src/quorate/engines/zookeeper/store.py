@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeGuard
 
@@ -130,6 +131,9 @@ def check_commit(
             check_put(operation)
         else:
             check_key(operation.key)
+    written = Counter(operation.key for operation in then)
+    if any(isinstance(operation, Put) and written[operation.key] > 1 for operation in then):
+        raise InvalidRequest("zookeeper can't write a key twice in one commit: write it once")
     return list(then)
 
 
@@ -158,7 +162,7 @@ def page_of(snapshot: TreeSnapshot, query: Range) -> RangeResult:
     if query.content is Content.COUNT:
         return RangeResult((), len(nodes), snapshot.revision)
     nodes.sort(key=_BY[query.order], reverse=query.direction is Direction.DESCENDING)
-    taken = nodes[: query.limit] if query.limit else nodes
+    taken = nodes[: query.limit] if query.limit > 0 else nodes
     items = tuple(_item(node, query.content) for node in taken)
     return RangeResult(items, len(nodes), snapshot.revision, len(taken) < len(nodes))
 
@@ -291,7 +295,7 @@ class ZooKeeperStore:
                 return CommitResult(succeeded=False, revision=revision, results=())
             planned = plan(when, writes, seen, self._leases.ids, self._acl)
             if not planned.parts:
-                return _result(writes, planned, revision)
+                return _result(writes, planned, revision, revision)
             if planned.missing:
                 await self._make_directories(planned.missing)
                 continue
@@ -303,7 +307,7 @@ class ZooKeeperStore:
                 )
             done_at = await self._send_multi(planned, left)
             if done_at:
-                return _result(writes, planned, done_at)
+                return _result(writes, planned, revision, done_at)
 
     async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
         """Create a new key under `prefix`, after every other that was enqueued there.
@@ -437,11 +441,14 @@ def _refusal(code: int) -> Exception:
     return refusal(code)
 
 
-def _result(writes: Sequence[Put | Delete], planned: Plan, revision: int) -> CommitResult:
-    results = tuple(
-        revision
-        if isinstance(each, Put)
-        else DeleteResult(int(each.key in planned.deleted), revision)
-        for each in writes
-    )
-    return CommitResult(succeeded=True, revision=revision, results=results)
+def _result(writes: Sequence[Put | Delete], planned: Plan, before: int, after: int) -> CommitResult:
+    """Return the result of a commit. Its parts have the new revision from the first change on."""
+    results: list[int | DeleteResult] = []
+    revision, to_delete = before, set(planned.deleted)
+    for each in writes:
+        deletes = each.key in to_delete
+        to_delete.discard(each.key)
+        if deletes or isinstance(each, Put):
+            revision = after
+        results.append(after if isinstance(each, Put) else DeleteResult(int(deletes), revision))
+    return CommitResult(succeeded=True, revision=after, results=tuple(results))

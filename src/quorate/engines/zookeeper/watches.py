@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import Code, Notification, Operation, Stat
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.validation import open_watch
 from quorate.engines.zookeeper.connection import Request, refusal
 from quorate.engines.zookeeper.session import Session
 from quorate.engines.zookeeper.tree import (
@@ -100,9 +101,7 @@ class Watches:
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Open a watch."""
-        watch = ResumableWatch(self, request)
-        self.open(watch)
-        return watch
+        return open_watch(self, request)
 
     def open(self, watch: ResumableWatch) -> None:
         """Follow a range. A suspended watch continues from what it knew."""

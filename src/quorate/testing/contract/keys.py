@@ -199,6 +199,7 @@ class KeyContract(Contract):
             assert past.value == b"old"
             page = await store.range(Range(start=prefix, end=prefix_end(prefix), revision=then))
             assert [item.value for item in page.items] == [b"old"]
+            assert page.revision == then
             with pytest.raises(FutureRevision):
                 await store.get(key, revision=then + 1_000_000)
 
