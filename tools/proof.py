@@ -73,8 +73,8 @@ def parts() -> Iterator[Part]:
     yield soak("seeds of recipes and maps", 7, *mixes)
     yield soak("worlds with sessions", 11, "simulation/test_sessions.py")
     yield soak("quick mutants", 1, "mutation")
-    yield soak("recipes on every engine", 2, "recipes", "fencing", "files")
-    yield soak("engines", 2, "engines", "migration")
+    yield soak("recipes on every engine", 3, "recipes", "fencing", "files")
+    yield from parts_of_engines()
     yield soak("protocols", 5, "protocol", "runtime")
     yield soak("schedules of maps", 11, "dht")
     zookeeper = "gateways/zookeeper"
@@ -117,6 +117,14 @@ def parts() -> Iterator[Part]:
     gate = (".venv/bin/python", "-m", "tests.mutation.gate", "--minutes", "10")
     yield Part("mutants", 11, gate)
     yield make("systems", 12)
+
+
+def parts_of_engines() -> Iterator[Part]:
+    """Return the parts that test the engines of the store."""
+    yield soak("engines", 6, "engines", "migration")
+    yield marked_tests("engines beside memory", 3, "slow", "tests/engines/test_like_memory.py")
+    pooled = ("-k", "pgbouncer", "tests/transactions", "--ignore=tests/transactions/databases")
+    yield marked_tests("transactions behind PgBouncer", 1, "soak and not root", *pooled)
 
 
 def tests_in(folder: str, *, but: Sequence[str]) -> list[str]:

@@ -70,9 +70,8 @@ class Connection:
             return cls(await psycopg.AsyncConnection.connect(autocommit=True, **parameters))
         except psycopg.Error as error:
             # libpq has no SQLSTATE for a failed login.
-            tried = error.pgconn
-            asked = tried is not None and (tried.needs_password or tried.used_password)
-            failure = (LoginFailedError if asked else ConnectionFailedError)(_first_line(error))
+            was_asked = _was_asked_for_password(error) or await _asks_over_tls(error, parameters)
+            failure = (LoginFailedError if was_asked else ConnectionFailedError)(_first_line(error))
         finally:
             parameters.clear()
         raise failure  # not from psycopg's error, which refers to the password
@@ -178,6 +177,24 @@ class Connection:
                     raise ScriptFailedError(_message_of(result), code.decode())
                 raise ConnectionFailedError(_message_of(result))
         return value
+
+
+def _was_asked_for_password(error: psycopg.Error) -> bool:
+    tried = error.pgconn
+    return tried is not None and (tried.needs_password or tried.used_password)
+
+
+async def _asks_over_tls(error: psycopg.Error, parameters: dict[str, Any]) -> bool:
+    """Find out what libpq forgets when a login over TLS fails, and it tries again without TLS."""
+    options = () if error.pgconn is None else error.pgconn.info
+    if not any((each.keyword, each.val) == (b"sslmode", b"prefer") for each in options):
+        return False
+    try:
+        opened = await psycopg.AsyncConnection.connect(**parameters | {"sslmode": "require"})
+    except psycopg.Error as again:
+        return _was_asked_for_password(again)
+    await opened.close()
+    return False
 
 
 def _is_readable(socket: int) -> bool:

@@ -75,6 +75,10 @@ class Schema:
                 f"reads format {FORMAT}: upgrade Quorate"
             )
 
+    async def drop(self, connection: Connection) -> None:
+        """Delete the schema with all that is in it. Raises the errors of a connection."""
+        await self._run(connection, f'DROP SCHEMA "{self._name}" CASCADE', self._timeout)
+
     async def _create(self, connection: Connection) -> None:
         folder = resources.files(__package__) / "sql"
         definitions = "".join((folder / f"{name}.sql").read_text() for name in FILES)

@@ -12,11 +12,12 @@ from quorate.engines.postgresql.connection import (
     Connection,
     ConnectionFailedError,
     LoginFailedError,
+    ScriptFailedError,
 )
 from quorate.engines.postgresql.eras import Eras
 from quorate.engines.postgresql.requests import Era, Reply, decode_reply
 from quorate.engines.postgresql.schema import Schema
-from quorate.errors import Unauthenticated
+from quorate.errors import Unauthenticated, Unavailable
 from quorate.store.connection import ServerConnection
 
 PATIENCE_SHARE: Final = 0.25
@@ -82,6 +83,15 @@ class Servers:
             connection.close()
             raise
         return connection
+
+    async def drop_schema(self) -> None:
+        """Delete the schema. Raises Unavailable."""
+        try:
+            connection = await self.connect()
+            await self._schema.drop(connection)
+        except (ConnectionFailedError, ScriptFailedError) as error:
+            raise Unavailable(f"can't drop the schema of {self.shown}: {error}") from None
+        connection.close()
 
     async def read(self, connection: Connection, queries: bytes, patience: float) -> Reply:
         """Call `read_batch` with a JSON list."""

@@ -187,15 +187,7 @@ class PostgreSqlStore:
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a key or a range. The iteration raises `Compacted` if its history is gone."""
         self._check_open()
-        try:
-            checked = retyped(request, WatchRequest)
-            if not checked.key and checked.end is None:
-                raise InvalidRequest("the key to watch is empty")  # noqa: TRY301  as on all engines
-        except InvalidRequest as error:
-            refused = ResumableWatch(self._watches, WatchRequest(b""))
-            refused.fail(error)
-            return refused
-        return self._watches.watch(checked)
+        return self._watches.watch(request)
 
     async def compact(self, revision: int) -> None:
         """Forget versions that were replaced at or before `revision`."""
@@ -210,6 +202,11 @@ class PostgreSqlStore:
     def is_lost(self, revision: int) -> bool:
         """Return whether a failover or a restore has lost this revision, as of the last answer."""
         return self._servers.eras.after_gap(revision) > 0
+
+    async def drop(self) -> None:
+        """Delete the schema with all that is in it, and close the store. Raises Unavailable."""
+        await self.close()
+        await self._servers.drop_schema()
 
     async def close(self) -> None:
         """Close all watches and connections; further calls raise."""

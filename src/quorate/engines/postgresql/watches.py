@@ -17,6 +17,7 @@ from quorate.engines.postgresql.batches import Reads
 from quorate.engines.postgresql.requests import Changes, ReadChanges, encode, lost_history
 from quorate.engines.postgresql.servers import Servers
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.validation import open_watch
 from quorate.errors import QuorateError, Unavailable
 from quorate.kv.key_ranges import RangeMap
 from quorate.kv.refusals import compacted, error_of
@@ -126,15 +127,13 @@ class PostgreSqlWatches:
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Open a watch."""
-        watch = ResumableWatch(self, request)
-        self._all[watch] = None
-        self.open(watch)
-        return watch
+        return open_watch(self, request)
 
     def open(self, watch: ResumableWatch) -> None:
         """Begin to read for a watch, after the last event that it got."""
-        if watch not in self._all:
+        if watch.has_ended:
             return
+        self._all[watch] = None
         (self._new if watch.resumption().from_revision > 0 else self.unplaced)[watch] = None
         self._pause = POLL_SECONDS_MIN
         self._wake.set()

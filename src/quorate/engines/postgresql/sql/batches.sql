@@ -37,7 +37,7 @@ END $$;
 CREATE FUNCTION read_batch(era bigint, seen bigint, queries jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
-SET jit = off SET lock_timeout = 0
+SET enable_sort = off SET enable_incremental_sort = on SET jit = off SET lock_timeout = 0
 AS $$
 DECLARE
     s state;
@@ -139,7 +139,7 @@ CREATE FUNCTION write_batch(
     session_id bigint, number bigint, commands text
 ) RETURNS text LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
-SET jit = off SET lock_timeout = 0
+SET enable_sort = off SET enable_incremental_sort = on SET jit = off SET lock_timeout = 0
 AS $$
 DECLARE
     parsed jsonb := commands;
