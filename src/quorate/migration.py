@@ -3,6 +3,8 @@
 Invariants: each change after the start is applied to the target after the copy of its key, and in
 order. So both stores are equal when the writers of the source have stopped. The progress is a key
 of the target, written in the same commits as the data. So a killed migration can continue.
+
+It works between any two engines. What one of them can't give or take is left out, and reported.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from hashlib import sha256
-from typing import Final, Protocol, runtime_checkable
+from typing import Final, Protocol, cast, runtime_checkable
 
 import msgspec
 
@@ -23,8 +25,10 @@ from quorate.errors import (
     InvalidRequest,
     LeaseExists,
     LeaseNotFound,
+    UnsupportedByEngine,
 )
 from quorate.store.accounts import ROOT, Accounts, HasAccounts
+from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.types import (
     Content,
@@ -51,9 +55,11 @@ LEASES_SECONDS: Final = 1.0
 """How often the leases are compared."""
 PAUSE_SECONDS: Final = 0.1
 ALL: Final = Range(b"", b"", content=Content.COUNT)
+FIRST: Final = Range(b"", b"", limit=1, content=Content.KEYS)
 _EXISTS: Final = (AccountFault.USER_EXISTS, AccountFault.ROLE_EXISTS)
 
 
+@runtime_checkable
 class LeaseStore(Store, Protocol):
     """A store that can list its leases, and grant a lease with a given id."""
 
@@ -65,7 +71,7 @@ class LeaseStore(Store, Protocol):
 
 
 class Place(LeaseStore, HasAccounts, Protocol):
-    """A store that can be the source or the target of a migration."""
+    """A store of which a migration can move everything: keys, leases, users and roles."""
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a range."""
@@ -101,6 +107,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     source_digest: str
     target_digest: str
     passwords_needed: tuple[str, ...]
+    users_left_out: tuple[str, ...] = ()
+    """The users of the source, if the target has no accounts."""
+    keys_left_out: int = 0
+    """The number of keys with a lease, if one of the engines can't move leases."""
 
     @property
     def equal(self) -> bool:
@@ -116,41 +126,71 @@ class Migration:
     """
 
     def __init__(
-        self, source: Place, target: Place, name: str, told: Callable[[int, int, int], None]
+        self, source: Store, target: Store, name: str, told: Callable[[int, int, int], None]
     ) -> None:
         self._source = source
         self._target = target
         self._name = name
         self._told = told
-        self._leases = LeaseCopies(source, target)
+        self._leases = (
+            LeaseCopies(source, target)
+            if isinstance(source, LeaseStore) and isinstance(target, LeaseStore)
+            else None
+        )
+        self._commit_bytes = min(COMMIT_BYTES, target.limits_value_bytes * 3 // 4)
         self._renewed = -LEASES_SECONDS
         self._copied = 0
+        self._total = 0
 
     async def run(self, cut_over: asyncio.Event) -> Report:
         """Copy everything, follow the changes until `cut_over` is set, and compare both stores.
 
         Set `cut_over` when the writers of the source have stopped. Raises `InvalidRequest` if the
-        target has other data.
+        target has other data, and `UnsupportedByEngine` if the source has no history to follow and
+        `cut_over` is not set yet.
         """
+        source, target = self._source, self._target
+        has_history = source.capabilities.past_revisions
+        if not has_history and not cut_over.is_set():
+            raise UnsupportedByEngine(
+                f"{self._name} keeps no history, so its changes can't be followed: stop its "
+                "writers, and use --once"
+            )
         progress = await self._begin()
-        needed = await move_accounts(self._source.accounts, self._target.accounts)
+        needed: tuple[str, ...] = ()
+        if isinstance(source, HasAccounts) and isinstance(target, HasAccounts):
+            needed = await move_accounts(source.accounts, target.accounts)
+        if has_history:
+            progress = await self._copy_and_follow(progress, cut_over)
+        else:
+            progress = await self._begin_again()
+            while not progress.copied:
+                progress = await self._copy_page(progress)
+        return await self._end(progress, needed)
+
+    async def _copy_and_follow(self, progress: Progress, cut_over: asyncio.Event) -> Progress:
         while True:
-            watch = self._source.watch(WatchRequest(b"", b"", from_revision=progress.revision + 1))
+            request = WatchRequest(b"", b"", from_revision=progress.revision + 1)
+            watch = cast("ResumableWatch", self._source.watch(request))
             try:
                 while not progress.copied:
                     progress = await self._copy_page(progress)
                     progress = await self._catch_up(watch, progress)
-                progress = await self._follow(watch, progress, cut_over)
-                break
+                return await self._follow(watch, progress, cut_over)
             except Compacted:
                 # Some changes can't be read any more, so compare all keys.
-                self._copied = 0
-                revision = (await self._source.range(ALL)).revision
-                progress = Progress(self._name, revision, again=True)
-                await self._commit([], progress)
+                progress = await self._begin_again()
             finally:
                 await watch.close()
-        return await self._end(progress, needed)
+
+    async def _begin_again(self) -> Progress:
+        self._copied = self._total = 0
+        progress = Progress(self._name, await self._source_revision(), again=True)
+        await self._commit([], progress)
+        return progress
+
+    async def _source_revision(self) -> int:
+        return (await read_page(self._source, FIRST)).revision
 
     async def _begin(self) -> Progress:
         found = await self._target.get(PROGRESS)
@@ -162,9 +202,9 @@ class Migration:
                     "first, or empty the target"
                 )
             return progress
-        if (await self._target.range(Range(b"", b"", limit=1, content=Content.KEYS))).items:
+        if (await read_page(self._target, FIRST)).items:
             raise InvalidRequest("the target has keys already: use an empty store")
-        progress = Progress(self._name, (await self._source.range(ALL)).revision)
+        progress = Progress(self._name, await self._source_revision())
         await self._raise(progress.revision)
         await self._commit([], progress)
         return progress
@@ -172,23 +212,28 @@ class Migration:
     async def _raise(self, revision: int) -> bool:
         """Raise the target's revision, and so its fencing tokens, above those of the source."""
         if not isinstance(self._target, CanRaise):
-            return False
+            return (await read_page(self._target, FIRST)).revision >= revision
         await self._target.raise_revision(revision)
         return True
 
     async def _copy_page(self, progress: Progress) -> Progress:
         """Copy the next keys after the cursor, with their current values."""
         await self._renew_leases()
-        page = await self._source.range(Range(progress.cursor, b"", limit=PAGE_KEYS))
+        if not self._total:
+            rest = msgspec.structs.replace(ALL, start=progress.cursor)
+            self._total = (await self._source.range(rest)).count
+        page = await read_page(self._source, Range(progress.cursor, b"", limit=PAGE_KEYS))
         if progress.again:
             end = page.items[-1].key + b"\0" if page.more else b""
             await self._delete_others(progress, end, {item.key for item in page.items})
-        for some in _portions(page.items):
-            puts = [await self._put_of(item) for item in some]
+        for some in _portions(page.items, self._commit_bytes):
+            puts = [await self._copy_of(item) for item in some]
             progress = msgspec.structs.replace(progress, cursor=some[-1].key + b"\0")
             await self._commit(puts, progress)
         self._copied += len(page.items)
-        self._told(self._copied, self._copied + page.count - len(page.items), 0)
+        self._told(
+            self._copied, max(self._total, self._copied + 1) if page.more else self._copied, 0
+        )
         if not page.more:
             progress = msgspec.structs.replace(progress, copied=True)
             await self._commit([], progress)
@@ -199,10 +244,11 @@ class Migration:
         start = progress.cursor
         more = True
         while more:
-            page = await self._target.range(
-                Range(start, end, limit=PAGE_KEYS, content=Content.KEYS)
+            page = await read_page(
+                self._target, Range(start, end, limit=PAGE_KEYS, content=Content.KEYS)
             )
-            for some in _portions([item for item in page.items if item.key not in kept]):
+            others = [item for item in page.items if item.key not in kept]
+            for some in _portions(others, self._commit_bytes):
                 gone = [Delete(item.key) for item in some if item.key != PROGRESS]
                 await self._commit(gone, progress)
             more = page.more and bool(page.items)
@@ -228,7 +274,7 @@ class Migration:
             # Read first, so that everything written before the stop is copied.
             stopped = cut_over.is_set()
             await self._renew_leases()
-            now = (await self._source.range(ALL)).revision
+            now = await self._source_revision()
             progress = await self._catch_up(watch, progress)
             # Without changes, the watch's progress marks raise the revision within seconds.
             missing = max(0, now - progress.revision)
@@ -244,16 +290,19 @@ class Migration:
             if progress.copied or event.kv.key < progress.cursor:
                 latest[event.kv.key] = event
         reached = msgspec.structs.replace(progress, revision=max(revision, progress.revision))
-        portions = _portions([event.kv for event in latest.values()])
+        portions = _portions([event.kv for event in latest.values()], self._commit_bytes)
         for number, some in enumerate(portions, 1):
             operations: list[Operation] = []
             for item in some:
                 put = latest[item.key].kind is EventKind.PUT
-                operations.append(await self._put_of(item) if put else Delete(item.key))
+                operations.append(await self._copy_of(item) if put else Delete(item.key))
             await self._commit(operations, reached if number == len(portions) else progress)
         return reached
 
-    async def _put_of(self, item: KeyValue) -> Put:
+    async def _copy_of(self, item: KeyValue) -> Put | Delete:
+        if self._leases is None:
+            # Without its lease, the key of a lock would stay for ever.
+            return Delete(item.key) if item.lease else Put(item.key, item.value)
         return Put(item.key, item.value, await self._leases.ensure(item.lease))
 
     async def _commit(self, operations: Sequence[Operation], progress: Progress) -> None:
@@ -262,35 +311,45 @@ class Migration:
 
     async def _renew_leases(self) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._renewed >= LEASES_SECONDS:
+        if self._leases is not None and now - self._renewed >= LEASES_SECONDS:
             self._renewed = now
             await self._leases.renew(now)
 
     async def _end(self, progress: Progress, needed: tuple[str, ...]) -> Report:
-        await self._leases.renew(float("inf"))
+        if self._leases is not None:
+            await self._leases.renew(float("inf"))
         rises = await self._raise(progress.revision)
-        source, keys = await digest(self._source, PROGRESS)
+        source, keys, left_out = await _digest(
+            self._source, PROGRESS, with_leases=self._leases is not None
+        )
         target, _ = await digest(self._target, PROGRESS)
         if source == target:
             await self._target.delete(PROGRESS)
         return Report(
             keys=keys,
-            leases=self._leases.count,
+            leases=0 if self._leases is None else self._leases.count,
             revision=progress.revision,
             tokens_rise=rises,
             source_digest=source,
             target_digest=target,
             passwords_needed=needed,
+            users_left_out=await self._users_left_out(),
+            keys_left_out=left_out,
         )
 
+    async def _users_left_out(self) -> tuple[str, ...]:
+        if isinstance(self._target, HasAccounts) or not isinstance(self._source, HasAccounts):
+            return ()
+        return tuple(user.name for user in (await self._source.accounts.book()).users)
 
-def _portions(items: Sequence[KeyValue]) -> list[list[KeyValue]]:
+
+def _portions(items: Sequence[KeyValue], commit_bytes: int) -> list[list[KeyValue]]:
     """Split a list of keys into parts that each fit into one commit."""
     portions: list[list[KeyValue]] = []
-    size = COMMIT_BYTES
+    size = commit_bytes
     for item in items:
         size += len(item.key) + len(item.value)
-        if size >= COMMIT_BYTES or len(portions[-1]) >= OPERATIONS:
+        if size >= commit_bytes or len(portions[-1]) >= OPERATIONS:
             portions.append([])
             size = len(item.key) + len(item.value)
         portions[-1].append(item)
@@ -407,17 +466,25 @@ async def digest(store: Store, left_out: bytes) -> tuple[str, int]:
 
     Returns the hash and the number of keys.
     """
+    found, count, _ = await _digest(store, left_out, with_leases=True)
+    return found, count
+
+
+async def _digest(store: Store, left_out: bytes, *, with_leases: bool) -> tuple[str, int, int]:
+    """Also return the number of keys that were left out for their leases."""
     found = sha256()
-    start, count = b"", 0
+    start, count, leased = b"", 0, 0
     while True:
         # Without a revision, which could be compacted before the last page is read.
-        page = await store.range(Range(start, b"", limit=PAGE_KEYS))
+        page = await read_page(store, Range(start, b"", limit=PAGE_KEYS))
         for item in page.items:
-            if item.key != left_out:
+            if item.lease and not with_leases:
+                leased += 1
+            elif item.key != left_out:
                 count += 1
                 for part in (item.key, item.value, item.lease.to_bytes(8)):
                     found.update(len(part).to_bytes(4))
                     found.update(part)
         if not page.more:
-            return found.hexdigest(), count
+            return found.hexdigest(), count, leased
         start = page.items[-1].key + b"\0"

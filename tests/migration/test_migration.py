@@ -7,13 +7,19 @@ import json
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 from typing import cast
+from uuid import uuid4
 
 import pytest
 from tests.engines.etcd_servers import NO_OLDEST, OLDEST, EtcdServers, newest
+from tests.engines.zookeeper_servers import HOW_TO_GET, installed
+from tests.seeds import rest_in_soak
+from tests.shared_servers import SharedServers
+from tests.waiting import until
 
 import quorate
 from quorate import Access, Permission
@@ -206,8 +212,77 @@ def test_a_migration_continues_after_its_source_was_compacted(tmp_path: Path) ->
         asyncio.run(main())
 
 
-def test_a_store_without_users_and_leases_cannot_be_migrated(tmp_path: Path) -> None:
-    process = migrate("memory:", f"file:{tmp_path}/a")
+@pytest.fixture
+def new_store(shared_servers: SharedServers, tmp_path: Path) -> Iterator[Callable[[str], str]]:
+    """Returns the URL of an empty store on an engine."""
+    with ExitStack() as stack:
+
+        def make(engine: str) -> str:
+            name = uuid4().hex[:8]
+            if engine == "etcd":
+                return stack.enter_context(EtcdServers(tmp_path / name, count=1)).url
+            if engine == "zookeeper":
+                if not installed():
+                    pytest.skip(HOW_TO_GET)
+                return f"{shared_servers.zookeeper()}-{name}"
+            if engine == "file":
+                return f"file:{tmp_path / name}"
+            return shared_servers.postgresql_store(pooled=engine == "pgbouncer")
+
+        yield make
+
+
+ENGINES = ("file", "postgresql", "etcd", "zookeeper")
+PAIRS = dict.fromkeys([("file", "postgresql"), ("postgresql", "file"), *product(ENGINES, ENGINES)])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("source", "target"), rest_in_soak(list(PAIRS), 2))
+def test_a_store_moves_between_any_two_engines(new_store, source: str, target: str) -> None:
+    old_url, new_url = new_store(source), new_store(target)
+    with quorate.Client(old_url) as old, quorate.Client(new_url) as new:
+        for start in range(0, 1100, 100):
+            old.kv.commit(then=[quorate.put(f"k/{start + each}", "v") for each in range(100)])
+        for number in range(3):
+            old.kv.put(f"large/{number}", bytes(400_000))
+        lease = old.kv.grant(600)
+        token = old.kv.put("leased", "x", lease=lease.id)
+        report = report_of(migrate(old_url, new_url, "--once"))
+        moves_leases = "zookeeper" not in (source, target)
+        assert (report["keys"], report["keys_left_out"]) == (
+            (1104, 0) if moves_leases else (1103, 1)
+        )
+        assert getattr(new.kv.get("leased"), "lease", None) == (lease.id if moves_leases else None)
+        assert report["tokens_rise"] or target in ("etcd", "zookeeper")
+        assert not report["tokens_rise"] or new.kv.put("next", "") > token
+
+
+@pytest.mark.slow
+def test_changes_of_a_postgresql_are_followed(new_store) -> None:
+    old_url, new_url = new_store("postgresql"), new_store("pgbouncer")
+    with quorate.Client(old_url) as old, quorate.Client(new_url) as new:
+        old.kv.put("deleted", "")
+        process = migrate(old_url, new_url)
+        until(lambda: new.kv.get("deleted"))
+        old.kv.delete("deleted")
+        old.kv.put("added", "")
+        process.send_signal(signal.SIGINT)
+        assert report_of(process)["keys"] == 1
+        assert [item.key for item in new.kv.items()] == [b"added"]
+
+
+@pytest.mark.slow
+def test_users_that_the_target_cannot_have_are_named(new_store) -> None:
+    old_url = new_store("file")
+    with quorate.Client(old_url) as old:
+        old.accounts.add_user("ann", "secret")
+    report = report_of(migrate(old_url, new_store("postgresql"), "--once"))
+    assert report["users_left_out"] == ["ann"]
+
+
+@pytest.mark.slow
+def test_a_source_without_history_cannot_be_followed(new_store) -> None:
+    process = migrate(new_store("zookeeper"), new_store("postgresql"))
     _, error = process.communicate(timeout=60)
     assert process.returncode == 2
-    assert "can't be moved" in error
+    assert "--once" in error

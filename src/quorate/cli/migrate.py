@@ -1,4 +1,4 @@
-"""Move a store while it is in use: from etcd to a cluster, or back.
+"""Move a store from any engine to any other, while it is in use.
 
 Copies keys, leases, users and roles into an empty store, and then each change. To finish, stop
 the programs that write, and press Ctrl-C (or send SIGTERM): the rest is copied, and both stores
@@ -15,7 +15,6 @@ import argparse
 import asyncio
 import json
 import signal
-from typing import Final, cast
 
 import msgspec
 import uvloop
@@ -33,10 +32,9 @@ from quorate.cli.options import (
     tls_of,
 )
 from quorate.client.async_client import AsyncClient
-from quorate.errors import InvalidRequest, UnsupportedByEngine
-from quorate.migration import Migration, Place, Report
-
-NEEDED: Final = ("accounts", "leases", "grant_lease")
+from quorate.errors import InvalidRequest
+from quorate.migration import Migration, Report
+from quorate.store.credentials import without_password
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -45,14 +43,14 @@ def build_parser() -> argparse.ArgumentParser:
         "migrate",
         __doc__ or "",
         example="quorate migrate etcd://10.0.0.9:2379 quorate://10.0.0.1:7400\n"
+        "quorate migrate --once file:./store postgresql://app@10.0.0.5/app\n"
         "quorate migrate --znodes zookeeper://10.0.0.9:2181/app quorate://10.0.0.1:7400",
     )
     parser.add_argument(
         "source",
-        help="etcd://[USER:PASSWORD@]HOST:PORT,... or quorate://...; with --znodes, "
-        "zookeeper://HOST:PORT,...[/PATH]",
+        help="the URL of a store; with --znodes, zookeeper://HOST:PORT,...[/PATH]",
     )
-    parser.add_argument("target", help="etcd://... or quorate://...; for keys, it must be empty")
+    parser.add_argument("target", help="the URL of a store; for keys, it must be empty")
     parser.add_argument(
         "--once", action="store_true", help="copy once and finish: nobody writes any more"
     )
@@ -129,19 +127,9 @@ async def _move(arguments: argparse.Namespace) -> Report:
                     missing=f"{missing} revisions behind" if missing else "",
                 )
 
-            return await Migration(_place(source), _place(target), source.url, on_progress).run(
+            return await Migration(source.store, target.store, source.url, on_progress).run(
                 cut_over
             )
-
-
-def _place(client: AsyncClient) -> Place:
-    store = client.store
-    if not all(hasattr(store, name) for name in NEEDED):
-        hint = ". --znodes copies a ZooKeeper's znodes" * client.url.startswith("zookeeper:")
-        raise UnsupportedByEngine(
-            f"{client.url} can't be moved: only a cluster or an etcd can{hint}"
-        )
-    return cast("Place", store)
 
 
 def _shown(arguments: argparse.Namespace) -> Progress:
@@ -164,7 +152,11 @@ def _print_report(report: Report, target: str) -> None:
     print(f"moved {report.keys} keys and {report.leases} leases: both stores are equal")
     if not report.tokens_rise:
         print("fencing tokens start again at the target: reset the tokens that resources remember")
+    if report.keys_left_out:
+        print(f"left out {report.keys_left_out} keys with a lease: ZooKeeper can't move leases")
+    if report.users_left_out:
+        print(f"left out the users {', '.join(report.users_left_out)}: the target has no accounts")
     if report.passwords_needed:
         names = ", ".join(report.passwords_needed)
         print(f"passwords can't be moved: set new ones for {names}, then enable accounts")
-    print(f"start your programs with the URL {target.rpartition('@')[2]}")
+    print(f"start your programs with the URL {without_password(target)}")

@@ -18,6 +18,8 @@ from quorate.store.credentials import without_password
 from quorate.store.port import Store
 
 ENTRY_POINTS: Final = "quorate.engines"
+POSTGRESQL: Final = r"postgres(ql)?(\+psycopg\w*)?://"
+"""How the URLs of libpq begin, and those of SQLAlchemy for its drivers on libpq."""
 
 OpenStore: TypeAlias = Callable[[str, EngineOptions], Store]
 """Returns the store at a URL. It is called in the client's event loop, and must not wait."""
@@ -102,8 +104,7 @@ def _open_zookeeper(url: str, options: EngineOptions) -> Store:
 ENGINES: Final = (
     Engine("memory:", "memory:", _open_memory),
     Engine("file:.", "file:PATH", _open_file),
-    # SQLAlchemy's URLs name a driver, which does not matter here.
-    Engine(r"postgres(ql)?(\+psycopg\w*)?://", "postgresql://host/database", _open_postgresql),
+    Engine(POSTGRESQL, "postgresql://host/database", _open_postgresql),
     Engine("quorate://", "quorate://host:port,host:port", _open_cluster),
     Engine("etcd://", "etcd://host:port", _open_etcd),
     Engine("zookeeper://", "zookeeper://host:port/root", _open_zookeeper),

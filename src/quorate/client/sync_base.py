@@ -409,7 +409,7 @@ class ClientBase:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
         With a `near_cache`, most reads come from this process's memory. Raises
-        `UnsupportedByEngine` for etcd and ZooKeeper.
+        `UnsupportedByEngine` if the engine has none.
         """
         from quorate.client import sync_maps
 
@@ -423,7 +423,7 @@ class ClientBase:
     def merging_map(self, name: str) -> lazy.SyncMergingMap[lazy.Key]:
         """Return a distributed map of counters, sets and registers that merge concurrent changes.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.client import sync_maps
 
@@ -434,7 +434,7 @@ class ClientBase:
     def list_maps(self) -> list[lazy.MapInfo]:
         """Return the maps that have entries and that the user may read, with their kinds.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper, and InvalidRequest while a node runs an
+        Raises `UnsupportedByEngine` if the engine has none, and InvalidRequest while a node runs an
         older release.
         """
         return self._portal.call(self._wrapped.list_maps)
@@ -442,7 +442,7 @@ class ClientBase:
     def database(self, name: str) -> lazy.SyncDatabase:
         """Return a SQL database, kept by several nodes. Its first write creates it.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.client import sync_database
 
@@ -453,7 +453,7 @@ class ClientBase:
     def databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
-        Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        Raises `UnsupportedByEngine` if the engine has none.
         """
         return self._portal.call(self._wrapped.databases)
 
@@ -498,7 +498,7 @@ class ClientBase:
         The other arguments count when the first message creates it. By default it has one
         partition, keeps all messages, and takes those of up to 1 MiB. It deletes messages older
         than `keep`, the oldest beyond `keep_bytes` in a partition, and with `compact` those whose
-        key has a later one. Raises `UnsupportedByEngine` for etcd and ZooKeeper.
+        key has a later one. Raises `UnsupportedByEngine` if the engine has none.
         """
         from quorate.client import sync_topic
 
@@ -564,7 +564,7 @@ class ClientBase:
 
     @property
     def files(self) -> lazy.SyncFiles:
-        """The files of the cluster. Raises `UnsupportedByEngine` for etcd and ZooKeeper."""
+        """The files of the cluster. Raises `UnsupportedByEngine` if the engine has none."""
         from quorate.client import sync_files
 
         return sync_files.SyncFiles(self._portal, self._wrapped.files)

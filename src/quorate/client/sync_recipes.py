@@ -59,9 +59,9 @@ class SyncClaim(ClaimBody):
     def release(self) -> None:
         """Release the lock. Raises LockNotHeld if nobody holds it through this object.
 
-        Like a `threading.Lock`, another task than the holder may release it. If another error is
-        raised, the lock may still be taken. It is then released in the background, or when its
-        lease ends.
+        Like a `threading.Lock`, another task than the holder may release it. Raises LockLost if
+        the store has lost the grant in a failover. If another error is raised, the lock may still
+        be taken. It is then released in the background, or when its lease ends.
         """
         self._portal.call(self._wrapped.release)
 
