@@ -27,6 +27,7 @@ BENCHMARKS: Final = {
     "files": ("--size", "256", "--files", "2000", "--seconds", "1"),
     "backup": (),
     "transactions": ("--seconds", "1"),
+    "postgresql": ("--seconds", "1"),
     "streams": (),
     "znodes": (),
     "sorting": ("--sizes", "1024"),

@@ -1,0 +1,1 @@
+"""The engine for PostgreSQL, beside what people use on the same PostgreSQL."""
