@@ -47,7 +47,7 @@ from quorate.store.types import (
 )
 
 SCAN_ELEMENTS: Final = 64
-"""How many elements are read at once to find a free one."""
+"""How many elements are read at once to find a free one. The first read may ask for fewer."""
 AT_ONCE: Final = 4
 """One commit tries this many free elements, and takes the first that is still free."""
 PRIORITIES: Final = range(256)
@@ -157,6 +157,13 @@ class Queue:
         able = self._store.capabilities
         self._shares_leases = able.foreign_leases and able.lease_changes
         """Whether this worker can attach keys to the leases of elements."""
+        self._busy = SCAN_ELEMENTS
+        """How many elements the last scan has found that were not free."""
+        self._scanning = 0
+        """How many tasks look for an element through this object now."""
+        self._tried: dict[bytes, float] = {}
+        """The last elements that these tasks have tried, and the revision at which each was taken:
+        infinite until that is known."""
 
     async def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
         """Add an element at the end of its priority (0 to 255, 0 is taken first).
@@ -233,7 +240,11 @@ class Queue:
             while True:
                 lease = await self._keeper.lease(self._ttl)
                 with lease:
-                    taken, began, pause = await self._scan(lease)
+                    self._scanning += 1
+                    try:
+                        taken, began, pause = await self._scan(lease)
+                    finally:
+                        self._scanning -= 1
                     if taken is not None:
                         return taken
                     # One idle task of a client watches, so that an element wakes no others.
@@ -252,8 +263,10 @@ class Queue:
         """Take the first free element. Also return the revision, and when a backoff ends."""
         start: bytes | None = self._elements
         taken, began, pause = None, 0, math.inf
+        # A power of two, so that tasks which scan together ask the same.
+        limit = min(1 << (self._busy + self._scanning + AT_ONCE).bit_length(), SCAN_ELEMENTS)
         while start is not None and taken is None:
-            everything = Range(start, prefix_end(self._elements), limit=SCAN_ELEMENTS)
+            everything = Range(start, prefix_end(self._elements), limit=limit)
             page = await read_page(self._store, everything)
             began = began or page.revision
             end = page.items[-1].key + b"\x00" if page.more else None
@@ -261,7 +274,9 @@ class Queue:
             claims = await self._read_claims(start, end)
             await self._sweep(claims, items, page.revision)
             free, wait = await self._free(items, claims)
-            taken, start, pause = await self._take_first(free, lease, claims), end, min(pause, wait)
+            self._busy = len(page.items) - len(free) if start == self._elements else SCAN_ELEMENTS
+            taken = await self._take_first(free, lease, claims, page.revision)
+            start, pause, limit = end, min(pause, wait), SCAN_ELEMENTS
         return taken, began, pause
 
     async def _wait(self, revision: int, pause: float) -> None:
@@ -344,19 +359,20 @@ class Queue:
         return max((backoff - passed) / SECOND, TICK_SECONDS) if abs(passed) < backoff else 0.0
 
     async def _take_first(
-        self, free: list[KeyValue], lease: SharedLease, claims: Mapping[bytes, KeyValue]
+        self,
+        free: list[KeyValue],
+        lease: SharedLease,
+        claims: Mapping[bytes, KeyValue],
+        revision: int,
     ) -> _Taken | None:
-        tries = {item.key: self._tries_of(item, claims) for item in free}
+        """Take the first of the elements that were free at a revision, and still are."""
         able = self._store.capabilities
         several = AT_ONCE if able.nested_commits and able.otherwise_branch else 1
-        for start in range(0, len(free), several):
-            tried = free[start : start + several]
-            taking = self._scope.spawn(self._claim(tried, lease, tries), name="queue-take")
-            try:
-                taken = await self._scope.wait(taking)
-            except BaseException:
-                self._scope.clean_up(self._undo(taking), name="queue-undo")
-                raise
+        while free:
+            # What other tasks of this client take comes last. Else all would try the same ones.
+            free = sorted(free, key=lambda item: self._tried.get(item.key, 0) > revision)
+            tried, free = free[:several], free[several:]
+            taken = await self._try(tried, lease, claims)
             if isinstance(taken, LeaseNotFound):
                 lease.lost.set()
                 return None
@@ -365,6 +381,26 @@ class Queue:
             if taken is not None:
                 return taken
         return None
+
+    async def _try(
+        self, items: list[KeyValue], lease: SharedLease, claims: Mapping[bytes, KeyValue]
+    ) -> _Taken | QuorateError | None:
+        """Claim one of some elements. If the caller is cancelled, that is undone."""
+        tries = {item.key: self._tries_of(item, claims) for item in items}
+        taking = self._scope.spawn(self._claim(items, lease, tries), name="queue-take")
+        self._tried[items[0].key] = math.inf
+        try:
+            taken = await self._scope.wait(taking)
+        except BaseException:
+            self._scope.clean_up(self._undo(taking), name="queue-undo")
+            raise
+        finally:
+            self._tried.pop(items[0].key, None)
+        if isinstance(taken, _Taken):
+            self._tried[taken.item.key] = taken.element.token
+            while len(self._tried) > self._scanning + SCAN_ELEMENTS:
+                del self._tried[next(iter(self._tried))]
+        return taken
 
     async def _claim(
         self, items: list[KeyValue], lease: SharedLease, tries: dict[bytes, int]
