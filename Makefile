@@ -52,6 +52,7 @@ rules:
 	$(BIN)/python tools/blocking_classes.py --check
 	$(BIN)/python tools/command_reference.py --check
 	$(BIN)/python tools/kafka_messages.py --check
+	$(BIN)/python tools/engine_table.py --check
 
 # The documentation site, in build/site. Any warning fails it.
 docs: $(VENV)/.tested

@@ -13,6 +13,7 @@ from quorate.codecs.kafka import batches, wire
 from quorate.dht import change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
+from quorate.engines import postgresql
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
 from quorate.files.client import files, links, locks, tree, writers
@@ -71,6 +72,9 @@ from quorate.tree.znodes import DATA_BYTES_MAX
 PAGE: Final = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()
 UNITS: Final = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "days": 24 * 3600}
 OURS: Final = Limits()
+UPKEEP: Final = (Path(postgresql.__file__).parent / "sql/upkeep.sql").read_text()
+(PRUNED_MINUTES,) = map(int, re.findall(r"interval '(\d+) min'", UPKEEP))
+(PRUNED_BYTES,) = map(int, re.findall(r"s.written - (\d+)", UPKEEP))
 WRITTEN: Final = {
     "a key": [OURS.key_bytes],
     "a value": [OURS.value_bytes],
@@ -177,6 +181,7 @@ WRITTEN: Final = {
     ],
     "answers that clients have not read yet, on one node": [long_ranges.UNREAD_BYTES_MAX],
     "a transaction": [translation.OPERATIONS_MAX],
+    "PostgreSQL: history": [PRUNED_MINUTES * 60, PRUNED_BYTES],
     "ZooKeeper: a key": [store.KEY_BYTES],
     "a message, or a batch": [topics.BATCH_BYTES - batches.PREFIX_BYTES, topics.BATCH_BYTES_MAX],
     "messages of a batch": [batches.RECORDS_MAX],

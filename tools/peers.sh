@@ -17,7 +17,7 @@ command -v redis-server >/dev/null 2>&1 || missing="$missing redis-server"
 [ -x /usr/sbin/nats-server ] || missing="$missing nats-server"
 command -v promtool >/dev/null 2>&1 || missing="$missing prometheus"
 command -v fusermount3 >/dev/null 2>&1 || missing="$missing fuse3"
-for program in fio git kcat rsync rclone strace; do
+for program in fio git kcat pgloader rsync rclone strace; do
     command -v "$program" >/dev/null 2>&1 || missing="$missing $program"
 done
 # A release has compiled modules.
@@ -92,6 +92,9 @@ take_conda() {
 }
 take_conda helm kubernetes-helm
 take_conda docker-compose docker-compose
+# The oldest PostgreSQL that is supported as an engine, and a current one.
+take_conda postgres postgresql=14 /usr/local/lib/postgresql/14
+take_conda postgres postgresql=18 /usr/local/lib/postgresql/18
 # The other versions of Python that are supported, where every user can run them.
 take_conda python3.12 python=3.12 /usr/local/lib/pythons/3.12
 take_conda python3.13 python=3.13 /usr/local/lib/pythons/3.13

@@ -2,7 +2,7 @@
 
 `AsyncClient(url)` and `Client(url)` offer the same. The URL selects the engine: `memory:` in this
 process, `file:PATH` in a directory, `quorate://host:port,...` on a cluster of Quorate nodes, or
-`etcd://` and `zookeeper://` on these servers.
+`postgresql://`, `etcd://` and `zookeeper://` on these servers.
 """
 
 from __future__ import annotations

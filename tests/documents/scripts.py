@@ -226,6 +226,29 @@ SCRIPTS = [
         "@ *\nquorate role get patroni | has /service/",
     ),
     Script(
+        "docs/how-to/postgresql.md",
+        """
+        server=${POSTGRESQL#*@} && server=${server%/*}
+        psql "postgresql://$POSTGRESQL" -c 'CREATE DATABASE guide' \\
+            -c 'CREATE ROLE app LOGIN' -c 'CREATE ROLE reports LOGIN'
+        @ CREATE SCHEMA > schema.sql
+        psql "postgresql://postgres@$server/guide" -v ON_ERROR_STOP=1 -f schema.sql
+        @ quorate lock
+        @ GRANT USAGE > rights.sql
+        psql "$QUORATE_URL" -v ON_ERROR_STOP=1 -f rights.sql
+        quorate queue put mails ben --url "postgresql://reports@$server/guide"
+        @ pg_dump
+        quorate queue size mails | has 2
+        """,
+        {
+            "db.example.com/shop": "$server/guide",
+            # The role has no right to create the schema again.
+            '--dbname="$QUORATE_URL"': '--dbname="postgresql://postgres@$server/guide"',
+        },
+        shows=("only one at a time\n",),
+        needs=("psql",),
+    ),
+    Script(
         "docs/how-to/production.md",
         """
         @ quorate monitoring

@@ -6,12 +6,27 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import psycopg
 from tests.transactions.databases.servers import PostgreSql, Standby
 from tests.waiting import PATIENCE_SECONDS, until
+
+
+class OldestPostgreSql(PostgreSql):
+    """The oldest version that is supported, where `tools/peers.sh` has installed it."""
+
+    programs = Path("/usr/local/lib/postgresql/14/bin")
+
+    @classmethod
+    def _program(cls, name: str) -> str:
+        return str(cls.programs / name)
+
+
+class NewestPostgreSql(OldestPostgreSql):
+    programs = Path("/usr/local/lib/postgresql/18/bin")
 
 
 def url_of(*servers: PostgreSql, options: str = "") -> str:

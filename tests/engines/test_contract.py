@@ -22,6 +22,7 @@ from quorate.store import Store
 from quorate.testing.contract import StoreContract
 
 from .etcd_servers import NO_OLDEST, OLDEST, EtcdServers, newest, program
+from .postgresql_servers import NewestPostgreSql, OldestPostgreSql, url_of
 from .zookeeper_servers import HOW_TO_GET, TICK_MILLISECONDS, ZooKeeperServers, installed
 
 
@@ -86,6 +87,28 @@ class TestPostgreSql(StoreContract):
 @pytest.mark.slow
 class TestPgBouncer(TestPostgreSql):
     pooled = True
+
+
+@pytest.mark.soak
+class TestPostgreSql14(TestPostgreSql):
+    kind: ClassVar = OldestPostgreSql
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def _url(cls) -> Iterator[None]:
+        if not cls.kind.programs.exists():
+            pytest.skip("this version of PostgreSQL is not installed: make peers")
+        server = cls.kind()
+        try:
+            server.start()
+            cls.url = url_of(server)
+            yield
+        finally:
+            server.remove()
+
+
+class TestPostgreSql18(TestPostgreSql14):
+    kind = NewestPostgreSql
 
 
 @pytest.mark.system

@@ -1,7 +1,8 @@
 -- The functions that clients call. Each returns a Reply (see `requests.py`).
 --
--- Their plans are cached while the tables are small, so they must not depend on statistics. An
--- index scan also marks the entries of deleted rows, which the next scan then skips.
+-- Their plans are cached while the tables are small, so they must not depend on statistics: the
+-- settings make them follow the indexes. Unlike a bitmap scan, an index scan also marks the entries
+-- of deleted rows, which the next scan then skips.
 
 CREATE FUNCTION reply(status text, s state, answers text) RETURNS text LANGUAGE sql VOLATILE AS $$
     SELECT concat(
@@ -126,7 +127,10 @@ END $$;
 -- session that was pruned, and run again.
 CREATE FUNCTION begin_session(s state) RETURNS bigint LANGUAGE sql AS $$
     INSERT INTO sessions
-    VALUES (('x' || left(md5(gen_random_uuid()::text), 15))::bit(60)::bigint + 1, 0, s.round, '')
+    VALUES (
+        ('x' || right(replace(gen_random_uuid()::text, '-', ''), 15))::bit(60)::bigint + 1,
+        0, s.round, ''
+    )
     RETURNING id
 $$;
 
