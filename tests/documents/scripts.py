@@ -105,6 +105,33 @@ SCRIPTS = [
         needs=("curl",),
     ),
     Script(
+        "docs/how-to/django-to-postgresql.md",
+        """
+        cp -r "$TREE/tests/documents/bookshop" .
+        export DJANGO_SETTINGS_MODULE=bookshop.settings
+        echo 'import django.core.management as m; m.execute_from_command_line()' > manage.py
+        run() { python manage.py shell -v 0 -c "from bookshop.models import *; $1"; }
+        python manage.py makemigrations bookshop && python manage.py migrate
+        run 'add_book("Emma"); add_book("Persuasion"); print("before:", habits())'
+        @ --output before.json
+        psql "postgresql://$POSTGRESQL" -c 'CREATE ROLE bookshop LOGIN' \\
+            -c 'CREATE DATABASE bookshop OWNER bookshop' \\
+            -c "ALTER DATABASE bookshop SET timezone = 'Asia/Tokyo'"
+        server=${POSTGRESQL#*@}
+        export DATABASE_URL=postgresql://bookshop@${server%/*}/bookshop
+        @ sqlflush
+        @ DurationField
+        @ shop.load
+        @ sqlsequencereset
+        @ --output after.json
+        run 'print("after:", habits(), "next id:", add_book("Sanditon").pk)'
+        """,
+        {"pgloader --quiet": 'pgloader --root-dir "$PWD/pgloader" --quiet'},
+        shows=("before: (1, 'Persuasion')", "after: (0, 'Emma') next id: 3"),
+        nodes=1,
+        needs=("pgloader", "psql"),
+    ),
+    Script(
         "docs/how-to/engines.md",
         """
         ln -s "$TREE/examples"

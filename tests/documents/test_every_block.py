@@ -59,7 +59,6 @@ EXEMPT = {
         "settings, which test_documents.py compares"
     ),
     ("docs/how-to/sort.md", "dask://"): "it needs Dask's servers; sorting/test_systems.py has some",
-    ("docs/how-to/sql-drivers.md", "pgloader"): "pgloader is not among the peers of the tests",
 }
 """By page and by words that only this block has: why no test runs it."""
 EXEMPT_PAGES = {
