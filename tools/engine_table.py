@@ -31,7 +31,7 @@ TESTED: Final = {
     "etcd://": "3.4.23, 3.5.1, 3.5.30",
     "zookeeper://": "3.8.0",
 }
-"""The versions on which `tests/engines/test_contract.py` runs, as `tools/peers.sh` installs them."""
+"""The versions that `tools/peers.sh` installs for `tests/engines/test_contract.py`."""
 PARTS: Final[dict[str, Callable[[AsyncClient], object]]] = {
     "keys, locks and the other recipes": lambda client: client.lock("any"),
     "transactions and plans": lambda client: client.transactions,

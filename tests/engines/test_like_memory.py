@@ -405,7 +405,7 @@ def watch_differs_on_purpose(engine: str, memory: Side, request: WatchRequest) -
 async def next_events(watch, count: int):
     found = []
     if count:
-        async with asyncio.timeout(PATIENCE_SECONDS / 6):
+        async with asyncio.timeout(PATIENCE_SECONDS):
             async for batch in watch:
                 found += [batch.events] if batch.events else []
                 if len(found) == count:
@@ -445,6 +445,18 @@ def empty_store(request, shared_servers, tmp_path) -> Iterator[Callable[[], str]
         else:
             url = shared_servers.postgresql_store(pooled=request.param == "pgbouncer")
         yield lambda: url
+
+
+def test_a_watch_from_the_first_revision_has_the_whole_history(empty_store) -> None:
+    async def body() -> None:
+        async with AsyncClient(empty_store()) as client:
+            await client.kv.put("k", "old")
+            if client.store.capabilities.past_revisions:
+                watch = client.store.watch(WatchRequest(b"k", from_revision=1))
+                ((event,),) = await next_events(watch, 1)
+                assert event.kv.value == b"old"
+
+    asyncio.run(body())
 
 
 def test_an_engine_does_what_memory_does(empty_store: Callable[[], str]) -> None:

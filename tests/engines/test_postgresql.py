@@ -56,6 +56,24 @@ def test_calls_at_once_share_transactions_and_two_connections(postgresql_url: st
     ]
 
 
+def test_the_workers_of_one_client_do_not_try_the_same_jobs(postgresql_url: str) -> None:
+    async def work(queue) -> None:
+        for _ in range(5):
+            async with queue.take():
+                pass
+
+    async def body() -> None:
+        async with relayed(postgresql_url) as relay, quorate.AsyncClient(relay.url) as client:
+            queue = client.queue("jobs")
+            await asyncio.gather(*(queue.put("") for _ in range(150)))
+            relay.sent.clear()
+            await asyncio.gather(*(work(queue) for _ in range(30)))
+            # Taking a job is up to four nested commits, and finishing it is one.
+            assert relay.sent.count(b"[15,") < 150 * 8
+
+    asyncio.run(body())
+
+
 def test_a_request_that_the_server_refuses_harms_no_other_in_its_batch(postgresql_url: str) -> None:
     async def body() -> None:
         async with quorate.AsyncClient(postgresql_url) as client:
@@ -136,6 +154,25 @@ def test_a_notification_wakes_only_clients_that_watch_its_keys(
             assert relay.sent.count(b"read_batch(") - before < 10
 
     asyncio.run(body())
+
+
+def test_no_waiter_for_a_lock_misses_its_notification(
+    postgresql_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watches, "CHECK_SECONDS", 10 * PATIENCE_SECONDS)
+
+    async def count() -> None:
+        async with quorate.AsyncClient(postgresql_url) as client:
+            for _ in range(20):
+                async with client.lock("a", ttl=10 * PATIENCE_SECONDS):
+                    await client.kv.put("n", "")
+
+    async def body() -> None:
+        async with asyncio.timeout(PATIENCE_SECONDS):
+            await asyncio.gather(*(count() for _ in range(6)))
+
+    asyncio.run(body())
+    assert sql(postgresql_url, "SELECT version FROM keys") == [(120,)]
 
 
 def test_behind_a_pooler_watches_poll_and_leave_nothing_in_its_sessions(

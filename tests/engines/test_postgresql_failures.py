@@ -281,6 +281,40 @@ def test_a_lock_whose_release_was_lost_does_not_stay_taken(started) -> None:
 
 
 @pytest.mark.slow
+def test_a_lock_whose_release_was_lost_is_not_taken_again_with_its_old_token(started) -> None:
+    loss = Dump(started)
+
+    async def body() -> None:
+        async with patient(f"{loss.url}?failover_wait=0") as client:
+            async with client.lock("a", ttl=6) as first:
+                await asyncio.to_thread(loss.copy)
+            await asyncio.to_thread(loss.go_back)
+            async with client.lock("a", ttl=6) as second:
+                assert second.token > first.token
+
+    asyncio.run(body())
+
+
+@pytest.mark.slow
+def test_the_first_answer_after_a_loss_cancels_the_bodies_of_all_locks(started) -> None:
+    loss = Dump(started)
+
+    async def hold(client: quorate.AsyncClient) -> None:
+        async with client.lock("a", ttl=LONG_TTL):
+            loss.copy()
+            await client.kv.put("k", "lost")
+            loss.go_back()
+            await client.kv.get("k")
+
+    async def body() -> None:
+        async with patient(loss.url) as client:
+            with pytest.raises(LockLost):
+                await hold(client)
+
+    asyncio.run(body())
+
+
+@pytest.mark.slow
 def test_a_failover_without_a_loss_ends_no_lock_and_shuns_the_former_primary(started) -> None:
     primary = started()
     standby = started(Standby(primary))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import shutil
 import subprocess
 import sys
 import traceback
+from hashlib import sha256
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
@@ -17,6 +19,7 @@ from tests.transactions.databases.servers import PostgreSql
 
 import quorate
 from quorate.cli.local_cluster import free_ports
+from quorate.engines.postgresql import schema
 from quorate.errors import ConfigurationError, PermissionDenied, Unauthenticated, Unavailable
 
 from .certificates import certificate
@@ -212,6 +215,16 @@ def test_a_schema_of_a_later_format_is_refused(postgresql_url: str) -> None:
     ):
         client.kv.put("k", "w")
     assert sql(postgresql_url, "SELECT value FROM keys") == [(b"v",)]
+
+
+def test_the_functions_change_only_with_the_format() -> None:
+    """Existing schemas keep their functions: raise the format, and upgrade them."""
+    files = sorted(Path(schema.__file__).parent.glob("sql/*.sql"))
+    words = " ".join(re.sub(r"--.*", "", each.read_text()) for each in files).split()
+    assert (schema.FORMAT, sha256("".join(words).encode()).hexdigest()[:16]) == (
+        1,
+        "5d8e7318bf0a3860",
+    )
 
 
 def test_a_schema_with_other_tables_of_our_names_is_left_alone(postgresql_url: str) -> None:

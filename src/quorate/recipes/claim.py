@@ -498,13 +498,13 @@ class Claim(abc.ABC):
         if held.lost:
             # The store may be unreachable, and the end of the lease releases the lock anyway.
             self._give_up(held.key, held.lease)
-            return
-        try:
-            await self._withdraw(held.key, held.token)
-        except BaseException:
-            self._give_up(held.key, held.lease)
-            raise
-        self._turns.exit(held.key)
+        else:
+            try:
+                await self._withdraw(held.key, held.token)
+            except BaseException:
+                self._give_up(held.key, held.lease)
+                raise
+            self._turns.exit(held.key)
         if is_lost(self._store, held.token):
             raise LockLost(
                 f"the {self.kind} {self._name!r} (token {held.token}) was lost in a failover of "

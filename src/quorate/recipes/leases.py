@@ -23,6 +23,7 @@ from quorate.errors import LeaseNotFound, QuorateError
 from quorate.runtime.ports import Clock
 from quorate.runtime.setup_lock import SetupLock
 from quorate.runtime.tasks import TaskScope
+from quorate.store.optional import follow_losses
 from quorate.store.port import Store
 
 SECOND: Final = 1_000_000_000
@@ -179,6 +180,7 @@ class LeaseKeeper:
         self._granting: WeakValueDictionary[float, SetupLock] = WeakValueDictionary()
         self._spare: dict[float, SharedLease] = {}
         """The unused leases, the least recently used first."""
+        follow_losses(store, self._give_up_all)
 
     async def lease(self, ttl: float) -> SharedLease:
         """Return the client's lease with this ttl. Grant one if there is none."""
@@ -215,6 +217,13 @@ class LeaseKeeper:
                 await asyncio.gather(*map(self._revoke, leases))
         except TimeoutError:
             return
+
+    def _give_up_all(self) -> None:
+        """Stop using all leases, since keys of them may be gone, or back after their deletion."""
+        for lease in list(self._leases.values()):
+            lease.lost.set()
+            for hold in list(lease.holds.values()):
+                hold.end()
 
     async def _revoke(self, lease: SharedLease) -> None:
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 from quorate.store.port import Store
 from quorate.store.types import Range, RangeResult
@@ -24,3 +24,13 @@ def is_lost(store: Store, revision: int) -> bool:
     """
     ask = getattr(store, "is_lost", None)
     return ask is not None and bool(ask(revision))
+
+
+def follow_losses(store: Store, listener: Callable[[], None]) -> None:
+    """Call a function whenever the store turns out to lack revisions that this client has seen.
+
+    That happens before any call returns a result from the time after the loss.
+    """
+    follow = getattr(store, "follow_losses", None)
+    if follow is not None:
+        follow(listener)

@@ -27,6 +27,9 @@ class Book(models.Model):
     buyer = models.ForeignKey(User, on_delete=models.CASCADE)
     readers = models.ManyToManyField(User, related_name="read")
 
+    def __str__(self) -> str:
+        return self.title
+
 
 def add_book(title: str) -> Book:
     ann, _ = User.objects.get_or_create(

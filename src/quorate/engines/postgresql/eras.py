@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from collections.abc import Callable
 from typing import Final
 
 from quorate.engines.postgresql.requests import Era
@@ -32,6 +33,7 @@ class Eras:
         self.channel = ""
         self.caller = secrets.randbits(62)
         self.void_callers: tuple[int, ...] = ()
+        self.on_loss: list[Callable[[], None]] = []
 
     def adopt(self, era: Era) -> None:
         """Go on in a later era. An earlier one is ignored."""
@@ -39,7 +41,8 @@ class Eras:
         if first <= self.current:
             return
         kept = next(last for last, following in era.gaps if following > self.current)
-        if self.current and self.seen > kept:
+        has_lost = self.current > 0 and self.seen > kept
+        if has_lost:
             logger.error(
                 "%s has lost its last writes in a failover or a restore: it kept revision %d, and "
                 "this client has seen %d; its locks and leases end",
@@ -51,6 +54,8 @@ class Eras:
             self.caller = secrets.randbits(62)
         self._gaps, self.channel = era.gaps, era.channel
         self.current = self.seen = first
+        for listener in self.on_loss if has_lost else ():
+            listener()
 
     def after_gap(self, revision: int) -> int:
         """Return the first revision after the gap in which this one is, or 0 if it is in none."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -202,6 +202,10 @@ class PostgreSqlStore:
     def is_lost(self, revision: int) -> bool:
         """Return whether a failover or a restore has lost this revision, as of the last answer."""
         return self._servers.eras.after_gap(revision) > 0
+
+    def follow_losses(self, listener: Callable[[], None]) -> None:
+        """Call a function whenever this client learns that revisions which it has seen are lost."""
+        self._servers.eras.on_loss.append(listener)
 
     async def drop(self) -> None:
         """Delete the schema with all that is in it, and close the store. Raises Unavailable."""

@@ -19,7 +19,10 @@ BEGIN
     END IF;
     RETURN reply('new era', s, concat(
         '[83,"', s.channel, '",[',
-        (SELECT string_agg(concat('[', previous_last, ',', first, ']'), ',' ORDER BY first) FROM eras),
+        (
+            SELECT string_agg(concat('[', previous_last, ',', first, ']'), ',' ORDER BY first)
+            FROM eras
+        ),
         ']]'
     ));
 END $$;

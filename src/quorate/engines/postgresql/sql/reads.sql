@@ -183,7 +183,8 @@ BEGIN
         FOR change IN
             SELECT * FROM history
             WHERE (revision, place) >= (from_revision, from_place)
-                AND (revision, place) < (coalesce(end_revision, s.revision + 1), coalesce(end_place, 0))
+                AND (revision, place)
+                    < (coalesce(end_revision, s.revision + 1), coalesce(end_place, 0))
                 AND width_bucket(key, bounds) % 2 = 1
             ORDER BY revision, place
         LOOP

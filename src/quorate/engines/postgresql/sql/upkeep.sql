@@ -35,8 +35,9 @@ BEGIN
     INSERT INTO eras VALUES (s.era, s.revision);
     DELETE FROM eras WHERE first <= (SELECT first FROM eras ORDER BY first DESC OFFSET 100 LIMIT 1);
     -- Older gaps are forgotten now, so nothing may be read there.
-    s.compacted := greatest(s.compacted, (SELECT min(previous_last) FROM eras WHERE previous_last > 1
-        HAVING count(*) = 100));
+    s.compacted := greatest(s.compacted, (
+        SELECT min(previous_last) FROM eras WHERE previous_last > 1 HAVING count(*) = 100
+    ));
     s.revision := s.era;
     s.origin := found_in;
     DELETE FROM server_run;
@@ -109,7 +110,7 @@ END $$;
 -- Does all that is due. `era` and `seen` are what the caller knows of the store.
 CREATE FUNCTION keep_up(s state, era bigint, seen bigint) RETURNS state LANGUAGE plpgsql AS $$
 BEGIN
-    -- A caller of an earlier era that has seen revisions of this one proves that the clock is wrong.
+    -- If a caller of an earlier era has seen revisions of this one, the clock was wrong.
     IF NOT s.is_same_era OR (era < s.era AND seen >= s.era) THEN
         s := begin_era(s, seen);
     END IF;

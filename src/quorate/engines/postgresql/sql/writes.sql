@@ -86,8 +86,10 @@ CREATE FUNCTION holds_for(
 ) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE sign(CASE target
         WHEN 0 THEN byteacmp(value, text_operand)
-        ELSE btint8cmp(coalesce(CASE target
-            WHEN 1 THEN version WHEN 2 THEN created WHEN 3 THEN modified ELSE lease END, 0), operand)
+        ELSE btint8cmp(coalesce(
+            CASE target WHEN 1 THEN version WHEN 2 THEN created WHEN 3 THEN modified ELSE lease END,
+            0
+        ), operand)
         END)
         WHEN 0 THEN operator = 0
         WHEN -1 THEN operator = 1 OR operator = 2
