@@ -23,6 +23,11 @@ class TimeLimit:
         is_task = isinstance(current_owner(), asyncio.Task)
         self._cancelling = asyncio.timeout_at(self._deadline) if is_task else None
 
+    @property
+    def seconds_left(self) -> float:
+        """The time until the deadline, also after `stop`. It is negative once that has passed."""
+        return self._deadline - asyncio.get_running_loop().time()
+
     async def start(self) -> None:
         """Let the limit apply to the current task. This never waits."""
         if self._cancelling is not None:

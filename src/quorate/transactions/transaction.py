@@ -11,8 +11,9 @@ import asyncio
 import enum
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, NamedTuple
@@ -20,6 +21,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.errors import (
+    BranchRefused,
     InvalidRequest,
     QuorateError,
     TransactionConflict,
@@ -67,6 +69,8 @@ from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
 
 PARTS_MAX: Final = 10_000
+VOTE_SECONDS: Final = 60.0
+"""How long databases may take to prepare or to commit, in a transaction without a timeout."""
 COMPLETION_TIMEOUT_SECONDS: Final = 10.0
 """How long the end of the body waits until all parts are committed or undone. Then it goes on in
 the background."""
@@ -134,11 +138,11 @@ class DistributedTransaction:
         """The timeout that has passed, if any."""
         self._interrupting: asyncio.Task[None] | None = None
         self._steps: dict[asyncio.Timeout, None] = {}
-        """What ends each step that runs now, when the transaction's time is over."""
+        """What ends each running step or `enlist` when the transaction's time is over."""
         self._call: Call | None = None
         """The step of another transaction in which the body runs."""
         self._unfinished = 0
-        """How many blocks that have joined it, and calls of `enlist`, run now."""
+        """How many blocks that have joined it run now."""
         self._outer = outer
         self._refused = False
         """Whether a nested block has failed."""
@@ -221,18 +225,26 @@ class DistributedTransaction:
 
         running.begin()
         try:
-            async with asyncio.timeout(None) as limit:
-                self._steps[limit] = None
+            async with self._in_time():
                 if ends:
                     return await self._recorded(call.part, part, running, act)
                 await self._ledger.check_owned()  # nothing could take this step back
                 return await act()
+        finally:
+            running.end()
+
+    @asynccontextmanager
+    async def _in_time(self) -> AsyncIterator[None]:
+        """End what waits here when the transaction's time is over, also for a blocking body."""
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._steps[limit] = None
+                yield
         except TimeoutError:
             self._check_time()
             raise
         finally:
             del self._steps[limit]
-            running.end()
 
     async def _recorded(
         self, number: int, part: Part, running: Action, act: Callable[[], Awaitable[object]]
@@ -279,17 +291,14 @@ class DistributedTransaction:
         then, other transactions of this kind can't change the same rows.
         """
         self._check_open()
-        return await self._enlistments.enlist(engine, undo=undo)
+        async with self._in_time():
+            return await self._enlistments.enlist(engine, undo=undo)
 
     async def _open_branch(self, engine: Any, database: str, undo: bool) -> Any:  # noqa: FBT001  as `Enlistments` calls it
         self._check_open()
         self._has_connections = True
         self._context.branches.on_interrupt(self.id, self._enlistments)
-        self._unfinished += 1
-        try:
-            return await (self._open_undoable(engine) if undo else self._open(engine, database))
-        finally:
-            self._unfinished -= 1
+        return await (self._open_undoable(engine) if undo else self._open(engine, database))
 
     async def _open_undoable(self, engine: Any) -> Any:
         connection = await self._context.undoable.open(
@@ -529,6 +538,7 @@ class DistributedTransaction:
             if self._files is not None and not getattr(error, "may_have_happened", False):
                 await self._files.give_up()
         await self._coordinator.end(ledger, messages=False)
+        await self._context.branches.leave(ledger)
         if cause is None:
             self._context.undoable.forget(ledger)
             if not ledger.is_over:  # only messages are left
@@ -579,7 +589,8 @@ class DistributedTransaction:
         conditions, offsets = self._consumed.commit()
         self._conditions += conditions
         self._changes += offsets
-        await self._context.undoable.commit(self.id)
+        seconds = math.inf if self._limit is None else self._limit.seconds_left
+        await self._context.undoable.commit(self.id, seconds)
         wants_store = (
             ledger.begun
             or self._conditions
@@ -590,9 +601,11 @@ class DistributedTransaction:
         kinds = [part.kind for part in ledger.parts.values()]
         if not wants_store and kinds == [PartKind.TWO_PHASE]:
             number, _ = ledger.parts.popitem()
-            await self._context.branches.commit_alone(self.id, number)
+            await self._vote(
+                self._context.branches.commit_alone(self.id, number, self._seconds_left)
+            )
             return
-        await self._prepare()
+        await self._vote(self._prepare())
         try:
             if ledger.parts or wants_store:
                 await self._decide()
@@ -600,6 +613,20 @@ class DistributedTransaction:
             if cause := await self._consumed.conflict(self._store):
                 shown = ledger.shown
                 raise TransactionConflict(f"the transaction {shown} was undone: {cause}") from None
+            raise
+
+    @property
+    def _seconds_left(self) -> float:
+        return VOTE_SECONDS if self._limit is None else self._limit.seconds_left
+
+    async def _vote(self, voting: Awaitable[None]) -> None:
+        """Raise TimeoutError for a refusal that the transaction's timeout has caused."""
+        try:
+            await voting
+        except BranchRefused as refusal:
+            if self._timeout is not None and self._seconds_left <= 0:
+                self._expire(self._timeout)
+            self._check_time(refusal)
             raise
 
     async def _decide(self) -> None:
@@ -637,7 +664,8 @@ class DistributedTransaction:
         if not branches:
             return
         await self._coordinator.record(self._ledger)
-        preparing = (self._context.branches.prepare(self.id, number) for number in branches)
+        seconds = self._seconds_left
+        preparing = (self._context.branches.prepare(self.id, each, seconds) for each in branches)
         marks = await asyncio.gather(*preparing, return_exceptions=True)
         for number, mark in zip(branches, marks, strict=True):
             if isinstance(mark, BaseException):

@@ -69,7 +69,7 @@ class Transactions:
         caller = Caller(self._services, randomness)
         owner = Owner(context)
         engines = self._engines = Engines(context.store, randomness, database, context.scope)
-        branches = Branches(engines)
+        branches = Branches(engines, context.scope, context.clock)
         undoable = UndoableBranches(engines, context.scope, context.clock)
         messages = Messages(
             context.store, caller, TopicRelay(streams, context.scope), context.scope

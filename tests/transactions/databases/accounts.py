@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 from sqlalchemy import Connection
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from quorate.transactions.databases.connections import AnyConnection, AnyEngine, autocommit, run
+from quorate.transactions.databases.connections import (
+    AnyConnection,
+    AnyEngine,
+    connect,
+    release,
+    run,
+    set_autocommit,
+)
 
 RAISE = "UPDATE account SET balance = balance + 1 WHERE id = 1"
 READ = "SELECT balance FROM account ORDER BY id"
@@ -29,6 +37,17 @@ def use(engine: AnyEngine, body: Callable[[], Awaitable[None]]) -> None:
                 engine.dispose()
 
     asyncio.run(whole())
+
+
+@asynccontextmanager
+async def autocommit(engine: AnyEngine):
+    """Take a connection on which each statement is a transaction of its own."""
+    connection = await connect(engine)
+    try:
+        await run(connection, set_autocommit)
+        yield connection
+    finally:
+        await release(connection)
 
 
 async def create(engine: AnyEngine) -> None:

@@ -13,10 +13,10 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
 from tests.seeds import rest_in_soak
-from tests.transactions.databases.accounts import use
+from tests.transactions.databases.accounts import autocommit, use
 from tests.transactions.databases.conftest import engine_for
 
-from quorate.transactions.databases.connections import AnyEngine, autocommit, run
+from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo
 
 SEEDS: Final = int(os.environ.get("UNDO_SEEDS", "12"))

@@ -61,7 +61,7 @@ async def prepared(engine: AnyEngine, name: str) -> tuple[Branch, str]:
     """Return a prepared branch that raised a balance, with its mark."""
     branch = await open_branch(engine, name)
     await execute(branch.connection, RAISE)
-    vote = await branch.prepare()
+    vote = await branch.prepare(20)
     assert vote.prepared
     return branch, vote.mark
 
@@ -71,7 +71,7 @@ def test_two_branches_of_a_server_end_as_they_are_told(engine: AnyEngine, name: 
         first, _ = await prepared(engine, f"{name}.1")
         second = await open_branch(engine, f"{name}.2")
         await execute(second.connection, "UPDATE account SET balance = 7 WHERE id = 2")
-        await second.prepare()
+        await second.prepare(20)
         assert await balances(engine) == [0, 0]
         await asyncio.gather(first.commit(), second.rollback())
         assert await balances(engine) == [1, 0]
@@ -83,7 +83,7 @@ def test_a_branch_that_only_read_has_ended_with_its_vote(engine: AnyEngine, name
     async def body() -> None:
         branch = await open_branch(engine, name)
         assert await execute(branch.connection, "SELECT COUNT(*) FROM account") == [(2,)]
-        is_prepared = (await branch.prepare()).prepared
+        is_prepared = (await branch.prepare(20)).prepared
         in_doubt = await branches_in_doubt(engine, name)
         await branch.rollback()
         # Only PostgreSQL tells whether a transaction has written.
@@ -96,7 +96,7 @@ def test_rows_that_were_only_locked_stay_so_until_the_end(engine: AnyEngine, nam
     async def body() -> None:
         branch = await open_branch(engine, name)
         await execute(branch.connection, "SELECT * FROM account WHERE id = 1 FOR UPDATE")
-        assert (await branch.prepare()).prepared
+        assert (await branch.prepare(20)).prepared
         await branch.commit()
 
     use(engine, body)
@@ -111,7 +111,7 @@ def test_a_message_is_not_sent_before_the_decision(
         branch = await open_branch(engine, name)
         await execute(branch.connection, "SELECT pg_notify('moved', '30')")
         with pytest.raises(BranchRefused, match="NOTIFY"):
-            await branch.prepare()
+            await branch.prepare(20)
 
     use(engine, body)
 
@@ -166,10 +166,10 @@ def test_a_failed_statement_makes_the_branch_fail_or_is_as_if_it_never_ran(
             await execute(branch.connection, "INSERT INTO account VALUES (2, 5)")
         if engine.dialect.name == "postgresql":
             with pytest.raises(BranchRefused):
-                await branch.prepare()
+                await branch.prepare(20)
             assert await balances(engine) == [0, 0]
         else:
-            await branch.prepare()
+            await branch.prepare(20)
             await branch.commit()
             assert await balances(engine) == [1, 0]
 
@@ -191,7 +191,7 @@ def test_the_program_can_not_end_a_branch_by_itself(engine: AnyEngine, name: str
             with suppress(InvalidRequest, SQLAlchemyError):
                 await execute(branch.connection, RAISE)
             with pytest.raises(BranchRefused, match="rolled it back"):
-                await branch.prepare()
+                await branch.prepare(20)
         assert await balances(engine) == [0, 0]
         assert await branches_in_doubt(engine, name) == []
 
@@ -211,7 +211,7 @@ def test_a_session_and_savepoints_leave_the_end_to_the_branch(engine: AnyEngine,
         branch = await open_branch(engine, name)
         await run(branch.connection, work)
         assert await balances(engine) == [0, 0]
-        await branch.prepare()
+        await branch.prepare(20)
         await branch.commit()
         assert await balances(engine) == [1, 0]
 
@@ -225,14 +225,14 @@ def test_a_connection_that_breaks_after_any_step(engine: AnyEngine, name: str, s
         if step != "begin":
             await execute(branch.connection, RAISE)
         if step == "prepare":
-            await branch.prepare()
+            await branch.prepare(20)
         await end_connections(engine)
         if step == "prepare":
             await branch.commit()
             assert await balances(engine) == [1, 0]
         else:
             with pytest.raises(BranchRefused):
-                await branch.prepare()
+                await branch.prepare(20)
             await branch.rollback()
             assert await balances(engine) == [0, 0]
         assert await branches_in_doubt(engine, name) == []
@@ -272,7 +272,7 @@ def test_a_task_that_is_cancelled_at_any_moment_leaves_no_harm(
         branch = await open_branch(engine, name)
         try:
             await execute(branch.connection, RAISE)
-            await branch.prepare()
+            await branch.prepare(20)
             await branch.commit()
         finally:
             await branch.rollback()
@@ -321,7 +321,7 @@ def test_prepared_branches_survive_the_death_of_the_server(server: Server) -> No
         one, mark = await prepared(engine, "one")
         two = await open_branch(engine, "two")
         await execute(two.connection, "UPDATE account SET balance = 7 WHERE id = 2")
-        await two.prepare()
+        await two.prepare(20)
         server.kill()
         server.start()
         assert sorted(await branches_in_doubt(engine, "")) == ["one", "two"]

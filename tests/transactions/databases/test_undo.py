@@ -13,11 +13,11 @@ import pytest
 from sqlalchemy import Connection, create_engine, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
-from tests.transactions.databases.accounts import RAISE, balances, execute, use
+from tests.transactions.databases.accounts import RAISE, autocommit, balances, execute, use
 from tests.transactions.databases.conftest import engine_for, in_short
 
 from quorate.errors import BranchRefused, InvalidRequest, RowChanged, TransactionConflict
-from quorate.transactions.databases.connections import AnyEngine, autocommit, run
+from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import forget_undo, open_undoable, undo
 
 DRIVERS = {

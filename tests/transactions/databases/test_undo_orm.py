@@ -27,11 +27,11 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-from tests.transactions.databases.accounts import use
+from tests.transactions.databases.accounts import autocommit, use
 from tests.transactions.databases.conftest import engine_for, in_short
 from tests.transactions.databases.test_undo import DRIVERS
 
-from quorate.transactions.databases.connections import AnyEngine, autocommit, run
+from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo
 
 NUMBERS: Final = count()

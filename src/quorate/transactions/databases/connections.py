@@ -1,13 +1,18 @@
-"""Runs the same blocking code on connections of both kinds of SQLAlchemy engines."""
+"""Runs the same blocking code on connections of both kinds of SQLAlchemy engines, in time."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+import os
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import copy_context
-from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar
+from functools import partial
+from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
+
+from quorate.transactions.steps import threads
 
 try:
     from sqlalchemy import Connection, Engine
@@ -22,11 +27,12 @@ AnyEngine: TypeAlias = Engine | AsyncEngine
 AnyConnection: TypeAlias = Connection | AsyncConnection
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
-THREADS: Final = ThreadPoolExecutor(1024, "quorate-database")
-"""Enough for all connections, and started when they are needed.
-
-With asyncio's few threads, those that wait for a lock could keep its holder from committing.
-"""
+ANSWER_SECONDS: Final = 20.0
+"""How long a database may take to connect, or for a statement that waits for no lock."""
+APART_MAX: Final = 4
+"""How many connections beside its pool an engine has for one purpose."""
+TURNS: Final = "quorate_turns"
+"""Where the dialect, which an engine shares with its copies, keeps what counts them."""
 
 
 def sync_engine(engine: AnyEngine) -> Engine:
@@ -58,14 +64,17 @@ async def connect(engine: AnyEngine) -> AnyConnection:
     """Take a connection from the engine's pool."""
     if isinstance(engine, AsyncEngine):
         return await engine.connect()
-    taken: list[Connection] = []
+    connecting = in_background(engine.connect)
     try:
-        await in_thread(lambda: taken.append(engine.connect()))
+        return await asyncio.wrap_future(connecting)
     except asyncio.CancelledError:
-        for connection in taken:
-            connection.close()
+        connecting.add_done_callback(_close_late)
         raise
-    return taken[0]
+
+
+def _close_late(connecting: Future[Connection]) -> None:
+    if connecting.exception() is None:
+        connecting.result().close()
 
 
 async def run(
@@ -81,12 +90,29 @@ async def run(
     return await in_thread(lambda: function(connection, *arguments, **named))
 
 
+async def run_within(
+    seconds: float,
+    connection: AnyConnection,
+    function: Callable[Concatenate[Connection, Arguments], Result],
+    /,
+    *arguments: Arguments.args,
+    **named: Arguments.kwargs,
+) -> Result:
+    """Do what `run` does, and cut the connection at the deadline or if this is cancelled."""
+    with cut_after(seconds, connection):
+        if isinstance(connection, AsyncConnection):
+            return await connection.run_sync(function, *arguments, **named)
+        work = partial(function, connection, *arguments, **named)
+        return await in_thread(work, partial(cut, connection))
+
+
 async def release(connection: AnyConnection) -> None:
     """Return a connection to its pool."""
-    if isinstance(connection, AsyncConnection):
-        await connection.close()
-    else:
-        await in_thread(connection.close)
+    with cut_after(ANSWER_SECONDS, connection):
+        if isinstance(connection, AsyncConnection):
+            await connection.close()
+        else:
+            await in_thread(connection.close)
 
 
 async def discard(connection: AnyConnection) -> None:
@@ -103,29 +129,109 @@ def _discard(connection: Connection) -> None:
         connection.close()
 
 
-@asynccontextmanager
-async def autocommit(engine: AnyEngine) -> AsyncIterator[AnyConnection]:
-    """Take a connection on which each statement is a transaction of its own."""
-    connection = await connect(engine.execution_options(isolation_level="AUTOCOMMIT"))
+@contextmanager
+def cut_after(seconds: float, connection: AnyConnection) -> Iterator[None]:
+    """Let what waits for a connection fail after some time. Drivers would wait for hours."""
+    timer = asyncio.get_running_loop().call_later(seconds, cut, connection)
     try:
-        yield connection
-    except BaseException:
-        await discard(connection)
-        raise
-    await release(connection)
+        yield
+    finally:
+        timer.cancel()
 
 
-async def in_thread(function: Callable[[], Result]) -> Result:
+def cut(connection: AnyConnection) -> None:
+    """Shut the socket of a connection, from any thread. Without a socket, nothing happens."""
+    with suppress(Exception):  # it is closed already
+        blocking = sync_connection(connection)
+        if not blocking.closed and not blocking.invalidated:
+            number = _socket_holder(blocking.connection.driver_connection).fileno()
+            with socket.socket(fileno=os.dup(number)) as own:
+                own.shutdown(socket.SHUT_RDWR)
+
+
+def _socket_holder(driver: Any) -> Any:
+    """Find the socket of psycopg and mysqlclient, asyncpg and asyncmy, aiomysql, or PyMySQL."""
+    if hasattr(driver, "fileno"):
+        return driver
+    stream = getattr(driver, "_transport", None) or getattr(driver, "_writer", None)
+    return driver._sock if stream is None else stream.get_extra_info("socket")  # noqa: SLF001
+
+
+@asynccontextmanager
+async def apart(
+    engine: AnyEngine, purpose: str, seconds: float = ANSWER_SECONDS
+) -> AsyncIterator[AnyConnection]:
+    """Connect as an engine does, but without its pool, its options and its sessions' past.
+
+    The pool may be full of connections that wait for what this one is to do. It is cut after
+    `seconds`, and closed at the end. Raises TimeoutError if it can't connect in time.
+    """
+    blocking = sync_engine(engine)
+    own = Engine(blocking.pool.recreate(), blocking.dialect, blocking.url)
+    async with turn(engine, purpose, APART_MAX):
+        try:
+            async with asyncio.timeout(ANSWER_SECONDS) as limit:
+                connection = await connect(AsyncEngine(own) if engine is not blocking else own)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise TimeoutError(
+                f"the database did not answer in {ANSWER_SECONDS:g} seconds"
+            ) from None
+        try:
+            with cut_after(seconds, connection):
+                yield connection
+        finally:
+            with suppress(Exception):
+                await discard(connection)
+
+
+def turn(engine: AnyEngine, purpose: str, at_once: int) -> asyncio.Semaphore:
+    """Return what lets only some tasks of this event loop do something with an engine."""
+    turns = vars(engine.dialect).setdefault(TURNS, {})
+    for key in [each for each in list(turns) if each[0].is_closed()]:
+        turns.pop(key, None)
+    key = asyncio.get_running_loop(), purpose
+    found: asyncio.Semaphore = turns.setdefault(key, asyncio.Semaphore(at_once))
+    return found
+
+
+def set_autocommit(connection: Connection) -> None:
+    """Make each statement a transaction of its own, whatever the engine's options are."""
+    connection.connection.commit()  # a listener may have begun one
+    connection.execution_options(isolation_level="AUTOCOMMIT")
+
+
+async def in_thread(
+    function: Callable[[], Result], on_cancel: Callable[[], None] | None = None
+) -> Result:
     """Run a function in a thread.
 
     A cancelled caller waits for its end, since two threads must never use the same connection.
     """
-    run_in_context = copy_context().run
-    work = asyncio.get_running_loop().run_in_executor(THREADS, run_in_context, function)
+    work = asyncio.wrap_future(in_background(function))
     try:
         return await asyncio.shield(work)
     except asyncio.CancelledError:
+        if on_cancel is not None:
+            on_cancel()
         while not work.done():
             with suppress(asyncio.CancelledError, Exception):
                 await asyncio.shield(work)
         raise
+
+
+def in_background(function: Callable[[], Result]) -> Future[Result]:
+    """Start a function in a thread at once: in a queue, a commit could wait for its own waiters."""
+    future: Future[Result] = Future()
+    future.set_running_or_notify_cancel()
+    context = copy_context()
+
+    def job() -> Callable[[], None]:
+        try:
+            return partial(future.set_result, context.run(function))
+        except BaseException as error:  # noqa: BLE001  the caller raises it
+            return partial(future.set_exception, error)
+
+    threads.start(job)
+    return future

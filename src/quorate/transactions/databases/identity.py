@@ -11,7 +11,14 @@ from urllib.parse import quote
 
 from sqlalchemy import URL, Connection, SingletonThreadPool
 
-from quorate.transactions.databases.connections import AnyEngine, autocommit, is_quorate, run
+from quorate.transactions.databases.connections import (
+    ANSWER_SECONDS,
+    AnyEngine,
+    connect,
+    is_quorate,
+    release,
+    run_within,
+)
 
 DEFAULT_PORTS: Final = {"postgresql": 5432, "mysql": 3306, "mariadb": 3306}
 POSTGRESQL: Final = "SELECT current_database(), current_schema(), pg_postmaster_start_time()::text"
@@ -35,8 +42,11 @@ async def identify(engine: AnyEngine, name_by_url: str) -> Identity:
         return Identity(name_by_url, (name_by_url,))
     if isinstance(engine.pool, SingletonThreadPool):  # SQLite in memory, one for each thread
         return Identity(name_by_url, (id(engine.pool),))
-    async with autocommit(engine) as connection:
-        return await run(connection, _identify, name_by_url)
+    connection = await connect(engine)
+    try:
+        return await run_within(ANSWER_SECONDS, connection, _identify, name_by_url)
+    finally:
+        await release(connection)
 
 
 def _identify(connection: Connection, name_by_url: str) -> Identity:

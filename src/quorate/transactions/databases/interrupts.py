@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+import asyncio
+from collections.abc import Sequence
 from typing import Any, Final
 
-from sqlalchemy import Connection, Engine, text
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+from sqlalchemy import Connection, text
 
 from quorate.transactions.databases.connections import (
     AnyConnection,
-    connect,
-    discard,
-    in_thread,
+    apart,
+    cut,
+    in_background,
     run,
     sync_connection,
 )
 
+CANCEL_SECONDS: Final = 3.0
 BLOCKED: Final = text(
     "SELECT waiter, blocker FROM unnest(CAST(:pids AS int[])) AS waiter, "
     "unnest(pg_blocking_pids(waiter)) AS blocker WHERE blocker = ANY(CAST(:pids AS int[]))"
@@ -25,7 +25,19 @@ BLOCKED: Final = text(
 
 
 async def cancel_statement(connection: AnyConnection) -> None:
-    """Let the statement that runs on a connection fail. Without one, nothing happens."""
+    """Let the statement that runs on a connection fail. Without one, nothing happens.
+
+    If the server does not take the request in time, the connection is cut, and the error raised.
+    """
+    try:
+        async with asyncio.timeout(CANCEL_SECONDS):
+            await _cancel(connection)
+    except Exception:
+        cut(connection)  # or else a late request could meet the connection's next user
+        raise
+
+
+async def _cancel(connection: AnyConnection) -> None:
     driver = _driver(connection)
     if driver is None:
         return
@@ -36,7 +48,8 @@ async def cancel_statement(connection: AnyConnection) -> None:
     elif dialect.name == "postgresql" and dialect.is_async:
         await _query_beside(connection, text(f"SELECT pg_cancel_backend({_pid(driver)})"))
     elif dialect.name == "postgresql":
-        await in_thread(driver.cancel)
+        # The plain `cancel` of psycopg 3 keeps all threads from running while it waits.
+        await asyncio.wrap_future(in_background(getattr(driver, "cancel_safe", driver.cancel)))
     elif not dialect.is_async:
         driver.interrupt()
 
@@ -69,17 +82,5 @@ async def _query_beside(connection: AnyConnection, statement: Any) -> Sequence[A
         found = other.execute(statement)
         return found.all() if found.returns_rows else ()
 
-    async with _beside(connection) as other:
+    async with apart(connection.engine, "interrupt", CANCEL_SECONDS) as other:
         return await run(other, query)
-
-
-@asynccontextmanager
-async def _beside(connection: AnyConnection) -> AsyncIterator[AnyConnection]:
-    """Connect past the engine's pool, which may be full of connections that wait."""
-    engine = sync_connection(connection).engine
-    own = Engine(engine.pool.recreate(), engine.dialect, engine.url)
-    other = await connect(AsyncEngine(own) if isinstance(connection, AsyncConnection) else own)
-    try:
-        yield other
-    finally:
-        await discard(other)

@@ -1,30 +1,27 @@
 """Two-phase commit in MariaDB and MySQL.
 
 The server forgets a branch once it has ended. To know later that it was committed, each branch also
-writes its number into a row of its connection. The next branch of the connection overwrites it, so
-that the table has one row for each connection. Rows that were not used for 90 days are removed.
+inserts a row into `quorate_branches`.
+
+A prepared branch stays with its connection until the server notices that this is gone, which may
+take hours. So the connection holds a lock with the branch's name, by which others find and end it.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-import re
-import secrets
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 
 from quorate.errors import BranchInUse, BranchLost, ConfigurationError, InvalidRequest
-from quorate.transactions.databases.participant import (
-    Participant,
-    Vote,
-    driver_connection,
-    without_comments,
-)
+from quorate.transactions.databases.guards import changed_tables, statements_in
+from quorate.transactions.databases.participant import Participant, Setup, Vote, driver_connection
 
 READ_TABLE: Final = "SELECT 1 FROM quorate_branches LIMIT 1"
 CREATE_TABLE: Final = (
@@ -33,112 +30,97 @@ CREATE_TABLE: Final = (
     "changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP) "
     "ENGINE=InnoDB"
 )
-FIRST: Final = "INSERT INTO {}.quorate_branches (committed, connection) VALUES (%s, %s)"
-NEXT: Final = "UPDATE {}.quorate_branches SET committed = %s WHERE connection = %s"
-LAST: Final = text("SELECT committed FROM quorate_branches WHERE connection = :key")
-UNUSED: Final = (
-    "SELECT connection FROM quorate_branches WHERE changed < NOW() - INTERVAL 90 DAY LIMIT 1000"
+"""Earlier versions have one row for each connection, and count its branches in `committed`."""
+FORGET: Final = (
+    "DELETE quorate_branches FROM quorate_branches FORCE INDEX (PRIMARY) WHERE connection IN %s"
 )
-FORGET: Final = text("DELETE FROM quorate_branches WHERE connection = :key")
-INFO: Final = "quorate_branches"
-"""Where SQLAlchemy's pool keeps the row of a connection."""
-DATABASE: Final = "quorate_database"
-"""Where it keeps the name of the connection's database."""
+"""By their keys: a search would wait for the rows of all open branches."""
+FORGOTTEN_AT_ONCE: Final = 1_000
+UNPROVEN: Final = "unproven"
+"""The mark of a branch that may have written, and whose user can't write to the table."""
+WRITES: Final = (
+    "SHOW SESSION STATUS WHERE variable_name IN "
+    "('Handler_write', 'Handler_update', 'Handler_delete')"
+)
 TRANSACTIONAL: Final = "quorate_transactional"
-"""Where it keeps the tables that can roll back, and when that was checked."""
+"""Where SQLAlchemy's pool keeps the tables that can roll back, and when that was checked."""
 CHECKED_SECONDS: Final = 5.0
-TARGET: Final = re.compile(
-    r"\s*(?:INSERT|REPLACE|UPDATE|DELETE|LOAD\s+DATA\b.*?\bINTO\s+TABLE)\s+"
-    r"(?:(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|QUICK|IGNORE|INTO|FROM)\s+)*"
-    r"""(?:([\w$]+|`[^`]+`|"[^"]+")\s*\.\s*)?([\w$]+|`[^`]+`|"[^"]+")""",
-    re.IGNORECASE | re.DOTALL,
-)
-"""The first table that a statement changes."""
 STORAGE: Final = (
     "SELECT t.engine, e.transactions = 'YES' AND e.xa = 'YES' FROM information_schema.tables AS t "
     "JOIN information_schema.engines AS e ON e.engine = t.engine "
-    "WHERE t.table_schema = %s AND t.table_name = %s"
+    "WHERE t.table_schema = COALESCE(NULLIF(%s, ''), DATABASE()) AND t.table_name = %s"
 )
-MAY_NOT_WRITE: Final = frozenset({1044, 1142, 1290, 1792, 1836})
+BACKSLASHES: Final = "SELECT INSTR(@@sql_mode, 'NO_BACKSLASH_ESCAPES') = 0"
+NO_SUCH_TABLE: Final = 1146
+MAY_NOT_WRITE: Final = frozenset({1044, 1142, 1290, 1792, 1836, NO_SUCH_TABLE})
 """The user lacks the privilege, or the server or the session is read-only."""
 INCOMPLETE_ROLLBACK: Final = 1196
 UNKNOWN_XID: Final = 1397
-NO_SUCH_TABLE: Final = 1146
 RECOVER_REFUSED: Final = 1401
-ONLY_READS: Final = re.compile(
-    r"\s*(?:SELECT|SHOW)\b(?!.*\b(?:FOR\s+(?:UPDATE|SHARE)|LOCK\s+IN)\b)", re.IGNORECASE | re.DOTALL
-)
-"""Others count as writes. Locks of rows have to stay until the whole transaction ends, too."""
-CALLS: Final = re.compile(r"([\w$`.]+)\s*\(")
-HARMLESS_CALL: Final = re.compile(
-    "ABS|AND|AS|AVG|BETWEEN|BY|CASE|CAST|COALESCE|CONCAT|COUNT|DATE|DISTINCT|ELSE|EXISTS|FROM"
-    "|GREATEST|IF|IFNULL|IN|JOIN|LEAST|LENGTH|LIKE|LOWER|MAX|MIN|NOT|NOW|NULLIF|ON|OR|OVER|ROUND"
-    "|SELECT|SUM|THEN|TRIM|UNION|UPPER|USING|WHEN|WHERE",
-    re.IGNORECASE,
-)
-"""What may stand before a bracket in a statement that certainly calls no stored function."""
+NOTHING_WRITTEN: Final = 1402
+"""MariaDB rolls back a prepared branch that has only read, once its connection is gone."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 
-class Row:
-    """A connection's row in the table: its key, and the number of its last committed branch."""
+@dataclass
+class MySqlSetup(Setup):
+    """What a new connection of an engine finds. The program may say USE on its own."""
 
-    def __init__(self) -> None:
-        self.key = secrets.token_hex(16)
-        self.committed = 0
+    database: str = ""
+
+    def participant(self, name: str) -> Participant:
+        """Return a branch that has not begun."""
+        return MySqlParticipant(name, self)
 
 
 class MySqlParticipant(Participant):
-    """A branch in MariaDB or MySQL. Its mark is the key and the number in the row."""
+    """A branch in MariaDB or MySQL. Its mark is the key and the number in its row."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, setup: MySqlSetup) -> None:
         super().__init__(name)
-        self._has_written = False
+        self._setup = setup
+        self._xid = _xid(name, setup.database)
 
-    def observe(self, connection: Connection, statement: str) -> None:
-        """Refuse statements that would end the branch or outlast it, and note whether it writes."""
-        super().observe(connection, statement)
-        statement = without_comments(statement)
-        self._has_written = self._has_written or not is_read(statement)
-        if target := TARGET.match(statement):
-            _check_storage(connection, *(name.strip('`"') for name in target.groups("")))
+    def _check(self, connection: Connection, statement: str) -> None:
+        # Only the first statement is read for an end: in a branch, the server refuses any.
+        self._refuse_end(next(statements_in(statement, "mysql", backslashes=True)), statement)
+        is_unclear = "\\" in statement and ";" in statement
+        backslashes = not is_unclear or bool(_control(connection, BACKSLASHES)[0][0])
+        for each in statements_in(statement, "mysql", backslashes=backslashes):
+            for table in changed_tables(each):
+                _check_storage(connection, table)
 
     def _begin(self, connection: Connection) -> None:
-        self._xid = f"'{self.name}','{_database(connection)}'"
         _control(connection, f"XA START {self._xid}")
 
-    def _prepare(self, connection: Connection) -> Vote:
-        # Also if no write was seen: the driver's own cursors write unseen.
-        row = connection.info.setdefault(INFO, Row())
-        number = row.committed + 1
-        statement = NEXT if row.committed else FIRST
-        # The program may have said USE for another database.
-        database = "`" + connection.info[DATABASE].replace("`", "``") + "`"
+    def _prepare(self, connection: Connection, seconds: float) -> Vote:
+        key = _digest(self.name)
+        table = "`" + self._setup.database.replace("`", "``") + "`.quorate_branches"
+        mark = f"{key}:1"
         try:
-            _control(connection, statement.format(database), (number, row.key))
+            _control(connection, f"INSERT INTO {table} (connection, committed) VALUES ('{key}', 1)")
         except Exception as error:
-            if self._has_written or _code(error) not in MAY_NOT_WRITE:
+            if _code(error) not in MAY_NOT_WRITE:
                 raise
-            self._commit_alone(connection)
-            return Vote(prepared=False, mark="")
+            self._setup.is_outdated |= _code(error) == NO_SUCH_TABLE
+            mark = UNPROVEN if any(int(count) for _, count in _control(connection, WRITES)) else ""
+        _control(connection, f"DO GET_LOCK('{self.name}', 0)")
         _control(connection, f"XA END {self._xid}")
+        self.may_be_prepared = True
         _control(connection, f"XA PREPARE {self._xid}")
-        return Vote(prepared=True, mark=f"{row.key}:{number}")
+        return Vote(prepared=True, mark=mark)
 
-    def _commit_alone(self, connection: Connection) -> None:
+    def _commit_alone(self, connection: Connection, seconds: float) -> None:
         _control(connection, f"XA END {self._xid}")
         _control(connection, f"XA COMMIT {self._xid} ONE PHASE")
 
     def _commit(self, connection: Connection) -> None:
         _control(connection, f"XA COMMIT {self._xid}")
-        connection.info[INFO].committed += 1
+        _control(connection, f"DO RELEASE_LOCK('{self.name}')")
 
     def _roll_back(self, connection: Connection, *, is_prepared: bool) -> None:
-        if is_prepared:
-            # Somebody may still look for this branch, and must not find the number of a later one.
-            connection.info.pop(INFO, None)
-        else:
+        if not is_prepared:
             # A deadlock has ended it already, and MySQL refuses to end it again.
             with suppress(Exception):
                 _control(connection, f"XA END {self._xid}")
@@ -149,72 +131,26 @@ class MySqlParticipant(Participant):
                 "convert the tables to InnoDB",
                 self.name,
             )
+        if is_prepared:
+            _control(connection, f"DO RELEASE_LOCK('{self.name}')")
 
 
-def _check_storage(connection: Connection, database: str, table: str) -> None:
+def _check_storage(connection: Connection, table: tuple[str, str]) -> None:
     """Raise InvalidRequest if the storage engine of a table can't roll a change back."""
-    checked = connection.info.setdefault(TRANSACTIONAL, {})
-    key, now = (database or connection.info[DATABASE], table), time.monotonic()
-    if key in checked and now < checked[key] + CHECKED_SECONDS:
+    checked, now = connection.info.setdefault(TRANSACTIONAL, {}), time.monotonic()
+    if table in checked and now < checked[table] + CHECKED_SECONDS:
         return
-    for storage, can_roll_back in _control(connection, STORAGE, key):
+    for storage, can_roll_back in _control(connection, STORAGE, table):
         if not can_roll_back:
             raise InvalidRequest(
-                f"the table {table} can't take part in a transaction, since {storage} can't roll "
-                f"back: ALTER TABLE {table} ENGINE=InnoDB"
+                f"the table {table[1]} can't take part in a transaction, since {storage} can't "
+                f"roll back: ALTER TABLE {table[1]} ENGINE=InnoDB"
             )
-        checked[key] = now
+        checked[table] = now
 
 
-def is_read(statement: str) -> bool:
-    """Return whether a statement certainly writes and locks nothing."""
-    return ONLY_READS.match(statement) is not None and all(
-        map(HARMLESS_CALL.fullmatch, CALLS.findall(statement))
-    )
-
-
-def commit_prepared(connection: Connection, name: str, mark: str) -> None:
-    """Commit a prepared branch of any process, or find out that it was committed."""
-    xid = f"'{name}','{_database(connection)}'"
-    try:
-        _control(connection, f"XA COMMIT {xid}")
-    except Exception as error:
-        if _code(error) != UNKNOWN_XID:
-            raise
-        # The server also says so while the connection of the branch is still open.
-        if name in prepared_names(connection):
-            raise _in_use(name) from error
-        if not _is_committed(connection, mark):
-            raise BranchLost(
-                f"the server does not have the prepared branch {name}, which had to be committed, "
-                "and it was not committed before"
-            ) from error
-
-
-def roll_back_prepared(connection: Connection, name: str) -> None:
-    """Roll back a prepared branch of any process, if it exists."""
-    try:
-        _control(connection, f"XA ROLLBACK '{name}','{_database(connection)}'")
-    except Exception as error:
-        if _code(error) != UNKNOWN_XID:
-            raise
-        if name in prepared_names(connection):
-            raise _in_use(name) from error
-
-
-def prepared_names(connection: Connection) -> list[str]:
-    """Return the names of all prepared branches in this database."""
-    database = _database(connection)
-    found = []
-    for _, length, _, data in connection.exec_driver_sql("XA RECOVER"):
-        xid = data if isinstance(data, bytes) else str(data).encode()
-        if xid[length:] == database.encode():
-            found.append(xid[:length].decode(errors="replace"))
-    return found
-
-
-def check_server(connection: Connection) -> None:
-    """Raise ConfigurationError if the server can't do two-phase commits. Create the table."""
+def check_server(connection: Connection) -> Setup:
+    """Create the table if possible. Raises ConfigurationError without two-phase commits."""
     dialect: Any = connection.dialect
     version = dialect.server_version_info or ()
     oldest = (10, 5) if dialect.is_mariadb else (8, 0, 29)
@@ -223,53 +159,117 @@ def check_server(connection: Connection) -> None:
             f"{'MariaDB' if dialect.is_mariadb else 'MySQL'} {'.'.join(map(str, version))} can "
             f"lose prepared transactions: use {'.'.join(map(str, oldest))} or newer"
         )
-    if connection.exec_driver_sql("SELECT DATABASE()").scalar() is None:
+    if not (database := _database(connection)):
         raise ConfigurationError("name a database in the engine's URL: branches keep a table in it")
     try:
-        connection.exec_driver_sql("XA RECOVER")
+        _control(connection, "XA RECOVER")
     except Exception as error:
         if _code(error) != RECOVER_REFUSED:
             raise
         raise ConfigurationError(
             "the database user may not see prepared transactions: GRANT XA_RECOVER_ADMIN to it"
         ) from error
-    create_table(connection)
-
-
-def create_table(connection: Connection) -> None:
-    """Create the table of committed branches if there is none, and remove its unused rows."""
     # CREATE TABLE IF NOT EXISTS would need the right to create tables each time.
-    try:
-        connection.exec_driver_sql(READ_TABLE)
-    except Exception as error:
-        if _code(error) != NO_SUCH_TABLE:
-            raise
-        connection.exec_driver_sql(CREATE_TABLE)
-    # By their keys: a search that deletes would wait for the rows of all open branches.
-    for (key,) in connection.exec_driver_sql(UNUSED).all():
-        connection.execute(FORGET, {"key": key})
+    if _if_allowed(connection, READ_TABLE) is None:
+        _if_allowed(connection, CREATE_TABLE)
+    return MySqlSetup(database=database)
 
 
-def _is_committed(connection: Connection, mark: str) -> bool:
-    """Return whether a row has the number of this branch, or of a later one of its connection."""
+def commit_prepared(connection: Connection, name: str, mark: str) -> None:
+    """Commit a prepared branch of any process, or find out that it was committed."""
+    if _end_if_there(connection, "COMMIT", name) or not mark:
+        return
+    if mark == UNPROVEN:
+        raise BranchLost(
+            f"the server does not have the prepared branch {name}, and its user could not write to "
+            "quorate_branches, so nothing tells whether it was committed. Look whether its changes "
+            "are there"
+        )
     key, _, number = mark.partition(":")
-    committed = connection.execute(LAST, {"key": key}).scalar()
-    return committed is not None and committed >= int(number)
+    query = "SELECT 1 FROM quorate_branches WHERE connection = %s AND committed >= %s"
+    if not _if_allowed(connection, query, (key, int(number))):
+        raise BranchLost(
+            f"the server does not have the prepared branch {name}, which had to be committed: its "
+            "changes are not there either. The database was restored, or a replica took over that "
+            "did not have them, or this engine reaches another database"
+        )
+
+
+def roll_back_prepared(connection: Connection, name: str) -> None:
+    """Roll back a prepared branch of any process, or one that is just being prepared."""
+    if _end_holder(connection, name):
+        raise _in_use(name)
+    _end_if_there(connection, "ROLLBACK", name)
+
+
+def prepared_names(connection: Connection) -> list[str]:
+    """Return the names of all prepared branches in this database."""
+    database = _digest(_database(connection)).encode()
+    found = []
+    for _, length, _, data in _control(connection, "XA RECOVER"):
+        xid = data if isinstance(data, bytes) else str(data).encode()
+        if xid[length:] == database:
+            found.append(xid[:length].decode(errors="replace"))
+    return found
+
+
+def forget(connection: Connection, branches: Sequence[tuple[str, str]]) -> None:
+    """Delete the rows of committed branches, by their names and marks."""
+    if keys := [_digest(name) for name, mark in branches if ":" in mark]:
+        _if_allowed(connection, FORGET, (keys,))
+
+
+def forget_old(connection: Connection, days: int) -> None:
+    """Delete the rows that dead processes and earlier versions have left."""
+    query = (
+        "SELECT connection FROM quorate_branches WHERE changed < NOW() - INTERVAL %s DAY LIMIT %s"
+    )
+    while old := _if_allowed(connection, query, (days, FORGOTTEN_AT_ONCE)):
+        if _if_allowed(connection, FORGET, ([key for (key,) in old],)) is None:
+            return
+
+
+def _end_if_there(connection: Connection, verb: str, name: str) -> bool:
+    """End a prepared branch, and return whether there was one. Raises BranchInUse."""
+    try:
+        _control(connection, f"XA {verb} {_xid(name, _database(connection))}")
+    except Exception as error:
+        if _code(error) not in {UNKNOWN_XID, NOTHING_WRITTEN}:
+            raise
+        # The server also says "unknown" while the connection of the branch is still open.
+        if name in prepared_names(connection):
+            _end_holder(connection, name)
+            raise _in_use(name) from error
+        return False
+    return True
+
+
+def _end_holder(connection: Connection, name: str) -> bool:
+    """End the connection that prepares a branch or has prepared it. Return whether there is one."""
+    ((holder,),) = _control(connection, f"SELECT IS_USED_LOCK('{name}')")
+    if holder is not None:
+        with suppress(Exception):  # it is just ending, or another user's
+            _control(connection, f"KILL CONNECTION {int(holder)}")
+    return holder is not None
 
 
 def _in_use(name: str) -> BranchInUse:
-    return BranchInUse(f"the connection of the branch {name} is still open: try again soon")
+    return BranchInUse(
+        f"the connection of the branch {name} is still open: try again soon, as the same user"
+    )
 
 
 def _database(connection: Connection) -> str:
-    """Return the second half of the names of this database's branches.
+    return str(_control(connection, "SELECT DATABASE()")[0][0] or "")
 
-    Names of branches belong to the server, and each database commits and finds only its own.
-    """
-    info = connection.info
-    if DATABASE not in info:
-        info[DATABASE] = str(connection.exec_driver_sql("SELECT DATABASE()").scalar())
-    return hashlib.sha256(info[DATABASE].encode()).hexdigest()[:32]
+
+def _xid(name: str, database: str) -> str:
+    """Names of branches belong to the server, and each database commits and finds only its own."""
+    return f"'{name}','{_digest(database)}'"
+
+
+def _digest(name: str) -> str:
+    return hashlib.sha256(name.encode()).hexdigest()[:32]
 
 
 def _code(error: BaseException) -> int:
@@ -278,13 +278,25 @@ def _code(error: BaseException) -> int:
     return arguments[0] if arguments and isinstance(arguments[0], int) else 0
 
 
+def _if_allowed(
+    connection: Connection, statement: str, parameters: tuple[object, ...] | None = None
+) -> Sequence[Any] | None:
+    """Run a statement on `quorate_branches`. Return None without the table or the right."""
+    try:
+        return _control(connection, statement, parameters)
+    except Exception as error:
+        if _code(error) not in MAY_NOT_WRITE:
+            raise
+        return None
+
+
 def _control(
-    connection: Connection, statement: str, parameters: tuple[object, ...] = ()
+    connection: Connection, statement: str, parameters: tuple[object, ...] | None = None
 ) -> Sequence[Any]:
     """Run a statement on the driver, without SQLAlchemy's events, and return its rows."""
     cursor = driver_connection(connection).cursor()
     try:
-        cursor.execute(statement, parameters)
+        cursor.execute(statement, *filter(None, [parameters]))
         return cursor.fetchall() if cursor.description else ()
     finally:
         cursor.close()

@@ -7,10 +7,10 @@ for them.
 
 from __future__ import annotations
 
-import re
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
@@ -18,31 +18,42 @@ from sqlalchemy import Connection, event
 from sqlalchemy.engine.interfaces import DBAPIConnection
 
 from quorate.errors import BranchRefused, InvalidRequest, OutcomeUnknown
+from quorate.transactions.databases.connections import ANSWER_SECONDS
+from quorate.transactions.databases.guards import ends_transaction
+from quorate.transactions.databases.tokens import Token
 
 OPTION: Final = "quorate_branch"
 """The execution option by which events find the branch of their connection."""
-ENDS_TRANSACTION: Final = re.compile(
-    r"\s*(?:COMMIT|END|ABORT|ROLLBACK(?!\s+(?:WORK\s+|TRANSACTION\s+)?TO\b)|BEGIN(?!\s+NOT\b)"
-    r"|START|XA|PREPARE\s+TRANSACTION)\b",
-    re.IGNORECASE,
-)
-COMMENTS: Final = re.compile(r"(?:\s*(?:--[^\n]*|/\*(?!M?!).*?\*/))*", re.DOTALL)
 NO_COMMIT: Final = (
     "a branch of a transaction can't be committed alone: leave commit() out, and the "
     "transaction commits all its branches. Use begin_nested() for savepoints"
 )
 
 
-def is_state(error: BaseException, state: str) -> bool:
-    """Return whether a driver's error has an SQLSTATE."""
-    return getattr(error, "sqlstate", getattr(error, "pgcode", None)) == state
+def is_state(error: BaseException, *states: str) -> bool:
+    """Return whether a driver's error has one of these SQLSTATEs."""
+    return getattr(error, "sqlstate", getattr(error, "pgcode", None)) in states
+
+
+@dataclass
+class Setup(ABC):
+    """What was found out about an engine's database, before its first branch."""
+
+    begin_seconds: float = ANSWER_SECONDS
+    """How long the beginning of a branch may take."""
+    is_outdated: bool = False
+    """Whether a branch has found that it must be asked again."""
+
+    @abstractmethod
+    def participant(self, name: str) -> Participant:
+        """Return a branch that has not begun."""
 
 
 class Vote(NamedTuple):
     """What a database answers when its branch is prepared."""
 
     prepared: bool
-    """False if the branch only read. It has ended then, and needs no commit."""
+    """False if the server says that the branch holds nothing. It has ended then."""
     mark: str
     """What proves later that the branch was committed."""
 
@@ -63,6 +74,8 @@ class Participant(ABC):
     def __init__(self, name: str) -> None:
         self.name = name
         self.state = State.ACTIVE
+        self.may_be_prepared = False
+        """Until then, the server rolls the branch back by itself when its connection ends."""
 
     def open(self, connection: Connection) -> None:
         """Begin the branch."""
@@ -77,21 +90,24 @@ class Participant(ABC):
             connection.begin()
         connection.execution_options(**{OPTION: self})
 
-    def prepare(self, connection: Connection) -> Vote:
-        """Make the branch ready for either end. Raises BranchRefused if it can't be committed."""
+    def prepare(self, connection: Connection, seconds: float) -> Vote:
+        """Make the branch ready for either end. Raises BranchRefused if it can't be committed.
+
+        It waits for the locks of others for `seconds` at most.
+        """
         self._check_usable(connection)
         self.state = State.ENDING
-        vote = self._prepare(connection)
+        vote = self._prepare(connection, seconds)
         self.state = State.PREPARED if vote.prepared else State.ENDED
         return vote
 
-    def commit_alone(self, connection: Connection) -> None:
+    def commit_alone(self, connection: Connection, seconds: float) -> None:
         """Commit the open branch in one phase. Raises BranchRefused, and OutcomeUnknown."""
         self._check_usable(connection)
         self.state = State.ENDING
         driver = driver_connection(connection)
         try:
-            self._commit_alone(connection)
+            self._commit_alone(connection, seconds)
         except BranchRefused:
             raise
         except Exception as error:
@@ -113,6 +129,11 @@ class Participant(ABC):
                 f"the branch {self.name} can't be committed: the program has rolled it back or "
                 "closed its connection"
             )
+        if not self._is_in_transaction(connection):
+            raise BranchRefused(
+                f"the branch {self.name} can't be committed: its transaction was ended behind "
+                "Quorate's back, or rolled back by the database"
+            )
 
     def commit(self, connection: Connection) -> None:
         """Commit the prepared branch on its own connection."""
@@ -130,18 +151,21 @@ class Participant(ABC):
     def observe(self, connection: Connection, statement: str) -> None:
         """Refuse a statement that would end the branch, or that would run outside of it."""
         # Outside of its transaction, the connection may commit each statement at once.
-        is_left = self.state is State.ACTIVE and not self.is_in_transaction(connection)
+        is_left = self.state is State.ACTIVE and not self._is_in_transaction(connection)
         if self.state is State.ENDED or is_left:
             raise InvalidRequest(
                 f"the branch {self.name} has ended: nothing more can run in this transaction"
             )
-        if ENDS_TRANSACTION.match(without_comments(statement)):
+        self._check(connection, statement)
+
+    def _refuse_end(self, tokens: Iterator[Token], statement: str) -> None:
+        if ends_transaction(tokens):
             raise InvalidRequest(
-                f"{' '.join(statement.split())[:40]!r} is not possible in a branch of a "
+                f"{' '.join(statement[:400].split())[:40]!r} is not possible in a branch of a "
                 "transaction: it ends together with the others"
             )
 
-    def is_in_transaction(self, connection: Connection) -> bool:
+    def _is_in_transaction(self, connection: Connection) -> bool:
         """Return False if the driver reports that the branch's transaction has ended."""
         del connection
         return True
@@ -165,22 +189,19 @@ class Participant(ABC):
     def _begin(self, connection: Connection) -> None: ...
 
     @abstractmethod
-    def _prepare(self, connection: Connection) -> Vote: ...
+    def _check(self, connection: Connection, statement: str) -> None: ...
 
     @abstractmethod
-    def _commit_alone(self, connection: Connection) -> None: ...
+    def _prepare(self, connection: Connection, seconds: float) -> Vote: ...
+
+    @abstractmethod
+    def _commit_alone(self, connection: Connection, seconds: float) -> None: ...
 
     @abstractmethod
     def _commit(self, connection: Connection) -> None: ...
 
     @abstractmethod
     def _roll_back(self, connection: Connection, *, is_prepared: bool) -> None: ...
-
-
-def without_comments(statement: str) -> str:
-    """Return a statement without the comments before it."""
-    found = COMMENTS.match(statement)
-    return statement[found.end() if found else 0 :]
 
 
 def driver_connection(connection: Connection) -> DBAPIConnection:

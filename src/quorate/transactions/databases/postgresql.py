@@ -1,256 +1,395 @@
-"""Two-phase commit in PostgreSQL."""
+"""Two-phase commit in PostgreSQL.
+
+The server remembers how each transaction has ended, but by an id that a restored or promoted copy
+gives out again. So a branch that has written also inserts its name into `quorate_branches`. Without
+that table, the id counts only on the very server process that has prepared the branch.
+
+Nothing here relies on the state of a session, since a pooler gives each transaction another one.
+"""
 
 from __future__ import annotations
 
-import re
+import hashlib
+import logging
+import math
+import struct
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 
 from quorate.errors import (
     BranchInUse,
     BranchLost,
     BranchRefused,
     ConfigurationError,
+    InvalidRequest,
 )
-from quorate.transactions.databases.participant import (
-    Participant,
-    Vote,
-    driver_connection,
-    is_state,
-)
+from quorate.transactions.databases.guards import statements_in
+from quorate.transactions.databases.participant import Participant, Setup, Vote, is_state
+from quorate.transactions.databases.postgresql_drivers import Driver, driver_of
 
-DRIVERS: Final = frozenset({"psycopg", "psycopg_async", "psycopg2", "asyncpg"})
-ISOLATION_LEVEL: Final = "quorate_isolation_level"
-"""The execution option with the isolation level that the engine's user has chosen."""
-NOTIFIES: Final = re.compile(r"^\s*NOTIFY\b|\bpg_notify\s*\(", re.IGNORECASE)
-"""Messages that PostgreSQL sends with the commit, and that do not count as writes."""
-QUOTED: Final = re.compile(
-    r"""(?<!\w)[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/|(\$\w*\$).*?\1"""
-    r"|(?i:\bBEGIN\s+ATOMIC\b.*?;\s*END\b)",
-    re.DOTALL,
+CREATE_TABLE: Final = (
+    "CREATE TABLE IF NOT EXISTS quorate_branches "
+    "(branch text PRIMARY KEY, changed timestamptz NOT NULL DEFAULT now())"
 )
-"""Text in which a semicolon ends no statement."""
-SERVER: Final = "quorate_server"
-"""Where SQLAlchemy's pool keeps the system identifier of a connection's server."""
-BECOME_OWNER: Final = "SELECT set_config('role', owner, false) FROM pg_prepared_xacts"
-IDLE: Final = 0
-"""The state of a connection without a transaction, in libpq."""
+FIND_TABLE: Final = (
+    "SELECT c.oid::bigint, n.nspname::text FROM pg_class AS c JOIN pg_namespace AS n "
+    "ON n.oid = c.relnamespace WHERE c.relname = 'quorate_branches' AND c.relkind = 'r' "
+    "AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') "
+    "AND has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'DELETE') "
+    "ORDER BY c.oid LIMIT 1"
+)
+STARTED: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint::text"
+POOLED_LOCK_SECONDS: Final = 30
+"""How long a branch behind a pooler waits for a lock, unless the server sets a limit.
+
+Those who wait for a prepared branch can hold all of the pooler's sessions. If that branch has lost
+its own, it can end only after one of them has given up.
+"""
+POOLED_SECONDS: Final = 150.0
+"""Longer than PgBouncer lets a client wait for a session, by default."""
 NO_PRIVILEGE: Final = "42501"
-NOT_OFFERED: Final = (NO_PRIVILEGE, "42883", "0A000")
-"""No privilege, no such function, or not supported: hosted servers differ."""
+NOT_CREATED: Final = (NO_PRIVILEGE, "25006", "3F000", "23505", "42P07", "42710")
+"""No privilege, a read-only server, no schema, or another process creates the table right now."""
+NO_TABLE: Final = "42P01"
+FAILED_TRANSACTION: Final = "25P02"
 INVALID_PARAMETER: Final = "22023"
 UNDEFINED_OBJECT: Final = "42704"
 NOT_IN_PREREQUISITE_STATE: Final = "55000"
+
+logger: logging.Logger = logging.getLogger("quorate.transactions")
+
+
+@dataclass
+class PostgresSetup(Setup):
+    """What a new connection of an engine finds."""
+
+    role: str = "none"
+    user: str = ""
+    is_pooled: bool = False
+    has_lock_timeout: bool = False
+    table: int = 0
+    """The oid of `quorate_branches`, or 0."""
+    schema: str = ""
+
+    def participant(self, name: str) -> Participant:
+        """Return a branch that has not begun."""
+        return PostgresParticipant(name, self)
 
 
 class PostgresParticipant(Participant):
     """A branch in PostgreSQL.
 
-    Its mark is the id of the local transaction, whose outcome the server remembers, and the
-    server's system identifier: on another server the same id is another transaction.
+    Its mark is empty if it has written nothing. Otherwise it has the id of its local transaction,
+    the time at which the server was started, and the schema of its row.
     """
 
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
-        self._notifies = False
+    _driver: Driver
 
-    def observe(self, connection: Connection, statement: str) -> None:
-        """Refuse statements that would end the branch, and note messages to other sessions."""
-        for each in QUOTED.sub(" ", statement).split(";") if ";" in statement else (statement,):
-            super().observe(connection, each)
-        self._notifies = self._notifies or NOTIFIES.search(statement) is not None
+    def __init__(self, name: str, setup: PostgresSetup) -> None:
+        super().__init__(name)
+        self._setup = setup
+        self._keeps_session = False
 
     def _begin(self, connection: Connection) -> None:
-        # The connection is in autocommit, since COMMIT PREPARED is refused in a transaction.
-        level = connection.get_execution_options().get(ISOLATION_LEVEL)
-        if level in {None, "AUTOCOMMIT"}:
-            level = connection.dialect.default_isolation_level
-        _server(connection)
-        _control(connection, f"BEGIN ISOLATION LEVEL {level}")
+        driver = self._driver = driver_of(connection)
+        statements = []
+        if not driver.is_in_transaction:  # else a listener of the engine has begun it
+            statements.append(driver.begin)
+            driver.stop_beginning()  # COMMIT PREPARED is refused in a transaction
+        if self._setup.is_pooled and not self._setup.has_lock_timeout:
+            statements.append(f"SET LOCAL lock_timeout = '{POOLED_LOCK_SECONDS}s'")
+        if statements:
+            driver.execute("; ".join(statements))
         self._guard_commit(connection)
 
-    def is_in_transaction(self, connection: Connection) -> bool:
-        """Return whether the driver still has the branch's transaction."""
-        return _is_in_transaction(connection)
+    def _check(self, connection: Connection, statement: str) -> None:
+        backslashes = "\\" in statement and self._driver.reads_backslashes
+        for each in statements_in(statement, "postgresql", backslashes=backslashes):
+            self._refuse_end(each, statement)
 
-    def _prepare(self, connection: Connection) -> Vote:
-        if not _is_in_transaction(connection):
-            raise BranchRefused(
-                f"the branch {self.name} can't be committed: one of its statements has ended the "
-                "transaction"
-            )
-        if self._notifies:
-            raise BranchRefused(
-                f"the branch {self.name} can't be committed: PostgreSQL can't prepare a NOTIFY, so "
-                "send it after the transaction"
-            )
-        mark = _value(connection, "SELECT pg_current_xact_id_if_assigned()::text")
-        # Without an id, the transaction has written nothing.
-        statement = "COMMIT" if mark is None else f"PREPARE TRANSACTION '{self.name}'"
-        tag = _control(connection, statement)
-        if tag != statement.partition(" '")[0]:
-            # The server ends a failed transaction without an error.
+    def _is_in_transaction(self, connection: Connection) -> bool:
+        return self._driver.is_in_transaction
+
+    def _prepare(self, connection: Connection, seconds: float) -> Vote:
+        setup, driver = self._setup, self._driver
+        # By this lock, `roll_back_prepared` finds a session that may still prepare the branch.
+        xid, started, role, is_standby, is_read_only, has_table, *_ = self._ask(
+            f"pg_current_xact_id_if_assigned()::text, {STARTED}, current_setting('role'), "
+            "pg_is_in_recovery(), current_setting('transaction_read_only')::boolean, "
+            f"has_table_privilege({_literal(setup.user)}::name, {setup.table}::oid, 'INSERT'), "
+            f"pg_try_advisory_xact_lock{_lock_key(self.name)}",
+            seconds,
+        )
+        if is_standby:  # it can't prepare, and has nothing that a writer would wait for
+            self._commit_alone(connection, seconds)
+            return Vote(prepared=False, mark="")
+        statements = []
+        if role != setup.role:
+            # Only the role that has prepared it may end it. Deferred triggers need the program's.
+            statements += [
+                "SET CONSTRAINTS ALL IMMEDIATE",
+                f"SET LOCAL role = {_literal(setup.role)}",
+            ]
+        schema = setup.schema if xid and has_table and not is_read_only else ""
+        if schema:
+            statements.append(f"INSERT INTO {_table(schema)} (branch) VALUES ('{self.name}')")
+        statements.append(f"PREPARE TRANSACTION '{self.name}'")
+        if setup.is_pooled and driver.can_commit_and_execute:
+            # Else the pooler gives the session to one more client that waits for this branch.
+            statements.append("BEGIN")
+            self._keeps_session = True
+        setup.is_outdated |= bool(setup.table) and not has_table
+        self.may_be_prepared = True
+        try:
+            driver.execute("; ".join(statements))
+        except Exception as error:
+            setup.is_outdated |= is_state(error, NO_TABLE)
+            raise
+        return Vote(prepared=True, mark=f"{xid}/{started}/{schema}" if xid else "")
+
+    def _ask(self, columns: str, seconds: float) -> Sequence[Any]:
+        """Return some values, and limit how long deferred constraints wait for other writers."""
+        try:
+            return self._driver.row(f"SELECT {columns}, {_limit_lock_waits(seconds)}")
+        except Exception as error:
+            self._explain(error)
+            raise
+
+    def _commit_alone(self, connection: Connection, seconds: float) -> None:
+        try:
+            self._driver.execute(f"SELECT {_limit_lock_waits(seconds)}; COMMIT")
+        except Exception as error:
+            self._explain(error)
+            raise
+        self._driver.restore()
+
+    def _explain(self, error: Exception) -> None:
+        if is_state(error, FAILED_TRANSACTION):
             raise BranchRefused(
                 f"the branch {self.name} can't be committed: one of its statements has failed"
-            )
-        return Vote(mark is not None, f"{mark}@{_server(connection)}" if mark else "")
-
-    def _commit_alone(self, connection: Connection) -> None:
-        if _control(connection, "COMMIT") != "COMMIT":
-            raise BranchRefused(
-                f"the branch {self.name} can't be committed: one of its statements has failed"
-            )
+            ) from error
 
     def _commit(self, connection: Connection) -> None:
-        _end_prepared(connection, "COMMIT", self.name)
+        self._end_prepared("COMMIT")
 
     def _roll_back(self, connection: Connection, *, is_prepared: bool) -> None:
         if is_prepared:
-            _end_prepared(connection, "ROLLBACK", self.name)
+            self._end_prepared("ROLLBACK")
         else:
-            _control(connection, "ROLLBACK")
+            self._driver.execute("ROLLBACK")
+            self._driver.restore()
+
+    def _end_prepared(self, verb: str) -> None:
+        if self._keeps_session:
+            self._driver.commit_and_execute(f"{verb} PREPARED '{self.name}'")
+        else:
+            self._driver.stop_beginning()
+            _end_prepared(self._driver, verb, self.name)
+        self._driver.restore()
 
 
-def commit_prepared(connection: Connection, name: str, mark: str) -> None:
-    """Commit a prepared branch of any process, or find out that it was committed."""
-    try:
-        _end_prepared(connection, "COMMIT", name)
-    except Exception as error:
-        _check_in_use(error, name)
-        if not is_state(error, UNDEFINED_OBJECT):
-            raise
-        outcome = _outcome(connection, mark)
-        if outcome == "in progress":
-            raise _in_use(name) from error
-        if outcome != "committed":
-            raise BranchLost(
-                f"PostgreSQL does not have the prepared transaction {name}, which had to be "
-                f"committed: its transaction {mark} is {outcome}"
-            ) from error
-
-
-def roll_back_prepared(connection: Connection, name: str) -> None:
-    """Roll back a prepared branch of any process, if it exists."""
-    try:
-        _end_prepared(connection, "ROLLBACK", name)
-    except Exception as error:
-        _check_in_use(error, name)
-        if not is_state(error, UNDEFINED_OBJECT):
-            raise
-
-
-def prepared_names(connection: Connection) -> list[str]:
-    """Return the names of all prepared transactions in this database."""
-    statement = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
-    return list(connection.execute(text(statement)).scalars())
-
-
-def check_server(connection: Connection) -> None:
-    """Raise ConfigurationError if the server or the driver has no two-phase commit."""
-    if connection.dialect.driver not in DRIVERS:
-        raise ConfigurationError(
-            f"the driver {connection.dialect.driver} can't be used for two-phase commits: use "
-            "psycopg or asyncpg"
-        )
-    allowed = connection.exec_driver_sql("SHOW max_prepared_transactions").scalar()
+def check_server(connection: Connection) -> Setup:
+    """Create the table if possible. Raises ConfigurationError without two-phase commits."""
+    driver = driver_of(connection)
+    allowed, role, user, lock_timeout, is_standby = driver.row(
+        "SELECT current_setting('max_prepared_transactions'), current_setting('role'), "
+        "current_user::text, current_setting('lock_timeout'), pg_is_in_recovery()"
+    )
     if allowed == "0":
         raise ConfigurationError(
             "PostgreSQL refuses two-phase commits, since max_prepared_transactions is 0: set it in "
             "postgresql.conf to the number of connections, and restart the server"
         )
+    if not (found := driver.row(FIND_TABLE)):
+        try:
+            driver.execute(CREATE_TABLE)
+        except Exception as error:
+            if not is_state(error, *NOT_CREATED):
+                raise
+        found = driver.row(FIND_TABLE)
+    if not found and not is_standby:
+        logger.warning(
+            "%s can neither use nor create the table quorate_branches: if PostgreSQL restarts "
+            "during a commit, its transaction may be parked. Grant the user CREATE on a schema",
+            user,
+        )
+    table, schema = found or (0, "")
+    setup = PostgresSetup(role=role, user=user, table=table, schema=schema)
+    setup.has_lock_timeout = lock_timeout != "0"
+    if _is_pooled(driver):
+        setup.is_pooled, setup.begin_seconds = True, POOLED_SECONDS
+    return setup
 
 
-def _end_prepared(connection: Connection, verb: str, name: str) -> None:
+def commit_prepared(connection: Connection, name: str, mark: str) -> None:
+    """Commit a prepared branch of any process, or find out that it was committed."""
+    driver = driver_of(connection)
+    if not _end_if_there(driver, "COMMIT", name) and (doubt := _doubt(driver, name, mark)):
+        raise BranchLost(
+            f"PostgreSQL does not have the prepared transaction {name}, which had to be "
+            f"committed: {doubt}"
+        )
+
+
+def roll_back_prepared(connection: Connection, name: str) -> None:
+    """Roll back a prepared branch of any process, or one that is just being prepared."""
+    driver = driver_of(connection)
+    preparing = driver.row(
+        "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND pid IS NOT NULL "
+        f"AND (classid::bigint, objid::bigint) = {_lock_key(name)}"
+    )
+    if preparing:
+        with suppress(Exception):  # another user can only wait for it
+            driver.execute(f"SELECT pg_terminate_backend({preparing[0]})")
+        raise _in_use(name)
+    _end_if_there(driver, "ROLLBACK", name)
+
+
+def prepared_names(connection: Connection) -> list[str]:
+    """Return the names of all prepared transactions in this database."""
+    query = "SELECT array_agg(gid) FROM pg_prepared_xacts WHERE database = current_database()"
+    return driver_of(connection).row(query)[0] or []
+
+
+def forget(connection: Connection, branches: Sequence[tuple[str, str]]) -> None:
+    """Delete the rows of committed branches, by their names and marks."""
+    by_schema: dict[str, list[str]] = {}
+    for name, mark in branches:
+        if schema := "".join(mark.split("/", 2)[2:]):
+            by_schema.setdefault(schema, []).append(f"'{name}'")
+    for schema, names in by_schema.items():
+        _delete(connection, schema, f"branch IN ({', '.join(names)})")
+
+
+def forget_old(connection: Connection, days: int) -> None:
+    """Delete the rows that dead processes have left."""
+    if found := driver_of(connection).row(FIND_TABLE):
+        _delete(connection, found[1], f"changed < now() - interval '{days} days'")
+
+
+def _delete(connection: Connection, schema: str, condition: str) -> None:
+    # At a stricter level, it could make the program's serializable transactions fail.
+    driver_of(connection).execute(
+        "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; "
+        f"DELETE FROM {_table(schema)} WHERE {condition}; COMMIT"
+    )
+
+
+def _end_if_there(driver: Driver, verb: str, name: str) -> bool:
+    """End a prepared branch, and return whether there was one. Raises BranchInUse."""
+    try:
+        _end_prepared(driver, verb, name)
+    except Exception as error:
+        if is_state(error, NOT_IN_PREREQUISITE_STATE):
+            raise _in_use(name) from error
+        if not is_state(error, UNDEFINED_OBJECT):
+            raise
+        return False
+    return True
+
+
+def _end_prepared(driver: Driver, verb: str, name: str) -> None:
     """Commit or roll back a prepared branch. Only the role that has prepared it may do so."""
     statement = f"{verb} PREPARED '{name}'"
     try:
-        _control(connection, statement)
+        driver.execute(statement)
     except Exception as error:
         if not is_state(error, NO_PRIVILEGE):
             raise
-        own = _value(connection, "SELECT quote_literal(current_setting('role'))")
-        _control(connection, f"{BECOME_OWNER} WHERE gid = '{name}'")
-        try:
-            _control(connection, statement)
-        finally:
-            _control(connection, f"SELECT set_config('role', {own}, false)")
-
-
-def _outcome(connection: Connection, mark: str) -> str:
-    """Return how the transaction with a mark has ended."""
-    mark, _, server = mark.partition("@")
-    if server and _server(connection) not in {server, ""}:
-        return "one of another server, so this engine reaches the wrong database"
-    try:
-        found = connection.execute(
-            text("SELECT pg_xact_status(CAST(CAST(:mark AS text) AS xid8))"), {"mark": mark}
+        own, owner = driver.row(
+            "SELECT current_setting('role'), "
+            f"(SELECT owner::text FROM pg_prepared_xacts WHERE gid = '{name}')"
         )
-        return found.scalar() or "too old to be known"
-    except Exception as error:
-        if not is_state(getattr(error, "orig", error), INVALID_PARAMETER):
-            raise
-        return "in the future, so the database was restored from a backup"
-
-
-def _server(connection: Connection) -> str:
-    """Return the identifier that a server shares with its replicas. Empty if it keeps it secret.
-
-    The first call on a connection must be outside of a transaction, which an error would end.
-    """
-    if SERVER not in connection.info:
-        query = "SELECT system_identifier::text FROM pg_control_system()"
+        if owner and _is_pooled(driver):
+            raise InvalidRequest(
+                f"only the role {owner} may end the prepared transaction {name}, and behind a "
+                "pooler a role would stay for other clients: connect as that role, or directly"
+            ) from error
+        driver.execute(f"SET role = {_literal(owner or own)}")
         try:
-            connection.info[SERVER] = _value(connection, query)
+            driver.execute(statement)
+        finally:
+            driver.execute(f"SET role = {_literal(own)}")
+
+
+def _doubt(driver: Driver, name: str, mark: str) -> str:
+    """Return why a branch that is gone does not count as committed, or an empty text."""
+    if not mark:
+        return ""
+    if "/" not in mark:
+        return _doubt_by_earlier_mark(driver, mark)
+    xid, started, schema = mark.split("/", 2)
+    if schema:
+        try:
+            if driver.row(f"SELECT 1 FROM {_table(schema)} WHERE branch = '{name}'"):
+                return ""
         except Exception as error:
-            if not any(is_state(error, state) for state in NOT_OFFERED):
+            if not is_state(error, NO_TABLE):
                 raise
-            connection.info[SERVER] = ""
-    return str(connection.info[SERVER])
+    if driver.row(f"SELECT {STARTED}")[0] == started:
+        return _doubt_by_id(driver, xid)
+    if schema:
+        return (
+            "its changes are not there either. The database was restored, or a standby took over "
+            "that did not have them, or this engine reaches another database"
+        )
+    return (
+        "the server was restarted or replaced since, and without the table quorate_branches "
+        "nothing tells whether it was committed. Look whether its changes are there"
+    )
 
 
-def _check_in_use(error: Exception, name: str) -> None:
-    if is_state(error, NOT_IN_PREREQUISITE_STATE):
-        raise _in_use(name) from error
+def _doubt_by_earlier_mark(driver: Driver, mark: str) -> str:
+    """Earlier versions noted the id, and the identifier that a server shares with its copies."""
+    xid, _, server = mark.partition("@")
+    if (
+        server
+        and driver.row("SELECT system_identifier::text FROM pg_control_system()")[0] != server
+    ):
+        return "it was on another server, so this engine reaches the wrong database"
+    return _doubt_by_id(driver, xid)
+
+
+def _doubt_by_id(driver: Driver, xid: str) -> str:
+    try:
+        status = driver.row(f"SELECT pg_xact_status('{int(xid)}')")[0] or "too old to be known"
+    except Exception as error:
+        if not is_state(error, INVALID_PARAMETER):
+            raise
+        status = "in the future, so the database was restored from a backup"
+    return "" if status == "committed" else f"its transaction {xid} is {status}"
+
+
+def _is_pooled(driver: Driver) -> bool:
+    """Return whether a pooler stands between the connection and the server's sessions."""
+    pids = {driver.row("SELECT pg_backend_pid()")[0] for _ in range(2)}
+    return pids != {driver.announced_pid}
+
+
+def _limit_lock_waits(seconds: float) -> str:
+    limit = f"{min(max(math.ceil(seconds * 1000), 1), 2**31 - 1)}ms"
+    return (
+        f"CASE WHEN current_setting('lock_timeout')::interval NOT BETWEEN '1ms' AND '{limit}' "
+        f"THEN set_config('lock_timeout', '{limit}', true) END"
+    )
+
+
+def _lock_key(name: str) -> tuple[int, int]:
+    high, low = struct.unpack_from("!II", hashlib.sha256(name.encode()).digest())
+    return high >> 1, low >> 1
+
+
+def _table(schema: str) -> str:
+    return '"' + schema.replace('"', '""') + '".quorate_branches'
+
+
+def _literal(value: str) -> str:
+    return "E'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 def _in_use(name: str) -> BranchInUse:
-    return BranchInUse(f"another connection ends the prepared transaction {name}: try again soon")
-
-
-# Transactions have unique names. SQLAlchemy's cursors of asyncpg would prepare and keep a statement
-# for each of them, and no cursor of SQLAlchemy tells the command's tag.
-
-
-def _control(connection: Connection, statement: str) -> str:
-    """Run a statement without results, and return the tag of its answer."""
-    driver: Any = driver_connection(connection)
-    if connection.dialect.driver == "asyncpg":
-        return str(driver.run_async(lambda raw: raw.execute(statement)))
-    if connection.dialect.is_async:
-        return str(driver.run_async(lambda raw: raw.execute(statement)).statusmessage)
-    with driver.cursor() as cursor:
-        cursor.execute(statement)
-        return str(cursor.statusmessage)
-
-
-def _value(connection: Connection, statement: str) -> str | None:
-    """Return the only value of a query."""
-    driver: Any = driver_connection(connection)
-    if connection.dialect.driver == "asyncpg":
-        found: str | None = driver.run_async(lambda raw: raw.fetchval(statement))
-        return found
-    cursor = driver.cursor()
-    try:
-        cursor.execute(statement)
-        row: tuple[str | None] = cursor.fetchone()
-        return row[0]
-    finally:
-        cursor.close()
-
-
-def _is_in_transaction(connection: Connection) -> bool:
-    driver: Any = driver_connection(connection)
-    if connection.dialect.driver == "asyncpg":
-        return bool(connection.connection.driver_connection.is_in_transaction())  # type: ignore[union-attr]  # a connection of asyncpg
-    return bool(driver.info.transaction_status != IDLE)
+    return BranchInUse(f"another connection works on the branch {name}: try again soon")

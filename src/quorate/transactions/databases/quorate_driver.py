@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from sqlalchemy import Connection
 
-from quorate.errors import BranchRefused
-from quorate.transactions.databases.participant import Participant, Vote, driver_connection
+from quorate.transactions.databases.guards import statements_in
+from quorate.transactions.databases.participant import Participant, Setup, Vote, driver_connection
+
+
+class QuorateSetup(Setup):
+    """Every database of Quorate commits in two phases."""
+
+    def participant(self, name: str) -> Participant:
+        """Return a branch that has not begun."""
+        return QuorateParticipant(name)
 
 
 class QuorateParticipant(Participant):
@@ -17,16 +26,17 @@ class QuorateParticipant(Participant):
         _driver(connection).begin("IMMEDIATE")
         self._guard_commit(connection)
 
-    def is_in_transaction(self, connection: Connection) -> bool:
-        """Return whether the driver still has the branch's transaction."""
+    def _check(self, connection: Connection, statement: str) -> None:
+        self._refuse_end(next(statements_in(statement, "sqlite", backslashes=False)), statement)
+
+    def _is_in_transaction(self, connection: Connection) -> bool:
         return bool(_driver(connection).in_transaction)
 
-    def _prepare(self, connection: Connection) -> Vote:
-        self._check_open(connection)
+    def _prepare(self, connection: Connection, seconds: float) -> Vote:
+        self.may_be_prepared = True
         return Vote(_driver(connection).two_phase().prepare(self.name), "")
 
-    def _commit_alone(self, connection: Connection) -> None:
-        self._check_open(connection)
+    def _commit_alone(self, connection: Connection, seconds: float) -> None:
         _driver(connection).commit()
 
     def _commit(self, connection: Connection) -> None:
@@ -37,10 +47,6 @@ class QuorateParticipant(Participant):
             roll_back_prepared(connection, self.name)
         else:
             _driver(connection).rollback()
-
-    def _check_open(self, connection: Connection) -> None:
-        if not self.is_in_transaction(connection):
-            raise BranchRefused(f"the branch {self.name} can't be committed: it was rolled back")
 
 
 def commit_prepared(connection: Connection, name: str, mark: str) -> None:
@@ -60,9 +66,18 @@ def prepared_names(connection: Connection) -> list[str]:
     return [name] if name else []
 
 
-def check_server(connection: Connection) -> None:
-    """Do nothing: every database of Quorate commits in two phases."""
+def check_server(connection: Connection) -> Setup:
+    """Ask nothing."""
     del connection
+    return QuorateSetup()
+
+
+def forget(connection: Connection, branches: Sequence[tuple[str, str]]) -> None:
+    """Do nothing: the database forgets the names by itself."""
+
+
+def forget_old(connection: Connection, days: int) -> None:
+    """Do nothing, as `forget`."""
 
 
 def _driver(connection: Connection) -> Any:

@@ -8,43 +8,52 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from sqlalchemy import Engine
+from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from quorate.errors import BranchInUse, BranchRefused, ConfigurationError, InvalidRequest
+from quorate.errors import (
+    BranchInUse,
+    BranchRefused,
+    ConfigurationError,
+    InvalidRequest,
+    QuorateError,
+)
 from quorate.transactions.databases import mysql, postgresql, quorate_driver
 from quorate.transactions.databases.connections import (
+    ANSWER_SECONDS,
     AnyConnection,
     AnyEngine,
-    autocommit,
+    apart,
     connect,
     discard,
     is_quorate,
     release,
-    run,
+    run_within,
+    set_autocommit,
     sync_engine,
+    turn,
 )
-from quorate.transactions.databases.mysql import MySqlParticipant
-from quorate.transactions.databases.participant import Participant, State, Vote, listen
-from quorate.transactions.databases.postgresql import PostgresParticipant
-from quorate.transactions.databases.quorate_driver import QuorateParticipant
+from quorate.transactions.databases.participant import Participant, Setup, State, Vote, listen
 
 NAME: Final = re.compile(r"[0-9a-zA-Z:._-]{1,63}")
 PAUSES: Final = (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4)
 """Seconds between attempts to end a branch whose connection is just being closed."""
-PARTICIPANTS: Final[dict[ModuleType, Callable[[str], Participant]]] = {
-    postgresql: PostgresParticipant,
-    mysql: MySqlParticipant,
-    quorate_driver: QuorateParticipant,
-}
+GRACE_SECONDS: Final = 2.0
+"""How long after a deadline the server may take to report it, before the connection is cut."""
+KEPT_DAYS: Final = 90
+"""How long the proof of a commit stays, if the process that has ended it does not delete it."""
 COPY: Final = "quorate_two_phase"
-"""Where an engine keeps its copy with our events. It has one once it was checked."""
+"""Where an engine keeps its copy with our events."""
+SETUP: Final = "quorate_setup"
+PATIENCE: Final = "quorate_patience"
+"""Where the dialect, which all copies of an engine share, keeps the `Setup`, and a deadline."""
+Result = TypeVar("Result")
 
 
 class Branch:
@@ -56,23 +65,17 @@ class Branch:
         self._work = work
         self._mark = ""
 
-    async def prepare(self) -> Vote:
-        """Make the branch ready for either end.
+    async def prepare(self, seconds: float) -> Vote:
+        """Make the branch ready for either end, in so many seconds.
 
-        A branch that only read ends here, and is not `prepared`. Raises BranchRefused if the
-        database can't commit the branch: it is rolled back then.
+        Raises BranchRefused if the database can't commit the branch, or not in time. Call
+        `rollback` then: after a lost connection, it can be prepared all the same.
         """
         try:
-            vote = await run(self.connection, self._work.prepare)
-        except BaseException as error:
-            await self.abandon()
-            if not isinstance(error, Exception):
-                raise
-            # After a lost connection, the branch can be prepared all the same.
-            with suppress(Exception):
-                await rollback_branch(self._engine, self._work.name)
-            if isinstance(error, BranchRefused):
-                raise
+            vote = await self._vote(self._work.prepare, seconds)
+        except BranchRefused:
+            raise
+        except Exception as error:
             raise BranchRefused(
                 f"the database can't commit the branch {self._work.name}: {error}"
             ) from error
@@ -81,22 +84,25 @@ class Branch:
             await release(self.connection)
         return vote
 
-    async def commit_alone(self) -> None:
+    async def commit_alone(self, seconds: float) -> None:
         """Commit the open branch in one phase, since nothing else has to be committed with it.
 
-        Raises BranchRefused, and OutcomeUnknown if the connection is lost.
+        Raises BranchRefused, and OutcomeUnknown if the connection is lost or the server is silent.
         """
+        await self._vote(self._work.commit_alone, seconds)
+        await release(self.connection)
+
+    async def _vote(self, vote: Callable[[Connection, float], Result], seconds: float) -> Result:
         try:
-            await run(self.connection, self._work.commit_alone)
+            return await run_within(max(seconds, 0) + GRACE_SECONDS, self.connection, vote, seconds)
         except BaseException:
             await self.abandon()
             raise
-        await release(self.connection)
 
     async def commit(self) -> None:
         """Commit the prepared branch. Raises what `commit_branch` raises."""
         try:
-            await run(self.connection, self._work.commit)
+            await run_within(ANSWER_SECONDS, self.connection, self._work.commit)
         except BaseException as error:
             await self.abandon()
             if not isinstance(error, Exception):
@@ -109,14 +115,14 @@ class Branch:
         """Roll the branch back, however far it is."""
         if not self.connection.closed:
             try:
-                await run(self.connection, self._work.roll_back)
+                await run_within(ANSWER_SECONDS, self.connection, self._work.roll_back)
             except BaseException as error:
                 await self.abandon()
                 if not isinstance(error, Exception):
                     raise
             else:
                 await release(self.connection)
-        if self._work.state is not State.ENDED:
+        if self._work.may_be_prepared and self._work.state is not State.ENDED:
             await rollback_branch(self._engine, self._work.name)
 
     async def abandon(self) -> None:
@@ -132,17 +138,17 @@ async def open_branch(engine: AnyEngine, name: str) -> Branch:
     The first branch of an engine also raises what `check_two_phase` raises.
     """
     _check_name(name)
+    setup = await check_two_phase(engine)
     if COPY not in vars(sync_engine(engine)):
-        await check_two_phase(engine)
         vars(sync_engine(engine))[COPY] = _guarded_copy(sync_engine(engine))
     copy: Engine = vars(sync_engine(engine))[COPY]
     guarded = AsyncEngine(copy) if isinstance(engine, AsyncEngine) else copy
     is_retried = False
     while True:
-        work = PARTICIPANTS[_module(engine)](name)
+        work = setup.participant(name)
         connection = await connect(guarded)
         try:
-            await run(connection, work.open)
+            await run_within(setup.begin_seconds, connection, work.open)
         except BaseException as error:
             await discard(connection)
             # The pool does not know yet that the server was restarted. It does now.
@@ -176,19 +182,32 @@ async def rollback_branch(engine: AnyEngine, name: str) -> None:
 
 async def branches_in_doubt(engine: AnyEngine, prefix: str) -> list[str]:
     """Return the names of the prepared branches in this database that begin with a prefix."""
-    async with autocommit(engine) as connection:
-        names = await run(connection, _module(engine).prepared_names)
+    names: list[str] = await _apart(engine, "end", _module(engine).prepared_names)
     return [name for name in names if name.startswith(prefix)]
 
 
-async def check_two_phase(engine: AnyEngine) -> None:
-    """Raise ConfigurationError if the database can't do two-phase commits.
+async def forget_branches(engine: AnyEngine, branches: Sequence[tuple[str, str]]) -> None:
+    """Delete what proves these commits, by their names and marks. Nobody may ask for them again."""
+    await _apart(engine, "clean", _module(engine).forget, branches)
 
-    In MariaDB and MySQL, this also creates the table `quorate_branches`.
+
+async def forget_old_branches(engine: AnyEngine) -> None:
+    """Delete what proves the commits of long ago, as far as the user may."""
+    await _apart(engine, "clean", _module(engine).forget_old, KEPT_DAYS)
+
+
+async def check_two_phase(engine: AnyEngine) -> Setup:
+    """Ask a database once how it does two-phase commits, and create the table `quorate_branches`.
+
+    Raises ConfigurationError if it can't do them.
     """
-    module = _module(engine)
-    async with autocommit(engine) as connection:
-        await run(connection, module.check_server)
+    known: dict[str, Any] = vars(engine.dialect)
+    if SETUP not in known or known[SETUP].is_outdated:
+        async with turn(engine, SETUP, 1):
+            if SETUP not in known or known[SETUP].is_outdated:
+                known[SETUP] = await _apart(engine, "check", _module(engine).check_server)
+    setup: Setup = known[SETUP]
+    return setup
 
 
 def _module(engine: AnyEngine) -> ModuleType:
@@ -208,12 +227,7 @@ def _module(engine: AnyEngine) -> ModuleType:
 
 def _guarded_copy(engine: Engine) -> Engine:
     """Return an engine with the same pool, whose connections know that they have branches."""
-    options: dict[str, Any] = {}
-    if _module(engine) is postgresql:
-        # SQLAlchemy would begin by itself, and COMMIT PREPARED is refused in a transaction.
-        level = engine.get_execution_options().get("isolation_level")
-        options = {"isolation_level": "AUTOCOMMIT", postgresql.ISOLATION_LEVEL: level}
-    copy = engine.execution_options(**options)
+    copy = engine.execution_options()
     listen(copy)
     return copy
 
@@ -223,14 +237,38 @@ async def _end(engine: AnyEngine, end: Callable[..., None], *arguments: str) -> 
     pauses = iter(PAUSES)
     while True:
         try:
-            async with autocommit(engine) as connection:
-                await run(connection, end, *arguments)
+            await _apart(engine, "end", end, *arguments)
             break
         except BranchInUse:
             pause = next(pauses, None)
             if pause is None:
                 raise
             await asyncio.sleep(pause)
+
+
+async def _apart(
+    engine: AnyEngine, purpose: str, function: Callable[..., Result], *arguments: object
+) -> Result:
+    """Run a function on a new connection in autocommit. Raises TimeoutError."""
+
+    def work(connection: Connection) -> Result:
+        set_autocommit(connection)
+        return function(connection, *arguments)
+
+    known, now = vars(engine.dialect), asyncio.get_running_loop().time
+    seconds, began = known.get(PATIENCE, ANSWER_SECONDS), now()
+    try:
+        async with apart(engine, purpose, seconds) as connection:
+            began = now()
+            result = await run_within(seconds, connection, work)
+    except Exception as error:
+        if now() - began < seconds - GRACE_SECONDS or isinstance(error, QuorateError):
+            raise
+        # It may stand in the queue of a pooler, where giving up costs its place.
+        known[PATIENCE] = postgresql.POOLED_SECONDS
+        raise TimeoutError(f"the database did not answer in {seconds:g} seconds") from error
+    known.pop(PATIENCE, None)
+    return result
 
 
 def _check_name(name: str) -> None:

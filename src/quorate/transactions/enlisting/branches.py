@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakValueDictionary
 
-from quorate.ledger.records import Part
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind
+from quorate.protocol.commit import PartState, Phase
+from quorate.runtime.ports import Clock
+from quorate.runtime.tasks import TaskScope
 from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.enlisting.engines import Engines
+from quorate.transactions.enlisting.leftovers import Leftovers
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
@@ -20,6 +25,8 @@ if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
 
 WITHOUT: Final = frozenset({"sqlite"})
 """Databases without two-phase commit."""
+FORGET_SECONDS: Final = 5.0
+"""How long the proofs of commits are gathered. Deleting them takes a new connection."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -27,9 +34,10 @@ logger: logging.Logger = logging.getLogger("quorate.transactions")
 class Branches:
     """The branches that are open in this process. Others are ended by their names."""
 
-    def __init__(self, engines: Engines) -> None:
+    def __init__(self, engines: Engines, scope: TaskScope, clock: Clock) -> None:
         self._engines = engines
-        self._open: dict[tuple[str, int], Branch | DatabaseBranch] = {}
+        self._open: dict[str, dict[int, Branch | DatabaseBranch]] = {}
+        self._proofs = Leftovers(scope, clock, FORGET_SECONDS, self._delete, self._delete_old)
         self._bodies: WeakValueDictionary[str, Enlistments] = WeakValueDictionary()
 
     def on_interrupt(self, transaction: str, enlistments: Enlistments) -> None:
@@ -56,70 +64,96 @@ class Branches:
             from quorate.transactions.databases.two_phase import open_branch
 
             branch = await open_branch(engine, name)
-        self._open[transaction, part] = branch
+        self._open.setdefault(transaction, {})[part] = branch
         return branch
 
-    async def prepare(self, transaction: str, part: int) -> str | None:
+    async def prepare(self, transaction: str, part: int, seconds: float) -> str | None:
         """Prepare a branch of this process. Return its mark, or None if it has nothing to commit.
 
-        Raises BranchRefused.
+        Raises BranchRefused, also after `seconds`.
         """
-        vote = await self._open[transaction, part].prepare()
+        vote = await self._open[transaction][part].prepare(seconds)
         if vote.prepared:
             return vote.mark
-        del self._open[transaction, part]
+        self._take(transaction, part)
         return None
 
-    async def commit_alone(self, transaction: str, part: int) -> None:
+    async def commit_alone(self, transaction: str, part: int, seconds: float) -> None:
         """Commit a branch of this process, since nothing else has to be committed with it."""
-        await self._open.pop((transaction, part)).commit_alone()
+        branch = self._take(transaction, part)
+        assert branch is not None
+        await branch.commit_alone(seconds)
+
+    def _take(self, transaction: str, part: int) -> Branch | DatabaseBranch | None:
+        branches = self._open.get(transaction, {})
+        branch = branches.pop(part, None)
+        if not branches:
+            self._open.pop(transaction, None)
+        return branch
 
     async def end(self, call: Call, part: Part) -> None:
         """Commit or roll back a branch of any process."""
         undo = call.operation is Operation.UNDO
-        branch = self._open.pop((call.transaction, call.part), None)
+        branch = self._take(call.transaction, call.part)
         if branch is not None:
             await (branch.rollback() if undo else branch.commit())
             return
         engine = self._engines.of(part.action)
         name = await self._engines.part_name(call.transaction, call.part)
-        if isinstance(engine, Database):
-            await (engine.rollback_prepared(name) if undo else commit_branch(engine, name))
-            return
-        from quorate.transactions.databases import two_phase
-
-        if undo:
-            await two_phase.rollback_branch(engine, name)
-        else:
-            await two_phase.commit_branch(engine, name, part.mark)
+        await _end_by_name(engine, name, None if undo else part.mark)
 
     async def abandon(self, transaction: str) -> None:
-        """Close the connections of a transaction that another process ends."""
-        for key in [each for each in self._open if each[0] == transaction]:
-            await self._open.pop(key).abandon()
+        """Close the connections of a transaction that another process has undone."""
+        for branch in self._open.pop(transaction, {}).values():
+            await branch.abandon()
+
+    async def leave(self, ledger: Ledger) -> None:
+        """Let go of a transaction, however far it has come. What is prepared stays so."""
+        for number, part in list(ledger.parts.items()):
+            if part.kind is not PartKind.TWO_PHASE:
+                continue
+            # Those of the cluster's databases hold no connection.
+            if not isinstance(self._open.get(ledger.id, {}).get(number), DatabaseBranch | None):
+                await cast("Branch", self._take(ledger.id, number)).abandon()
+            is_on_record = ledger.has_ended or ledger.is_recorded(number)
+            is_committed = ledger.transaction.phase is Phase.COMMITTING
+            if part.mark and part.state is PartState.ENDED and is_committed and is_on_record:
+                name = await self._engines.part_name(ledger.id, number)
+                self._proofs.add(part.action, (name, part.mark))
+
+    async def _delete(self, database: str, proofs: list[tuple[str, str]], _: bool) -> None:  # noqa: FBT001  as `Leftovers` calls it
+        from quorate.transactions.databases.two_phase import forget_branches
+
+        await forget_branches(cast("AnyEngine", self._engines.of(database)), proofs)
+
+    async def _delete_old(self, database: str) -> None:
+        from quorate.transactions.databases.two_phase import forget_old_branches
+
+        await forget_old_branches(cast("AnyEngine", self._engines.of(database)))
 
     async def sweep(self) -> None:
-        """Roll back the prepared branches that no transaction has.
+        """End the prepared branches that nobody else would, and delete old proofs of commits.
 
-        A process leaves one if it was stopped for so long that its transaction was undone, then
-        prepared the branch, and died.
+        A process leaves such a branch if it was stopped for so long that its transaction was
+        undone, then prepared it, and died. A standby has one if it took over without the branch's
+        end. And a transaction may be parked since its database was away for long.
         """
         for database, engine in self._engines:
             await self.sweep_one(database, engine)
+            if not isinstance(engine, Database) and engine.dialect.name not in WITHOUT:
+                await self._proofs.sweep(database)
 
     async def sweep_one(self, database: str, engine: AnyEngine | Database) -> None:
-        """Do what `sweep` does, in one database. Errors are logged."""
+        """End the branches that `sweep` ends, in one database. Errors are logged."""
         try:
-            for name in await self._prepared(engine):
-                # The record is deleted after the last branch was committed.
-                if await self._engines.has_ended(name):
-                    logger.warning("%s had the branch %s of no transaction", database, name)
-                    if isinstance(engine, Database):
-                        await engine.rollback_prepared(name)
-                    else:
-                        from quorate.transactions.databases.two_phase import rollback_branch
-
-                        await rollback_branch(engine, name)
+            names = await self._prepared(engine)
+            decisions = {name: await self._engines.decision_about(name) for name in names}
+            # Most of them were just being ended, and are gone by now.
+            for name in await self._prepared(engine) if names else ():
+                if (is_committed := decisions.get(name)) is not None:
+                    await _end_by_name(engine, name, "" if is_committed else None)
+                    end = "committed" if is_committed else "rolled back"
+                    logger.warning("%s still had the branch %s: it is %s", database, name, end)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't look for old branches in %s: %s", database, error)
 
@@ -134,3 +168,16 @@ class Branches:
         from quorate.transactions.databases.two_phase import branches_in_doubt
 
         return await branches_in_doubt(engine, begin)
+
+
+async def _end_by_name(engine: AnyEngine | Database, name: str, mark: str | None) -> None:
+    """Commit a prepared branch that has a mark, and roll back one without."""
+    if isinstance(engine, Database):
+        await (engine.rollback_prepared(name) if mark is None else commit_branch(engine, name))
+        return
+    from quorate.transactions.databases import two_phase
+
+    if mark is None:
+        await two_phase.rollback_branch(engine, name)
+    else:
+        await two_phase.commit_branch(engine, name, mark)

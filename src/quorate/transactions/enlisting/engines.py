@@ -21,13 +21,15 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorate.errors import InvalidRequest, PermissionDenied
 from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
-from quorate.ledger.records import transaction_key
+from quorate.ledger.history import read_outcome
+from quorate.ledger.records import decode_transaction, transaction_key
+from quorate.protocol.commit import Phase
 from quorate.runtime.ports import Randomness
 from quorate.runtime.tasks import TaskScope, ended
 from quorate.sql.client.database import Database
 from quorate.store.compare import version
 from quorate.store.port import Store
-from quorate.store.transaction_keys import STORE
+from quorate.store.transaction_keys import BY_ID, STORE
 from quorate.store.types import Put
 from quorate.transactions.enlisting import NAME_OPTION
 
@@ -230,6 +232,23 @@ class Engines:
             return await self._store.get(transaction_key(transaction_in(part_name))) is None
         except PermissionDenied:
             return False  # it is another team's
+
+    async def decision_about(self, part_name: str) -> bool | None:
+        """Return whether to commit a prepared branch, or None if its transaction sees to that.
+
+        One of which the store knows nothing was never committed, or so long ago that it can't tell.
+        """
+        identifier = transaction_in(part_name)
+        try:
+            if (found := await self._store.get(transaction_key(identifier))) is not None:
+                record = decode_transaction(found.value)
+                is_stuck = record.parked and record.phase is not Phase.OPEN
+                return record.phase is Phase.COMMITTING if is_stuck else None
+            name = await self._store.get(BY_ID + identifier.encode())
+            outcome = name and await read_outcome(self._store, name.value.decode(), identifier)
+        except PermissionDenied:
+            return None  # it is another team's
+        return outcome.committed if outcome else False
 
 
 def is_django_configured() -> bool:

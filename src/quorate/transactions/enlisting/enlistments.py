@@ -25,6 +25,8 @@ Open = Callable[[Any, str, bool], Awaitable[Any]]
 """Opens a branch for an engine, its database's name and `undo`, and returns its connection."""
 DEADLOCK_SECONDS: Final = 1.0
 """How often a body with several connections to one PostgreSQL is checked for a deadlock."""
+CUT_SECONDS: Final = 2.0
+"""How long a body keeps its connections after its time is over."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -84,6 +86,7 @@ class Enlistments:
         self._aliases: dict[tuple[str, object], _Enlisted] = {}
         """Django's databases, by their alias and the step that has enlisted them, if any."""
         self._watchers: dict[str, asyncio.Task[None]] = {}
+        self._is_left = False
 
     async def enlist(self, target: Any, *, undo: bool) -> Any:
         """Return what the program works with: a connection, a session, or Django's connection."""
@@ -173,11 +176,16 @@ class Enlistments:
                 each.django.run_commit_hooks()
 
     def _stop_watching(self) -> None:
+        self._is_left = True
         for watcher in self._watchers.values():
             watcher.cancel()
 
     async def interrupt(self) -> None:
-        """Cancel the statements that the body's threads wait for. Errors are logged."""
+        """Cancel the statements that the body's threads wait for. Errors are logged.
+
+        If the body does not end then, its connections are cut: their answers may never come.
+        """
+        asyncio.get_running_loop().call_later(CUT_SECONDS, self._cut)
         for each in list(self._all):
             if not isinstance(each.engine, Database) and not each.connection.dialect.is_async:
                 try:
@@ -186,6 +194,13 @@ class Enlistments:
                     await cancel_statement(each.connection)
                 except Exception as error:  # noqa: BLE001  drivers have errors of their own
                     logger.warning("can't cancel a statement in %s: %s", each.database, error)
+
+    def _cut(self) -> None:
+        for each in () if self._is_left else self._all:
+            if not isinstance(each.engine, Database):
+                from quorate.transactions.databases.connections import cut
+
+                cut(each.connection)
 
     async def _own_database(self, database: Database, *, undo: bool) -> Any:
         name = await self._engines.identify(database, undo=undo)

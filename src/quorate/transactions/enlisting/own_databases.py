@@ -26,8 +26,9 @@ class DatabaseBranch:
         self._name = name
         self._may_be_prepared = False
 
-    async def prepare(self) -> Vote:
-        """Let the branch wait for the decision."""
+    async def prepare(self, seconds: float) -> Vote:
+        """Let the branch wait for the decision. It waits for no lock, so it needs no deadline."""
+        del seconds
         self._may_be_prepared = True
         try:
             return Vote(await self.connection.prepare(self._name))
@@ -39,8 +40,9 @@ class DatabaseBranch:
         """Commit the prepared branch."""
         await commit_branch(self._database, self._name)
 
-    async def commit_alone(self) -> None:
+    async def commit_alone(self, seconds: float) -> None:
         """Commit the open branch, since nothing else has to be committed with it."""
+        del seconds
         await self.connection.commit()
 
     async def rollback(self) -> None:

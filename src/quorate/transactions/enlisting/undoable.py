@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -22,6 +20,7 @@ from quorate.sql.client.database import Database
 from quorate.transactions.call import Call
 from quorate.transactions.coordination.coordinator import MILLISECOND, Coordinator
 from quorate.transactions.enlisting.engines import Engines
+from quorate.transactions.enlisting.leftovers import Leftovers
 from quorate.transactions.enlisting.row_locks import AT_ONCE, lock_rows
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
@@ -32,13 +31,7 @@ FORGET_SECONDS: Final = 1.0
 """How long the records of committed parts are gathered before they are deleted."""
 KEPT_MS: Final = 24 * 3600 * 1000
 """How long the record of an undone part stays, since it also stops a commit that comes late."""
-SWEEP_MS: Final = 3600 * 1000
-"""How often a client that is no worker looks for old records, in the databases that it uses."""
 SWEPT_AT_ONCE: Final = 500
-CLOSING_SECONDS: Final = 2.0
-"""How long a client that closes tries to delete its last records."""
-
-logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 
 class UndoableBranches:
@@ -46,15 +39,11 @@ class UndoableBranches:
 
     def __init__(self, engines: Engines, scope: TaskScope, clock: Clock) -> None:
         self._engines = engines
-        self._scope = scope
         self._clock = clock
         self._open: dict[str, list[UndoableBranch]] = defaultdict(list)
         self._held: WeakKeyDictionary[Ledger, set[str]] = WeakKeyDictionary()
         """The rows that each transaction has locked."""
-        self._committed: dict[str, dict[str, None]] = defaultdict(dict)
-        """By database, the names of parts whose records are not needed any more."""
-        self._swept: dict[str, int] = {}
-        """By database, when old records were looked for."""
+        self._records = Leftovers(scope, clock, FORGET_SECONDS, self._delete, self._sweep)
 
     async def open(
         self,
@@ -108,11 +97,11 @@ class UndoableBranches:
         branches = self._open.get(transaction, ())
         return any(each.connection is connection and each.share() for each in branches)
 
-    async def commit(self, transaction: str) -> None:
-        """Commit what is still open, and return the connections to their pools."""
+    async def commit(self, transaction: str, seconds: float) -> None:
+        """Commit what is still open in so many seconds, and return the connections."""
         # A branch stays listed until it has ended, so that a later rollback finds it.
         while branches := self._open.get(transaction):
-            await branches[-1].commit()
+            await branches[-1].commit(seconds)
             del branches[-1:]
         self._open.pop(transaction, None)
 
@@ -130,7 +119,7 @@ class UndoableBranches:
         from quorate.transactions.databases.undo.branch import undo
 
         await undo(self._engine(part.action), name, int(number), database_id)
-        await self._sweep_if_due(part.action)
+        await self._records.sweep_if_due(part.action)
 
     def _engine(self, database: str) -> AnyEngine:
         """Return an engine of SQLAlchemy: the cluster's own databases refuse `undo`."""
@@ -140,55 +129,27 @@ class UndoableBranches:
         """Delete the undo records of a committed transaction soon, with those of others."""
         for part in ledger.parts.values():
             if part.kind is PartKind.UNDOABLE:
-                if not self._committed:
-                    self._scope.clean_up(self._forget(), name="transaction-undo-records")
-                self._committed[part.action][part.mark.partition(":")[2]] = None
+                self._records.add(part.action, part.mark.partition(":")[2])
 
-    async def _forget(self) -> None:
-        try:
-            await asyncio.sleep(FORGET_SECONDS)
-        except asyncio.CancelledError:
-            # A short program would leave all its records. Its engines may be disposed of already.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CLOSING_SECONDS):
-                    await self._delete_committed(keep=False)
-            raise
-        for database in await self._delete_committed(keep=True):
-            await self._sweep_if_due(database)
+    async def _delete(self, database: str, names: list[str], is_closing: bool) -> None:  # noqa: FBT001  as `Leftovers` calls it
+        from quorate.transactions.databases.undo.branch import forget_undo
 
-    async def _delete_committed(self, *, keep: bool) -> list[str]:
-        committed, self._committed = self._committed, defaultdict(dict)
-        for database, names in committed.items():
-            try:
-                from quorate.transactions.databases.undo.branch import forget_undo
-
-                await forget_undo(self._engine(database), list(names), keep=keep)
-            except Exception as error:  # noqa: BLE001  drivers have errors of their own
-                logger.warning("old undo records stay in %s: %s", database, error)
-        return list(committed)
+        # The engines of a client that closes may be disposed of already.
+        await forget_undo(self._engine(database), names, keep=not is_closing)
 
     async def sweep(self) -> None:
         """Delete the records of transactions that have ended long ago."""
         for database, engine in self._engines:
             if not isinstance(engine, Database):
-                await self._sweep(database)
-
-    async def _sweep_if_due(self, database: str) -> None:
-        last = self._swept.get(database)
-        if last is None or self._clock.wall() // MILLISECOND - last >= SWEEP_MS:
-            await self._sweep(database)
+                await self._records.sweep(database)
 
     async def _sweep(self, database: str) -> None:
-        now = self._swept[database] = self._clock.wall() // MILLISECOND
-        try:
-            engine = self._engine(database)
-            after = await self._engines.names_begin()
-            before = f"{after}{now - KEPT_MS:012x}"  # an id begins with its time
-            from quorate.transactions.databases.undo.branch import forget_undo, undo_records
+        from quorate.transactions.databases.undo.branch import forget_undo, undo_records
 
-            while old := await undo_records(engine, after, before, SWEPT_AT_ONCE):
-                ended = [name for name in old if await self._engines.has_ended(name)]
-                await forget_undo(engine, ended)
-                after = old[-1]
-        except Exception as error:  # noqa: BLE001  drivers have errors of their own
-            logger.warning("can't look for old undo records in %s: %s", database, error)
+        engine, after = self._engine(database), await self._engines.names_begin()
+        oldest = self._clock.wall() // MILLISECOND - KEPT_MS
+        before = f"{after}{oldest:012x}"  # an id begins with its time
+        while old := await undo_records(engine, after, before, SWEPT_AT_ONCE):
+            ended = [name for name in old if await self._engines.has_ended(name)]
+            await forget_undo(engine, ended)
+            after = old[-1]

@@ -22,7 +22,9 @@ from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
 from quorate.transactions.databases.connections import (
     AnyConnection,
     AnyEngine,
+    apart,
     connect,
+    cut_after,
     discard,
     is_autocommit,
     release,
@@ -38,6 +40,8 @@ Claim = Callable[[int, Sequence[str]], Awaitable[None]]
 """Keeps the rows of a local commit from other transactions. Raises if another one has any."""
 CATALOG: Final = "quorate_undo"
 """Where an engine keeps what is known of its tables."""
+WORK_SECONDS: Final = 600.0
+"""How long a local commit or one try of an undo may take."""
 Result = TypeVar("Result")
 
 
@@ -73,8 +77,8 @@ class UndoableBranch:
         """How many local transactions have changed something, or have tried to."""
         return self._session.number
 
-    async def commit(self) -> None:
-        """Commit the open local transaction, and return the connection to its pool."""
+    async def commit(self, seconds: float = WORK_SECONDS) -> None:
+        """Commit the open local transaction in time, and return the connection to its pool."""
         self._users = 1
         if self._has_dropped:
             await self.rollback()
@@ -84,7 +88,8 @@ class UndoableBranch:
             )
         try:
             if self._session.has_work or self.connection.in_transaction():
-                await run(self.connection, self._commit)
+                with cut_after(min(max(seconds, 1), WORK_SECONDS), self.connection):
+                    await run(self.connection, self._commit)
         except BaseException:
             await self.rollback()
             raise
@@ -153,9 +158,7 @@ async def undo(engine: AnyEngine, transaction: str, number: int, database_id: st
         queries.catalog = catalog
         restore.undo(queries, transaction, number)
 
-    # In MariaDB and MySQL, the settings of the session are not those of its engine afterwards.
-    keep = DIALECTS[engine.dialect.name] != "mysql"
-    await _with_queries(engine, put_back, keep=keep)
+    await _with_queries(engine, put_back, is_apart=True)
 
 
 async def forget_undo(engine: AnyEngine, transactions: Sequence[str], *, keep: bool = True) -> None:
@@ -222,9 +225,16 @@ def _known(engine: AnyEngine) -> Catalog:
 
 
 async def _with_queries(
-    engine: AnyEngine, work: Callable[[Queries], Result], *, keep: bool = True
+    engine: AnyEngine,
+    work: Callable[[Queries], Result],
+    *,
+    keep: bool = True,
+    is_apart: bool = False,
 ) -> Result:
-    """Do something on a connection of its own. Raises the errors of SQLAlchemy."""
+    """Do something on a connection of its own. Raises the errors of SQLAlchemy.
+
+    With `is_apart` it is none of the pool, unless the pool may be the only way to an SQLite.
+    """
     catalog = _known(engine)
 
     def on(connection: Connection) -> Result:
@@ -240,9 +250,13 @@ async def _with_queries(
             ) from error
         return result
 
+    if is_apart and engine.dialect.name != "sqlite":
+        async with apart(engine, "undo", WORK_SECONDS) as connection:
+            return await run(connection, on)
     connection = await connect(engine)
     try:
-        result = await run(connection, on)
+        with cut_after(WORK_SECONDS, connection):
+            result = await run(connection, on)
     except BaseException:
         await discard(connection)
         raise

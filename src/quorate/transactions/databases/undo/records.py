@@ -14,10 +14,10 @@ from typing import Final
 import msgspec
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
+from quorate.transactions.databases.tokens import tokens_of
 from quorate.transactions.databases.undo.changes import Change, Changes
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.tables import HOLE, Image, Row
-from quorate.transactions.databases.undo.tokens import tokens_of
 
 COMPRESSED_FROM: Final = 4096
 """Bytes from which on a record is compressed."""

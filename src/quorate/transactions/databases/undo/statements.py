@@ -9,7 +9,7 @@ from functools import cached_property, lru_cache
 from typing import Final, NoReturn
 
 from quorate.errors import InvalidRequest
-from quorate.transactions.databases.undo.tokens import Token, tokens_of
+from quorate.transactions.databases.tokens import Token, tokens_of
 
 CACHED_LENGTH: Final = 4_000
 MODIFIERS: Final = frozenset(
