@@ -23,8 +23,9 @@ from tests.waiting import until
 from quorate import Client
 from quorate.errors import InvalidRequest
 from quorate.transactions.databases.undo import changes
+from quorate.transactions.databases.undo.catalogs import postgresql as catalogs
 from quorate.transactions.databases.undo.driver import driver_proxy
-from quorate.transactions.enlisting import undoable
+from quorate.transactions.enlisting import leftovers, undoable
 
 DRIVERS: Final = {"postgresql": "postgresql+psycopg", "mysql": "mysql+pymysql", "sqlite": ""}
 KEYS: Final = {"postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT", "sqlite": "INTEGER"}
@@ -331,7 +332,7 @@ def test_records_are_deleted_without_a_worker(
         tx.enlist(engine, undo=True).exec_driver_sql("UPDATE seat SET fee = 1")
     assert run(engine, records) == [(0,)]
     monkeypatch.setattr(undoable, "KEPT_MS", -60_000)
-    monkeypatch.setattr(undoable, "SWEEP_MS", 0)
+    monkeypatch.setattr(leftovers, "SWEEP_NANOSECONDS", 0)
     with Client("memory:") as client:
         for _ in range(3):
             with undone(client, engine) as connection:
@@ -355,3 +356,87 @@ def test_a_change_that_a_deadlock_has_rolled_back_is_not_undone(
             waiting.result()
         other.commit()
     assert seats(engine)[:2] == [(1, "a", 0), (2, "b", 0)]
+
+
+TOUCH = (
+    "CREATE OR REPLACE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {} END; $$",
+    "CREATE TRIGGER touch BEFORE INSERT OR UPDATE ON seat FOR EACH ROW EXECUTE FUNCTION {}",
+)
+
+
+def stamp(engine: Engine, body: str, function: str = "touch()") -> None:
+    run(engine, "ALTER TABLE seat ADD updated_at timestamptz DEFAULT '2020-01-01'")
+    trigger = TOUCH[1].format(function)
+    trigger = trigger if function == "touch()" else trigger.replace("INSERT OR ", "")
+    run(engine, "CREATE EXTENSION IF NOT EXISTS moddatetime", TOUCH[0].format(body), trigger)
+
+
+@postgresql
+@pytest.mark.parametrize(
+    ("body", "function"),
+    [
+        ("NEW.updated_at = now(); RETURN NEW;", "touch()"),
+        (
+            (
+                "IF NEW IS DISTINCT FROM OLD THEN NEW.updated_at := now(); RETURN NEW; "
+                "ELSE RETURN OLD; END IF;"
+            ),
+            "touch()",
+        ),
+        ("RETURN NEW;", "moddatetime(updated_at)"),
+    ],
+)
+def test_a_trigger_that_sets_updated_at_does_not_fire_in_the_undo(
+    client: Client, engine: Engine, body: str, function: str
+) -> None:
+    stamp(engine, body, function)
+    before = seats(engine)
+    with undone(client, engine) as connection:
+        connection.exec_driver_sql("UPDATE seat SET fee = 0 WHERE id = 1")
+        connection.exec_driver_sql("DELETE FROM seat WHERE id = 2")
+        connection.exec_driver_sql("INSERT INTO seat (code) VALUES ('c')")
+    assert (seats(engine), parked(client)) == (before, "")
+    assert run(engine, "UPDATE seat SET fee = 1 RETURNING updated_at = now()") == [(True,)] * 2
+
+
+@postgresql
+def test_an_undo_that_turns_a_trigger_off_is_no_migration_to_other_transactions(
+    client: Client, engine: Engine
+) -> None:
+    stamp(engine, "NEW.updated_at = now(); RETURN NEW;")
+    version = "SELECT " + catalogs.version_of("'seat'::regclass::oid", is_partitioned=False)
+    before = run(engine, version)
+    with undone(client, engine) as connection:
+        connection.exec_driver_sql("UPDATE seat SET fee = 0")
+    assert run(engine, version) == before
+
+
+@postgresql
+@pytest.mark.parametrize(
+    "body",
+    [
+        "NEW.code = 'x'; RETURN NEW;",
+        "PERFORM pg_notify('seats', ''); RETURN NEW;",
+        "DELETE FROM seat WHERE id = 2; RETURN NEW;",
+        "RETURN NULL;",
+    ],
+)
+def test_a_trigger_that_does_more_is_refused(client: Client, engine: Engine, body: str) -> None:
+    stamp(engine, body)
+    with undone(client, engine) as connection, pytest.raises(InvalidRequest, match="does more"):
+        connection.exec_driver_sql("UPDATE seat SET fee = 0 WHERE id = 1")
+
+
+@mariadb
+@pytest.mark.parametrize(
+    "question", ["SELECT ROW_COUNT()", "SHOW WARNINGS", "SELECT @@warning_count"]
+)
+def test_a_question_about_the_last_change_is_refused_since_ours_came_later(
+    client: Client, engine: Engine, question: str
+) -> None:
+    with undone(client, engine) as connection:
+        connection.exec_driver_sql("UPDATE seat SET fee = 0")
+        with pytest.raises(InvalidRequest, match="rowcount"):
+            connection.exec_driver_sql(question)
+        connection.exec_driver_sql("SELECT 1 AS row_count")
+        connection.exec_driver_sql(question)

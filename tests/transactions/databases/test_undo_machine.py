@@ -107,7 +107,9 @@ class Undoing(RuleBasedStateMachine):
         drops = [f"VIEW IF EXISTS {name}" for name in ("plain", "noting")]
         drops += [f"TABLE IF EXISTS {name}" for name in grammar.TABLES]
         if self.dialect != "sqlite":
-            drops += [f"FUNCTION IF EXISTS {name}" for name in ("calm", "noted", "audited")]
+            drops += [
+                f"FUNCTION IF EXISTS {name}" for name in ("calm", "noted", "audited", "stamped")
+            ]
         cascade = " CASCADE" if self.dialect == "postgresql" else ""
         with self.engine.begin() as connection:
             for text in (*(f"DROP {each}{cascade}" for each in drops), *self.schema.statements):

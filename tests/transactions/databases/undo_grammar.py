@@ -74,6 +74,10 @@ FUNCTIONS: Final = {
             "AS 'BEGIN PERFORM noted(1); RETURN NULL; END'"
         ),
         "CREATE VIEW noting AS SELECT noted(2) AS n",
+        (
+            "CREATE FUNCTION stamped() RETURNS trigger LANGUAGE plpgsql "
+            "AS 'BEGIN NEW.spare := random() * 1000; RETURN NEW; END'"
+        ),
     ),
     M: (
         (
@@ -245,6 +249,9 @@ def schemas(draw: st.DrawFn, dialect: str) -> Schema:
     if dialect == P:
         statements.append("SELECT setval(pg_get_serial_sequence('item', 'id'), 100)")
     statements.append("INSERT INTO pair VALUES ('a', 1, 1), ('b', 2, 2), ('a', 4, 3)")
+    if dialect == P and draw(st.integers(0, 2)) == 2:
+        when = "BEFORE INSERT OR UPDATE ON item FOR EACH ROW"
+        statements.append(f"CREATE TRIGGER stamp {when} EXECUTE FUNCTION stamped()")
     if not is_split and draw(st.integers(0, 2)) == 2:
         statements.append(draw(st.sampled_from(EXTRAS[dialect])))
     return Schema(tuple(statements), payloads)

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.errors import InvalidRequest, RowChanged
 from quorate.transactions.databases.undo import orphans, records
-from quorate.transactions.databases.undo.catalogs import current_table, postgresql, sqlite
+from quorate.transactions.databases.undo.catalogs import current_table, postgresql, sqlite, stamps
 from quorate.transactions.databases.undo.changes import Change, name_of, net
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.records import Record, Shape
@@ -72,9 +72,12 @@ def _begin(queries: Queries, name: str, number: int) -> Record | None:
 
 
 class Undo:
-    """The undo of one record."""
+    """The undo of one record. A trial leaves stamps on, so that it need not lock whole tables."""
 
-    def __init__(self, queries: Queries, name: str, record: Record) -> None:
+    def __init__(
+        self, queries: Queries, name: str, record: Record, *, is_trial: bool = False
+    ) -> None:
+        self._is_trial = is_trial
         self._queries = queries
         self._name = name
         self._record = record
@@ -92,6 +95,16 @@ class Undo:
 
     def run(self) -> None:
         """Put the rows back. Raises RowChanged and Blocked."""
+        stamped = [table for label, table in self._tables.items() if self._turns_off(label, table)]
+        with stamps.turned_off(self._queries, stamped):
+            self._put_back()
+
+    def _turns_off(self, label: str, table: Table) -> bool:
+        """Return whether the undo would fire stamps. It does not if it only deletes rows."""
+        may = bool(table.stamps) and not self._is_trial
+        return may and any(old for own, old, _ in self._record.log if own == label)
+
+    def _put_back(self) -> None:
         self._find_operators()
         now = self._rows_now()
         # A row that has its former values again counts too: a deposit may equal our withdrawal.
@@ -162,7 +175,8 @@ class Undo:
         try:
             table = current_table(queries, shape.parts)
             if queries.dialect == "postgresql":  # no migration may come between from now on
-                queries.run(f"LOCK TABLE {table.name} IN ROW EXCLUSIVE MODE")
+                mode = "SHARE ROW" if self._turns_off(label, table) else "ROW"
+                queries.run(f"LOCK TABLE {table.name} IN {mode} EXCLUSIVE MODE")
                 table = current_table(queries, shape.parts)
         except InvalidRequest as error:
             raise RowChanged(
@@ -230,8 +244,10 @@ class Undo:
             return now is None and row is None
         columns, image = self._tables[change.table].columns, self._image(change.table, row, now)
         pairs = zip(columns, now, image, strict=True)
+        fired = self._tables[change.table].stamps if self._is_trial else ()
         return all(
             is_same(found, recorded)
+            or any(column.name in stamp.columns for stamp in fired)
             # Old records lack the values that were generated in a time zone.
             or (column.is_generated and not (column.is_zoned and recorded is not None))
             for column, found, recorded in pairs

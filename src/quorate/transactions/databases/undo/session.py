@@ -29,6 +29,11 @@ Begin: TypeAlias = Callable[[Any, int, Sequence[str]], Callable[[], None]]
 """Begins to claim the rows of a local commit, and returns what waits for the end of that."""
 CHANGING: Final = frozenset({Kind.INSERT, Kind.UPDATE, Kind.DELETE, Kind.OTHER})
 AGGREGATES: Final = frozenset({"COUNT", "SUM", "MIN", "MAX", "AVG", "GROUP_CONCAT"})
+ABOUT_THE_LAST: Final = {
+    "mysql": ({"ROW_COUNT"}, {"WARNINGS", "WARNING_COUNT"}),
+    "sqlite": ({"CHANGES"}, set[str]()),
+}
+"""The functions, and the words of SHOW and of variables, that tell about the last change."""
 LOCK_TIMEOUT: Final = 1205
 ROLLED_BACK: Final = (1213, 1206, 1020)
 """InnoDB's errors for a deadlock, too many locks, and a row that is newer than the snapshot."""
@@ -43,6 +48,15 @@ def _key_names(table: Table) -> set[str]:
     return {column.name.lower() for column in table.key_columns}
 
 
+def _asks_about_the_last(statement: Statement) -> bool:
+    functions, words = ABOUT_THE_LAST.get(statement.dialect, ((), ()))
+    return not statement.words.isdisjoint([*functions, *words]) and any(
+        (token.word in functions and statement.word(place + 1) == "(")
+        or (token.word in words and statement.word(place - 1) in {"SHOW", ")", "@"})
+        for place, token in enumerate(statement.tokens)
+    )
+
+
 class Session:
     """The local transactions of one connection."""
 
@@ -53,6 +67,8 @@ class Session:
         self.is_closed = False
         self._transaction = transaction
         self._claim = claim
+        self._has_followed = False
+        """Whether statements of our own have followed the program's last change."""
         self.reset()
 
     def reset(self) -> None:
@@ -79,6 +95,8 @@ class Session:
         statement = analyse(text, queries.dialect, percent=percent, backslashes=backslashes)
         if self.changes.failure and statement.kind is not Kind.ROLLBACK:
             statement.refuse(f"roll back first, since {self.changes.failure}")
+        if self._has_followed and _asks_about_the_last(statement):
+            statement.refuse("the undo's own statements have run since: use the cursor's rowcount")
         return statement
 
     def check_open(self) -> None:
@@ -102,6 +120,7 @@ class Session:
             if statement.kind is Kind.LOCK:
                 return self._lock(execution, as_it_is)
             self._read(execution, as_it_is)
+            self._has_followed &= self.queries.dialect == "sqlite"  # where queries don't count
         except BaseException as error:
             self._failed(error, has_changed=execution.has_changed)
             raise
@@ -168,6 +187,7 @@ class Session:
         record = records.encode(self.queries, changes) if changed else b""
         trials.check(self.queries, self._transaction, changes, changed)
         self.number += 1
+        self._has_followed = True
         database = self.queries.catalog.database
         # The claim and the record take their time together.
         wait = self._claim(
@@ -264,6 +284,7 @@ class Session:
         if not why:
             table = self._table(statement.table)
             why = self._beyond_the_table(statement, table) or self._run(execution, table)
+        self._has_followed = bool(why) or queries.dialect == "mysql"
         if why:
             try:
                 with triggers.recording(queries, self.changes, statement, why):

@@ -74,6 +74,16 @@ class Parent(NamedTuple):
     parent_columns: tuple[str, ...]
 
 
+class Stamp(NamedTuple):
+    """A trigger of PostgreSQL that only fills in columns of its own row."""
+
+    trigger: str
+    enabling: str
+    """The words that turn it on as it was."""
+    function: str
+    columns: frozenset[str]
+
+
 class Row(NamedTuple):
     """A row as it is in the database."""
 
@@ -116,6 +126,7 @@ class Table:
     parents: tuple[Parent, ...] = ()
     needs_trial: bool = False
     """Whether its rights, policies or constraints may allow a change, but not the undo of it."""
+    stamps: tuple[Stamp, ...] = ()
 
     @cached_property
     def key_columns(self) -> list[Column]:

@@ -29,7 +29,7 @@ def check(queries: Queries, name: str, changes: Changes, changed: Sequence[Chang
     queries.run("SAVEPOINT quorate_trial")
     try:
         with _settings_of_an_undo(queries):
-            Undo(queries, name, records.record_of(changes)).run()
+            Undo(queries, name, records.record_of(changes), is_trial=True).run()
         # Deferred constraints would only fail at the commit of the undo.
         if queries.dialect == "postgresql":
             queries.run("SET CONSTRAINTS ALL IMMEDIATE")

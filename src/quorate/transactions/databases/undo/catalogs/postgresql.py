@@ -7,6 +7,7 @@ import re
 from dataclasses import replace
 from typing import Any, Final
 
+from quorate.transactions.databases.undo.catalogs.stamps import stamps_of
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.tables import (
     HOLE,
@@ -26,11 +27,13 @@ FAMILY: Final = (
     "UNION SELECT relid FROM pg_partition_ancestors(c.oid))"
 )
 """The table `c`, its partitions, and those of which it is a partition."""
+OTHER_TRIGGERS: Final = (
+    f"tgrelid IN {FAMILY} AND NOT tgisinternal AND tgenabled <> 'D' AND NOT {IS_OWN_TRIGGER}"
+)
 TABLE: Final = f"""
 SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpersistence::text,
-    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid) OR EXISTS (SELECT FROM pg_trigger
-        WHERE tgrelid IN {FAMILY} AND NOT tgisinternal AND tgenabled <> 'D'
-        AND NOT {IS_OWN_TRIGGER}),
+    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid),
+    EXISTS (SELECT FROM pg_trigger WHERE {OTHER_TRIGGERS}),
     EXISTS (SELECT FROM pg_class WHERE oid IN {FAMILY} AND relkind = 'f'),
     c.relrowsecurity, c.relhassubclass,
     (SELECT string_agg(concat(pg_get_expr(polqual, c.oid), pg_get_expr(polwithcheck, c.oid)), ' ')
@@ -134,6 +137,7 @@ def version_of(oid: str, *, is_partitioned: bool) -> str:
     """Return SQL for a text that each change of a table's definition changes.
 
     A change writes new versions of rows in the catalog. Foreign keys to the table are triggers.
+    These count by their content, since an undo may turn some off and on again.
     """
     own = f"= {oid}"
     tree = f"IN {FAMILY.replace('c.oid', oid)}" if is_partitioned else own
@@ -142,13 +146,16 @@ def version_of(oid: str, *, is_partitioned: bool) -> str:
         for catalog, column, tables in (
             ("pg_class", "oid", tree),
             ("pg_attribute", "attrelid", own),
-            ("pg_trigger", "tgrelid", tree),
             ("pg_index", "indrelid", own),
             ("pg_attrdef", "adrelid", own),
             ("pg_policy", "polrelid", own),
         )
     )
-    return f"concat_ws(' ', {oid}, {', '.join(parts)})"
+    triggers = (
+        "(SELECT sum(hashtext(concat(oid, tgname, tgenabled, tgfoid, tgtype, tgargs))) "
+        f"FROM pg_catalog.pg_trigger WHERE tgrelid {tree})"
+    )
+    return f"concat_ws(' ', {oid}, {', '.join(parts)}, {triggers})"
 
 
 def version(queries: Queries, name: tuple[str, ...]) -> str:
@@ -171,18 +178,20 @@ def describe(queries: Queries, name: tuple[str, ...], version: str) -> Table:
     (found,) = queries.run(TABLE, queries.quoted(*name))
     if root := found[-1]:
         (found,) = queries.run(TABLE, root)
-    oid, schema, bare, kind, persistence, has_triggers, is_foreign, hides, *rest = found
+    oid, schema, bare, kind, persistence, has_rules, has_triggers, is_foreign, hides, *rest = found
     has_heirs, policies, expressions, _ = rest
     if kind not in {"r", "p"} or persistence == "t" or is_foreign:
         refuse(shown, "only lasting tables of this database can be changed")
-    if has_triggers:
-        refuse(shown, "it has triggers or rules, whose changes would stay")
+    if has_rules:
+        refuse(shown, "it has rules, whose changes would stay")
+    stamps = stamps_of(queries, oid, shown, OTHER_TRIGGERS) if has_triggers else ()
     rows = queries.run(COLUMNS, oid)
     keys = sorted((row[5], place) for place, row in enumerate(rows) if row[5] is not None)
     if not keys:
         refuse(shown, "it has no primary key")
     settings = [] if PLAIN_TYPES.issuperset(row[2] for row in rows) else list(SETTINGS)
     called = re.findall(r'([\w$]+)"?\(', f"{policies} {expressions}")
+    called += [stamp.function for stamp in stamps]  # which can be replaced without a new version
     if hides:
         settings += ["role", *_settings_of_policies(queries, policies or "")]
     pairs = (f"{literal(each)}, current_setting({literal(each)}, true)" for each in settings)
@@ -204,6 +213,7 @@ def describe(queries: Queries, name: tuple[str, ...], version: str) -> Table:
         parents=parents_of(queries.run(PARENTS, oid)),
         needs_trial=hides
         or queries.run(NEEDS_TRIAL, queries.catalog.defaults.get("role"), oid)[0][0],
+        stamps=stamps,
     )
 
 
