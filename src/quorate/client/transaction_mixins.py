@@ -13,6 +13,7 @@ from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders
 from quorate.transactions.current import enter
+from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.transaction import DistributedTransaction
 
@@ -25,6 +26,7 @@ class DistributedTransactionBody:
     _before: DistributedTransaction | None = None
 
     def __enter__(self) -> Self:
+        check_not_in_dependency()
         # If the thread is interrupted meanwhile, the name must not stay reserved.
         leave = partial(self._wrapped.__aexit__, KeyboardInterrupt, KeyboardInterrupt(), None)
         wrapped = self._portal.call(self._wrapped.__aenter__, lambda _: leave())

@@ -47,6 +47,7 @@ from quorate.transactions.call import Operation as Purpose
 from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.current import enter, open_transaction
+from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
@@ -421,6 +422,7 @@ class DistributedTransaction:
     async def __aenter__(self) -> DistributedTransaction:  # noqa: PYI034  perhaps an outer one
         if self._state is not _State.NEW:
             raise InvalidRequest("a transaction runs once: make another one")
+        check_not_in_dependency()
         joined = self._outer or self
         if self._outer is not None:
             self._outer._check_open()  # noqa: SLF001  the same class
