@@ -150,6 +150,7 @@ def test_a_user_who_may_only_read_takes_part(client, databases, connect) -> None
     with engine.begin() as connection:
         for host in ("127.0.0.1", "localhost"):
             connection.execute(text(f"GRANT SELECT ON * TO {user}@'{host}' IDENTIFIED BY 'word'"))
+        connection.execute(text("INSERT INTO quorate_branches VALUES ('old', 1, '2001-01-01')"))
     reader = connect(engine.url.set(username=user, password="word"))
     with client.transaction() as tx:
         tx.put("coins", str(tx.enlist(reader).execute(text("SELECT coins FROM purse")).scalar()))

@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import Connection, create_engine, text
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.orm import Session
-from tests.transactions.databases.accounts import RAISE, balances, execute, use
+from tests.transactions.databases.accounts import RAISE, autocommit, balances, execute, use
 from tests.transactions.databases.conftest import engine_for, in_short
 from tests.transactions.databases.servers import (
     HOW_TO_GET,
@@ -35,6 +35,7 @@ from quorate.transactions.databases.two_phase import (
 
 DRIVERS = {
     "psycopg": "postgresql+psycopg",
+    "psycopg2": "postgresql+psycopg2",
     "psycopg-async": "postgresql+psycopg",
     "asyncpg": "postgresql+asyncpg",
     "pymysql": "mysql+pymysql",
@@ -79,25 +80,27 @@ def test_two_branches_of_a_server_end_as_they_are_told(engine: AnyEngine, name: 
     use(engine, body)
 
 
-def test_a_branch_that_only_read_has_ended_with_its_vote(engine: AnyEngine, name: str) -> None:
+def test_a_branch_that_seems_only_to_have_read_keeps_its_locks_until_the_end(
+    engine: AnyEngine, name: str
+) -> None:
+    is_postgresql = engine.dialect.name == "postgresql"
+    lock = "LOCK TABLE account" if is_postgresql else "SELECT * FROM account FOR UPDATE"
+
     async def body() -> None:
         branch = await open_branch(engine, name)
-        assert await execute(branch.connection, "SELECT COUNT(*) FROM account") == [(2,)]
-        is_prepared = (await branch.prepare(20)).prepared
-        in_doubt = await branches_in_doubt(engine, name)
-        await branch.rollback()
-        # Only PostgreSQL tells whether a transaction has written.
-        assert is_prepared == bool(in_doubt) == (engine.dialect.name != "postgresql")
-
-    use(engine, body)
-
-
-def test_rows_that_were_only_locked_stay_so_until_the_end(engine: AnyEngine, name: str) -> None:
-    async def body() -> None:
-        branch = await open_branch(engine, name)
-        await execute(branch.connection, "SELECT * FROM account WHERE id = 1 FOR UPDATE")
-        assert (await branch.prepare(20)).prepared
+        await execute(branch.connection, lock)
+        mark = (await branch.prepare(20)).mark
+        assert await branches_in_doubt(engine, name) == [name]
+        async with autocommit(engine) as other:
+            with pytest.raises(DBAPIError):
+                await execute(
+                    other,
+                    "DO 'BEGIN LOCK TABLE account NOWAIT; END'"
+                    if is_postgresql
+                    else "SELECT * FROM account FOR UPDATE NOWAIT",
+                )
         await branch.commit()
+        await commit_branch(engine, name, mark)
 
     use(engine, body)
 

@@ -1,0 +1,442 @@
+"""A branch ends whatever its engine's options are, behind a pooler, and on a broken network."""
+
+import asyncio
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import psycopg
+import pytest
+from sqlalchemy import NullPool, create_engine, event, make_url, text
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.asyncio import create_async_engine
+from tests.transactions.databases.accounts import RAISE, balances, execute, use
+from tests.transactions.databases.relay import Relay
+from tests.transactions.databases.servers import PgBouncer
+from tests.waiting import until
+
+from quorate import AsyncClient, Client
+from quorate.errors import BranchLost, BranchRefused, InvalidRequest, OutcomeUnknown
+from quorate.transactions import Retry
+from quorate.transactions.coordination import coordinator
+from quorate.transactions.databases import postgresql, two_phase
+from quorate.transactions.databases.connections import connect, release, sync_engine
+from quorate.transactions.databases.two_phase import branches_in_doubt, commit_branch, open_branch
+from quorate.transactions.enlisting import branches
+
+POSTGRESQL, MARIADB = "postgresql+psycopg", "mysql+pymysql"
+DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
+UNPREPARED = {
+    "psycopg": {"prepare_threshold": None},
+    "psycopg_async": {"prepare_threshold": None},
+    "asyncpg": {"statement_cache_size": 0, "prepared_statement_cache_size": 0},
+}
+APP, TENANT, WORKER = (f"{each}{os.getpid()}" for each in ("app", "tenant", "worker"))
+WAITING = (
+    "SELECT count(*) FROM pg_stat_activity "
+    "WHERE datname = current_database() AND wait_event_type = 'Lock'"
+)
+
+
+def sql(url, *statements):
+    engine = create_engine(url, isolation_level="AUTOCOMMIT")
+    with engine.connect() as connection:
+        found = [connection.exec_driver_sql(each) for each in statements][-1]
+        rows = list(map(tuple, found)) if found.returns_rows else None
+    engine.dispose()
+    return rows
+
+
+def unpooled(url):
+    return create_engine(url, poolclass=NullPool)
+
+
+def engine_for(url, driver, **options):
+    create = create_async_engine if "async" in driver else create_engine
+    return create(make_url(url).set(drivername=f"postgresql+{driver}"), **options)
+
+
+@pytest.fixture(scope="module")
+def bank(own_databases):
+    url = make_url(own_databases(POSTGRESQL))
+    roles = [
+        f"{TENANT}",
+        f"{APP} LOGIN NOINHERIT IN ROLE {TENANT}",
+        f"{WORKER} LOGIN IN ROLE {APP}",
+    ]
+    sql(url, *(f"CREATE ROLE {each}" for each in roles), f"GRANT ALL ON SCHEMA public TO {APP}")
+    return url
+
+
+@pytest.fixture
+def pooled(bank):
+    """The bank's URL behind a PgBouncer that has two sessions."""
+    pooler = PgBouncer(bank.port, pool_size=2, users=[APP, WORKER])
+    pooler.start()
+    yield bank.set(port=pooler.port)
+    pooler.remove()
+
+
+@pytest.fixture(params=[POSTGRESQL, MARIADB])
+def server(request, own_databases):
+    """The URL of a database with one account."""
+    url = make_url(own_databases(request.param))
+    create = "CREATE TABLE account (id INT PRIMARY KEY, balance INT)"
+    sql(url, "DROP TABLE IF EXISTS account", create, "INSERT INTO account VALUES (1, 0)")
+    return url
+
+
+@pytest.fixture
+def relayed(server):
+    """A relay before that database, and an engine that connects through it."""
+    relay = Relay(server.port)
+    engine = create_engine(server.set(port=relay.port), pool_size=1, max_overflow=0)
+    yield relay, engine
+    relay.close()
+    engine.dispose()
+
+
+@pytest.fixture
+def client():
+    with Client("memory:") as made:
+        yield made
+
+
+def words(url, phase: str) -> str:
+    forms = {
+        "prepare": ("PREPARE TRANSACTION", "XA PREPARE"),
+        "commit": ("COMMIT PREPARED", "XA COMMIT"),
+    }
+    return forms[phase][url.get_backend_name() == "mysql"]
+
+
+def deposit(client, engine, **options) -> None:
+    with client.transaction(**options) as tx:
+        tx.enlist(engine).execute(text(RAISE))
+        tx.put("last", tx.id)
+
+
+def is_unlocked(url) -> bool:
+    with suppress(DBAPIError):
+        return bool(sql(url, "SELECT * FROM account FOR UPDATE NOWAIT"))
+    return False
+
+
+# The engine's options
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_branch_has_the_engines_options_and_leaves_them_as_they_were(bank, driver) -> None:
+    strict = {"isolation_level": "SERIALIZABLE"}
+    show = (
+        "SELECT current_setting('transaction_isolation'), current_setting('transaction_read_only')"
+    )
+    engine = engine_for(bank, driver, execution_options=strict, pool_size=1)
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            for each, expected in (
+                (engine.execution_options(postgresql_readonly=True), "on"),
+                (engine, "off"),
+            ):
+                async with client.transaction() as tx:
+                    connection = await tx.enlist(each)
+                    assert await execute(connection, show) == [("serializable", expected)]
+                    if expected == "off":
+                        await execute(connection, RAISE)
+                    tx.put("last", tx.id)
+            assert await client.transactions.unfinished() == []
+        assert await balances(engine) == [1, 0]
+
+    use(engine, body)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_the_pool_gets_back_a_connection_that_does_not_commit_by_itself(bank, driver) -> None:
+    engine = engine_for(bank, driver, pool_size=1)
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client, client.transaction() as tx:
+            await execute(await tx.enlist(engine), RAISE)
+            tx.put("last", tx.id)
+        connection = await connect(engine)
+        await execute(connection, RAISE)
+        await release(connection)
+        assert await balances(engine) == [1, 0]
+
+    use(engine, body)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_what_a_listener_sets_for_the_transaction_applies_to_the_branch(bank, driver) -> None:
+    engine = engine_for(bank, driver)
+
+    async def body() -> None:
+        @event.listens_for(sync_engine(engine), "checkout")
+        def choose_tenant(driver, *_) -> None:
+            driver.cursor().execute("SET LOCAL app.tenant = 'kim'")
+
+        async with AsyncClient("memory:") as client, client.transaction() as tx:
+            connection = await tx.enlist(engine)
+            assert await execute(connection, "SHOW app.tenant") == [("kim",)]
+            await execute(connection, RAISE)
+            tx.put("last", tx.id)
+        assert await balances(engine) == [1, 0]
+
+    use(engine, body)
+
+
+def test_a_branch_that_lost_its_connection_is_committed_although_the_pool_is_full(
+    client, server, relayed
+) -> None:
+    relay, engine = relayed
+    with ThreadPoolExecutor() as customers:
+        waiters = []
+        relay.at(words(server, "commit"), lambda: waiters.append(customers.submit(engine.connect)))
+        deposit(client, engine)
+        assert client.transactions.unfinished() == []
+        waiters[0].result().close()
+    assert sql(server, "SELECT balance FROM account") == [(1,)]
+
+
+# Behind a pooler
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_those_who_wait_for_a_branch_cannot_take_the_session_that_ends_it(
+    bank, pooled, driver, end
+) -> None:
+    engine = engine_for(pooled, driver, connect_args=UNPREPARED.get(driver, {}))
+
+    async def body() -> None:
+        branch = await open_branch(engine, f"hot.{driver}.{end}")
+        await execute(branch.connection, RAISE)
+        waiters = asyncio.gather(*(asyncio.to_thread(sql, pooled, RAISE) for _ in range(3)))
+        console = pooled.set(database="pgbouncer", drivername="postgresql").render_as_string()
+
+        def queued() -> int:
+            with psycopg.connect(console, autocommit=True) as own:
+                found = psycopg.ClientCursor(own, row_factory=psycopg.rows.dict_row)
+                return sum(each["cl_waiting"] for each in found.execute("SHOW POOLS"))
+
+        await asyncio.to_thread(until, lambda: queued() == 2 and sql(bank, WAITING) == [(1,)])
+        await branch.prepare(20)
+        await getattr(branch, end)()
+        await waiters  # which would fail at the server's lock timeout
+        assert await balances(engine) == [3 + (end == "commit"), 0]
+
+    use(engine, body)
+
+
+def test_a_role_of_the_branch_runs_its_deferred_triggers_and_stays_for_nobody(
+    client, bank, pooled
+) -> None:
+    sql(
+        bank,
+        "CREATE TABLE note (id INT, checked_by TEXT)",
+        f"GRANT ALL ON note TO {TENANT}",
+        "CREATE FUNCTION sign() RETURNS trigger LANGUAGE plpgsql AS "
+        "'BEGIN UPDATE note SET checked_by = current_user; RETURN NULL; END'",
+        "CREATE CONSTRAINT TRIGGER sign AFTER INSERT ON note INITIALLY DEFERRED "
+        "FOR EACH ROW EXECUTE FUNCTION sign()",
+        "DROP TABLE IF EXISTS quorate_branches",
+    )
+    engine = create_engine(pooled.set(username=APP), connect_args=UNPREPARED["psycopg"])
+    with client.transaction() as tx:
+        tx.enlist(engine).exec_driver_sql(f"SET LOCAL ROLE {TENANT}; INSERT INTO note VALUES (1)")
+        tx.put("last", tx.id)
+    assert sql(bank, "SELECT * FROM note") == [(1, TENANT)]
+    assert {sql(engine.url, "SELECT current_user")[0] for _ in range(4)} == {(APP,)}
+    engine.dispose()
+
+
+def test_another_user_becomes_the_owner_of_a_branch_only_on_a_direct_connection(
+    bank, pooled
+) -> None:
+    async def body() -> None:
+        branch = await open_branch(unpooled(bank.set(username=APP)), "owned")
+        mark = (await branch.prepare(20)).mark
+        await branch.abandon()
+        with pytest.raises(InvalidRequest, match="connect as that role, or directly"):
+            await commit_branch(unpooled(pooled.set(username=WORKER)), "owned", mark)
+        await commit_branch(unpooled(bank.set(username=WORKER)), "owned", mark)
+        assert await branches_in_doubt(unpooled(bank), "owned") == []
+
+    asyncio.run(body())
+
+
+def test_behind_a_pooler_a_branch_does_not_wait_for_a_lock_for_ever(client, bank, pooled) -> None:
+    sql(bank, f"ALTER ROLE {WORKER} SET lock_timeout = 0")
+    for url, limit in ((bank, "0"), (pooled, f"{postgresql.POOLED_LOCK_SECONDS}s")):
+        engine = create_engine(url.set(username=WORKER))
+        with client.transaction() as tx:
+            assert tx.enlist(engine).scalar(text("SHOW lock_timeout")) == limit
+        engine.dispose()
+
+
+# Deadlines
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_the_timeout_ends_a_deferred_check_that_waits_for_another_writer(
+    client, bank, is_alone
+) -> None:
+    sql(bank, "CREATE TABLE IF NOT EXISTS member (name TEXT UNIQUE INITIALLY DEFERRED)")
+    engine, add = create_engine(bank), text("INSERT INTO member VALUES ('kim')")
+    with client.transaction() as tx:  # so that the timeout need not cover the first connections
+        tx.enlist(engine)
+    with engine.connect() as other:
+        other.execute(add)
+        with pytest.raises(TimeoutError), client.transaction(timeout=1) as tx:
+            tx.enlist(engine).execute(add)
+            if not is_alone:
+                tx.put("last", tx.id)
+    assert sql(bank, "SELECT * FROM member") == []
+    assert asyncio.run(branches_in_doubt(engine, "q-")) == []
+    engine.dispose()
+
+
+def test_a_prepare_that_still_waits_in_the_server_never_succeeds_after_the_undo(bank) -> None:
+    sql(bank, "CREATE TABLE IF NOT EXISTS member (name TEXT UNIQUE INITIALLY DEFERRED)")
+    engine, add = create_engine(bank), text("INSERT INTO member VALUES ('lee')")
+
+    async def body() -> None:
+        branch = await open_branch(engine, "late")
+        await execute(branch.connection, add.text)
+        preparing = asyncio.ensure_future(branch.prepare(60))
+        await asyncio.to_thread(until, lambda: sql(bank, WAITING) == [(1,)])
+        await two_phase.rollback_branch(engine, "late")
+        other.rollback()
+        with pytest.raises(BranchRefused):
+            await preparing
+        assert await branches_in_doubt(engine, "late") == []
+
+    with engine.connect() as other:
+        other.execute(add)
+        asyncio.run(body())
+    engine.dispose()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_run", [False, True])
+def test_a_prepare_without_an_answer_is_undone_at_the_timeout(
+    client, server, relayed, is_run
+) -> None:
+    relay, engine = relayed
+    deposit(client, engine)
+    relay.at(words(server, "prepare"), is_run=is_run, effect="silent")
+    with pytest.raises(TimeoutError):
+        deposit(client, engine, timeout=2)
+    until(lambda: not client.transactions.unfinished())
+    assert is_unlocked(server) or not relay.has_sprung.is_set()
+    assert sql(server, "SELECT balance FROM account") == [(1,)]
+
+
+@pytest.mark.slow
+def test_a_statement_without_an_answer_ends_after_the_timeout(client, relayed) -> None:
+    relay, engine = relayed
+    relay.at("UPDATE account", is_run=True, effect="silent")
+    with pytest.raises(TimeoutError):
+        deposit(client, engine, timeout=2)
+    assert engine.pool.checkedout() == 0
+
+
+@pytest.mark.slow
+def test_a_commit_in_one_phase_without_an_answer_has_an_unknown_outcome(client, relayed) -> None:
+    relay, engine = relayed
+    deposit(client, engine)
+    with pytest.raises(OutcomeUnknown), client.transaction(timeout=3) as tx:
+        tx.enlist(engine).execute(text(RAISE))
+        relay.at("COMMIT", is_run=True, effect="silent")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_run", [False, True])
+def test_a_commit_without_an_answer_is_completed_on_another_connection(
+    client, server, relayed, monkeypatch, is_run
+) -> None:
+    relay, engine = relayed
+    deposit(client, engine)
+    monkeypatch.setattr(two_phase, "ANSWER_SECONDS", 3)
+    relay.at(words(server, "commit"), is_run=is_run, effect="silent")
+    deposit(client, engine)
+    until(lambda: not client.transactions.unfinished())
+    assert sql(server, "SELECT balance FROM account") == [(2,)]
+
+
+def test_a_branch_that_was_never_prepared_needs_no_server_to_end(client, relayed) -> None:
+    relay, engine = relayed
+    relay.at("UPDATE account", lambda: setattr(relay, "to", None))
+    with pytest.raises(DBAPIError):
+        deposit(client, engine, name="order/7")
+    assert client.transactions.unfinished() == []
+
+
+# What proves a commit
+
+
+def test_the_proofs_go_with_their_transactions_and_old_ones_by_their_age(
+    server, monkeypatch
+) -> None:
+    engine, count = create_engine(server), "SELECT count(*) FROM quorate_branches"
+    sql(server, "DROP TABLE IF EXISTS quorate_branches")
+
+    async def leave_a_proof() -> None:
+        branch = await open_branch(engine, "left")
+        await execute(branch.connection, RAISE)
+        await branch.prepare(20)
+        await branch.commit()
+
+    asyncio.run(leave_a_proof())
+    sql(server, "UPDATE quorate_branches SET changed = '2001-01-01'")
+    monkeypatch.setattr(branches, "FORGET_SECONDS", 0.01)
+    with Client("memory:") as client:
+        for _ in range(3):
+            deposit(client, engine)
+        until(lambda: sql(server, count) == [(0,)])
+    engine.dispose()
+
+
+def test_the_id_of_a_transaction_proves_nothing_on_a_server_that_was_started_later(bank) -> None:
+    ((committed,),) = sql(bank, "SELECT pg_current_xact_id()::text")
+    ((started,),) = sql(bank, f"SELECT {postgresql.STARTED}")
+    engine = unpooled(bank)
+    asyncio.run(commit_branch(engine, "gone", f"{committed}/{started}/"))
+    with pytest.raises(BranchLost, match="nothing tells whether it was committed"):
+        asyncio.run(commit_branch(engine, "gone", f"{committed}/1/"))
+    with pytest.raises(BranchLost, match="a standby took over"):
+        asyncio.run(commit_branch(engine, "gone", f"{committed}/1/public"))
+
+
+def test_a_table_of_proofs_that_a_migration_has_dropped_is_made_again(client, server) -> None:
+    engine = create_engine(server)
+    deposit(client, engine)
+    sql(server, "DROP TABLE quorate_branches")
+    for _ in range(2):
+        deposit(client, engine)
+    assert sql(server, "SELECT balance FROM account") == [(3,)]
+    assert sql(server, "SELECT count(*) FROM quorate_branches")
+    engine.dispose()
+
+
+def test_a_worker_ends_the_branch_of_a_transaction_that_an_outage_has_parked(
+    server, relayed, monkeypatch
+) -> None:
+    relay, engine = relayed
+    monkeypatch.setattr(coordinator, "COMPLETION_RETRY", Retry(tries=1))
+    relay.at(words(server, "commit"), lambda: setattr(relay, "to", None))
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            async with client.transaction() as tx:
+                await execute(await tx.enlist(engine), RAISE)
+                tx.put("last", tx.id)
+            assert (await client.transactions.info(tx.id)).parked
+            relay.to = server.port
+            working = asyncio.ensure_future(client.transactions.work())
+            await asyncio.to_thread(until, lambda: is_unlocked(server))
+            working.cancel()
+
+    asyncio.run(body())
+    assert sql(server, "SELECT balance FROM account") == [(1,)]
