@@ -108,6 +108,7 @@ def parts() -> Iterator[Part]:
     yield soak("data that moves under faults", 4, "hosting")
     names = ("test_crashes.py", "test_killed_servers.py", "test_command.py")
     yield soak("transactions", 4, *(f"transactions/{name}" for name in names))
+    yield soak("transactions on drawn deployments", 4, "transactions/deployments")
     yield soak("money under random kills, and undo", 11, "transactions/databases")
     for version in PYTHONS:
         if interpreter := find_python(version):
