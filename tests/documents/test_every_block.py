@@ -29,7 +29,7 @@ RUN_ELSEWHERE = {
     ("docs/how-to/transactions.md", "python"): (3, GUIDE),
     ("docs/how-to/transactions-services.md", "python"): (2, GUIDE),
     ("docs/how-to/transaction-workers.md", "python"): (1, GUIDE),
-    ("docs/how-to/transactions-web.md", "python"): (4, "transactions/test_web_guide.py"),
+    ("docs/how-to/transactions-web.md", "python"): (5, "transactions/test_web_guide.py"),
 }
 """By page and language: how many of the other blocks a test reads from the page, and which test."""
 

@@ -147,3 +147,23 @@ def test_an_order_is_charged_once_although_the_server_is_killed(
             assert connection.scalars(text(f"SELECT id FROM {table}")).all() == [order["id"]]
             connection.execute(text(f"DROP TABLE {table}"))
         engine.dispose()
+
+
+def test_the_guides_dependency_commits_what_the_endpoint_has_done() -> None:
+    (code,) = re.findall(r"```python\n# dependencies.py\n(.*?)```", PAGE, re.DOTALL)
+    guide, app = {}, FastAPI()
+    exec(compile(code, "dependencies.py", "exec", dont_inherit=True), guide)
+
+    async def place(tx) -> None:
+        tx.put("order", "paid")
+
+    place.__annotations__["tx"] = guide["Transaction"]
+    app.post("/")(place)
+
+    async def body() -> None:
+        customer = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop")
+        async with customer, AsyncClient("memory:") as app.state.client:
+            assert (await customer.post("/")).is_success
+            assert await app.state.client.kv.get("order")
+
+    asyncio.run(body())

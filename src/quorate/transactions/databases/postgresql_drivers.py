@@ -11,7 +11,7 @@ import struct
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache
 from typing import Any, Final
 
@@ -198,7 +198,9 @@ class _Asyncpg(Driver):
 
     def row(self, query: str) -> Sequence[Any]:
         async def fetch(raw: Any) -> Any:
-            return await (await raw.prepare(query, name="")).fetchrow()
+            # It takes two round trips, and only a transaction keeps a pooler's session for both.
+            async with nullcontext() if raw.is_in_transaction() else raw.transaction():
+                return await (await raw.prepare(query, name="")).fetchrow()
 
         return self._blocking.run_async(fetch) or ()
 
