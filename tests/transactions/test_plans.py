@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -16,7 +18,7 @@ from tests.waiting import until
 
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import LimitExceeded, TransactionExists, TransactionUndone
-from quorate.transactions import Plan, Retry
+from quorate.transactions import Plan, Retry, Step
 
 KIM = Trip("Kim", 2)
 ONCE = Retry()
@@ -53,9 +55,28 @@ def test_a_step_that_fails_undoes_all(client: Client) -> None:
 
 
 def test_a_step_needs_steps_of_its_own_plan() -> None:
-    other = Plan().step(travel.book_hotel, KIM)
+    other, plan = Plan().step(travel.book_hotel, KIM), Plan()
+    own = plan.step(travel.book_hotel, KIM)
+    assert own == other == Step(1)
     with pytest.raises(InvalidRequest, match="same plan"):
-        Plan().step(travel.pay, KIM, other)
+        plan.step(travel.pay, KIM, other)
+    for after in (other, Step(2), 1):
+        with pytest.raises(InvalidRequest, match="same plan"):
+            plan.step(travel.book_flight, KIM, after=[after])
+
+
+@dataclass(slots=True)
+class Box:
+    content: object
+
+
+@pytest.mark.parametrize(
+    "wrap", [Box, lambda x: {x: 1}, lambda x: deque([x]), lambda x: [[[[[[[[[[x]]]]]]]]]]]
+)
+def test_a_step_inside_an_argument_is_refused(wrap) -> None:
+    plan = Plan()
+    with pytest.raises(InvalidRequest, match="whole argument"):
+        plan.step(print, wrap(plan.step(travel.book_hotel, KIM)))
 
 
 gate = threading.Event()

@@ -7,9 +7,9 @@ all are undone. If the process dies, another one does what is left, instead of u
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from enum import Enum
 from typing import Any, Final
 
 import msgspec
@@ -49,10 +49,19 @@ from quorate.transactions.steps.functions import (
 from quorate.transactions.steps.services import as_sent
 
 STEPS_MAX: Final = 1_000
-NESTING_MAX: Final = 8
-"""How deep arguments are searched for misplaced steps."""
 
 __all__ = ["Plan", "PlannedTransactions", "Step"]
+
+_plan_numbers: Final = itertools.count()
+
+
+class _OwnStep(Step):
+    """A step that knows its plan. It equals the plain step, by which other processes name it."""
+
+    plan: int
+
+    def __repr__(self) -> str:
+        return repr(Step(*self))
 
 
 class Plan:
@@ -60,6 +69,7 @@ class Plan:
 
     def __init__(self) -> None:
         self.parts: dict[int, Part] = {}
+        self._number = next(_plan_numbers)
 
     def step(
         self,
@@ -75,15 +85,16 @@ class Plan:
 
         These are the ones among its arguments, and those in `after`. `undo` and `confirm` get the
         same arguments: see `DistributedTransaction.run`.
+        Raises InvalidRequest for what another process could not run.
         """
         if len(self.parts) == STEPS_MAX:
             raise InvalidRequest(f"a plan has at most {STEPS_MAX:,} steps")
         needed = {place: each for place, each in enumerate(arguments) if isinstance(each, Step)}
-        before = {each.number for each in (*needed.values(), *after)}
-        if not before <= self.parts.keys():
+        if not all(map(self._has, (*needed.values(), *after))):
             raise InvalidRequest("a step can only need steps of the same plan")
+        before = {each.number for each in (*needed.values(), *after)}
         known = [None if place in needed else each for place, each in enumerate(arguments)]
-        if _has_step(known):
+        if values.contains(known, Step):
             raise InvalidRequest(
                 "a step stands for its result only as a whole argument: add a step that makes this "
                 "argument from it"
@@ -113,21 +124,13 @@ class Plan:
         )
         check_calls(action, targets[1:], len(arguments))
         self.parts[number] = part
-        return Step(number)
+        step = _OwnStep(number)
+        step.plan = self._number
+        return step
 
-
-def _has_step(value: object, depth: int = NESTING_MAX) -> bool:
-    if isinstance(value, Step):
-        return True
-    inner: Any = getattr(value, "__dict__", ())
-    if isinstance(value, msgspec.Struct):
-        inner = msgspec.structs.astuple(value)
-    elif isinstance(value, dict | list | tuple | set | frozenset):
-        inner = value
-    elif isinstance(value, type | Enum):
-        return False
-    each = inner.values() if isinstance(inner, dict) else inner
-    return depth > 0 and any(_has_step(one, depth - 1) for one in each)
+    def _has(self, step: object) -> bool:
+        is_foreign = isinstance(step, _OwnStep) and step.plan != self._number
+        return isinstance(step, Step) and not is_foreign and step.number in self.parts
 
 
 async def _outlast(write: Callable[[], Awaitable[None]], *outages: type[Exception]) -> None:

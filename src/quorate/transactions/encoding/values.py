@@ -63,6 +63,20 @@ def decode(encoded: bytes) -> Any:
     return _unpack(encoded.removeprefix(TYPED))
 
 
+def contains(value: Any, wanted: type) -> bool:
+    """Return whether an instance of a class is anywhere in what would be stored of a value."""
+    if isinstance(value, wanted):
+        return True
+    cls: Any = type(value)
+    try:
+        if cls is list:
+            return any(contains(each, wanted) for each in value)
+        kind = None if cls in _SCALARS else _kind(cls)
+        return kind is not None and contains(kind.state(value), wanted)
+    except (TypeError, ValueError, RecursionError):  # `encode` refuses it
+        return False
+
+
 def is_never_stored(annotation: object) -> bool:
     """Return whether an annotation is a class of which no instance can be stored."""
     if type(annotation) is not type or annotation in _SCALARS | {list, dict}:
