@@ -24,6 +24,11 @@ NEVER_PUBLIC: Final = {
     # It led to the layer below maps. No release exported or documented it, or its class.
     "quorate.AsyncClient.atlas().cells",
 }
+NEW_DEFAULTS: Final = {
+    # Five tries took about a second, so every restart of a service undid plans.
+    "quorate.transactions.Plan.step(retry)",
+}
+"""Defaults that were changed on purpose since the newest release. The changelog names each."""
 VALUES: Final = {None: (1, 1), "?": (0, 1), "*": (0, math.inf), "...": (0, math.inf)}
 """The least and the most values for an `nargs` of argparse. All others take one or more."""
 
@@ -100,7 +105,8 @@ class _Comparison:
         for each in griffe.find_breaking_changes(old, new):
             parameter = each.old_value or each.new_value
             about = f"({parameter.name})" if isinstance(parameter, griffe.Parameter) else ""
-            if each.kind is not self._ignored:
+            is_default = each.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT
+            if each.kind is not self._ignored and not (is_default and path + about in NEW_DEFAULTS):
                 yield f"{path}{about}: {each.kind.value.lower()}"
 
     def _members(self, prefix: str, old: Entry, new: Entry) -> Iterator[str]:

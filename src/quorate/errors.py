@@ -351,6 +351,8 @@ class ServiceFailed(TransactionError):
     """A service failed, or gave no answer: it may have acted."""
 
     may_have_happened = True
+    retry_after: float | None = 0.0
+    """The seconds that it has asked to wait. None if another try would fail in the same way."""
 
 
 class BranchRefused(TransactionError):

@@ -44,8 +44,8 @@ async def parked(client: AsyncClient) -> TransactionInfo:
 
 
 @asynccontextmanager
-async def worker(client: AsyncClient) -> AsyncIterator[None]:
-    working = asyncio.create_task(client.transactions.work())
+async def worker(client: AsyncClient, **options: int) -> AsyncIterator[None]:
+    working = asyncio.create_task(client.transactions.work(**options))
     try:
         yield
     finally:

@@ -63,7 +63,7 @@ class SyncDistributedTransaction(DistributedTransactionBody):
         `confirm` is called. After a failure or a crash, both may be called again, also by another
         process. They get what the action returned if they have a parameter `result`. `timeout`
         (seconds) limits each try of all three. Without `retry`, a function is tried once, and a
-        service five times.
+        service for one to two minutes.
 
         Raises InvalidRequest, before the action runs, for functions and arguments that another
         process could not use.

@@ -38,7 +38,7 @@ from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, C
 from quorate.transactions.coordination.results import Step
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
-from quorate.transactions.steps.caller import FIVE_TIMES, Caller, Retry, check_timeout, target_of
+from quorate.transactions.steps.caller import DEFAULT_RETRY, Caller, Retry, check_timeout, target_of
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -79,13 +79,13 @@ class Plan:
         confirm: Function | str | None = None,
         after: Sequence[Step] = (),
         timeout: float | None = None,
-        retry: Retry = FIVE_TIMES,
+        retry: Retry = DEFAULT_RETRY,
     ) -> Step:
         """Add a call of a function or a service. It begins when the steps that it needs are done.
 
         These are the ones among its arguments, and those in `after`. `undo` and `confirm` get the
-        same arguments: see `DistributedTransaction.run`.
-        Raises InvalidRequest for what another process could not run.
+        same arguments: see `DistributedTransaction.run`. Without `retry`, a step that fails is tried
+        for one to two minutes. Raises InvalidRequest for what another process could not run.
         """
         if len(self.parts) == STEPS_MAX:
             raise InvalidRequest(f"a plan has at most {STEPS_MAX:,} steps")

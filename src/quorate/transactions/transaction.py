@@ -54,7 +54,7 @@ from quorate.transactions.messages.consumed import Consumed
 from quorate.transactions.messages.messages import Messages, message_to
 from quorate.transactions.messages.outbox import Outbox
 from quorate.transactions.steps.caller import (
-    FIVE_TIMES,
+    DEFAULT_RETRY,
     ONCE,
     Caller,
     Retry,
@@ -190,7 +190,7 @@ class DistributedTransaction:
         `confirm` is called. After a failure or a crash, both may be called again, also by another
         process. They get what the action returned if they have a parameter `result`. `timeout`
         (seconds) limits each try of all three. Without `retry`, a function is tried once, and a
-        service five times.
+        service for one to two minutes.
 
         Raises InvalidRequest, before the action runs, for functions and arguments that another
         process could not use.
@@ -213,7 +213,7 @@ class DistributedTransaction:
         )
         keeps_result = bool(ends) and check_calls(action, ends, len(arguments))
         running = Action(keeps_result=keeps_result, check=self._ledger.check_owned)
-        retry = retry or (FIVE_TIMES if isinstance(action, str) else ONCE)
+        retry = retry or (DEFAULT_RETRY if isinstance(action, str) else ONCE)
         call = Call(self.id, self._next_number(), Purpose.ACT)
 
         def act() -> Awaitable[object]:

@@ -53,7 +53,7 @@ from quorate.store.types import Operation as Change
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination.names import holder_of
 from quorate.transactions.encoding import values
-from quorate.transactions.steps.caller import COMPLETION_RETRY
+from quorate.transactions.steps.caller import COMPLETION_RETRY, pause_after
 
 MILLISECOND: Final = 1_000_000
 ID_BITS: Final = 56
@@ -528,7 +528,7 @@ class Coordinator:
                     *(ledger.shown, call.operation, reason),
                 )
                 await self._show_failure(ledger, number, reason)
-                await asyncio.sleep(pause)
+                await asyncio.sleep(pause_after(error, pause))
             else:
                 ledger.note(number, replace(part, state=PartState.ENDED))
                 return ""

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.errors import InvalidRequest, ServiceRefused, Unavailable
+from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavailable
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
@@ -41,7 +41,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     """How often a call is tried, and how long the pauses are, in seconds.
 
     Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
-    worth another try.
+    worth another try. A service's `Retry-After` makes a pause longer, up to five minutes.
     """
 
     tries: int = 1
@@ -71,8 +71,17 @@ LATE_SECONDS: Final = 5.0
 """How long a retry, and `close`, wait for the thread of a try that has timed out."""
 LATE_CALLS_MAX: Final = 1_000
 ONCE: Final = Retry()
-FIVE_TIMES: Final = Retry(tries=5)
-"""The default for services and for the steps of plans, which have to recognize a retry."""
+DEFAULT_RETRY: Final = Retry(tries=13)
+"""For services and for the steps of plans, which have to recognize a retry.
+
+The pauses take from 70 to 140 seconds together, so that a service can restart meanwhile."""
+CHECK_SECONDS: Final = 5.0
+"""How often a step that waits for its next try looks whether that is still wanted."""
+
+
+def pause_after(error: Exception, pause: float) -> float:
+    """Return the pause before the next try, which a service may have asked to be longer."""
+    return max(pause, error.retry_after or 0.0) if isinstance(error, ServiceFailed) else pause
 
 
 def current_call() -> Call:
@@ -143,12 +152,11 @@ class Caller:
                 pause = next(pauses, None)
                 if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
                     raise
-                await asyncio.sleep(pause)
+                if isinstance(error, ServiceFailed) and error.retry_after is None:
+                    raise
+                await _pause(pause_after(error, pause), action)
                 if action.is_stopped:
                     raise
-                with suppress(Unavailable):
-                    if action.check is not None:
-                        await action.check()
 
     async def act_as_planned(self, call: Call, part: Part, action: Action) -> object:
         """Do what a planned part says, and return its result."""
@@ -217,6 +225,17 @@ class Caller:
             self._note_late(call, action)
             name = redacted(target, target) if isinstance(target, str) else shown(target)
             raise TimeoutError(f"{name} took more than {timeout} seconds") from None
+
+
+async def _pause(seconds: float, action: Action) -> None:
+    """Wait, unless the action is stopped. Raises TransactionLost if others have cancelled it."""
+    while not action.is_stopped:
+        await asyncio.sleep(min(seconds, CHECK_SECONDS))
+        if action.check is not None and not action.is_stopped:
+            with suppress(Unavailable):
+                await action.check()
+        if (seconds := seconds - CHECK_SECONDS) <= 0:
+            return
 
 
 async def _wait_briefly(action: Action) -> None:

@@ -1,9 +1,7 @@
 """Calls services over HTTP. They take part in a transaction in any language.
 
 A service gets a POST with one JSON value, and answers with another one. Headers say for which part
-of which transaction it is called, and whether to act, to confirm or to undo. Only a status from 200
-to 299 is success. With one from 400 to 499 it refuses; after others, and without an answer, it may
-have acted.
+of which transaction it is called, and whether to act, to confirm or to undo.
 """
 
 from __future__ import annotations
@@ -11,32 +9,30 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from decimal import Decimal
 from http import HTTPStatus
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import unquote, urljoin, urlsplit
 
-from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
+from quorate.errors import InvalidRequest, ServiceRefused
 from quorate.ledger.redaction import is_url, shown_url
-from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call, Operation
+from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call
 from quorate.transactions.encoding.json_values import to_json
+from quorate.transactions.steps import answers
 from quorate.transactions.steps.tracing import span, trace_headers
 
 if TYPE_CHECKING:  # most transactions call no service
     import aiohttp
 
 Headers: TypeAlias = Mapping[str, str]
-TRY_LATER: Final = frozenset(
-    {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS}
-)
 SAME_REQUEST: Final = frozenset({HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT})
 """The redirects that keep the method and the body. Others turn a POST into a GET."""
 TIMEOUT_SECONDS: Final = 300.0
 REDIRECTS_MAX: Final = 10
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-SHOWN: Final = 200
+ENCODED: Final = re.compile(r"(?:[\w.~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2})*", re.ASCII)
+"""A URL that needs no quoting. It is sent as it is, since it may be signed."""
 
 
 class Service:
@@ -63,7 +59,7 @@ class Service:
 
     def covers(self, url: str) -> bool:
         """Return whether a URL is one of this service."""
-        path = urlsplit(urljoin(url, urlsplit(url).path)).path  # without `..`
+        path = urlsplit(urljoin(url, unquote(urlsplit(url).path))).path  # without `..`
         below = f"{path}/".startswith(f"{urlsplit(self.url).path}/")
         return below and _origin(url) == _origin(self.url)
 
@@ -86,6 +82,10 @@ class Services:
         """Send a service's headers from now on."""
         self._services[service.url] = service
 
+    def covers(self, url: str) -> bool:
+        """Return whether requests to a URL get the headers of a service."""
+        return any(each.covers(url) for each in self._services.values())
+
     async def post(
         self, url: str, arguments: Sequence[object], call: Call, *, has_timeout: bool = False
     ) -> Any:
@@ -94,25 +94,35 @@ class Services:
         It waits five minutes at most, unless the caller `has_timeout` of its own. Raises
         InvalidRequest, ServiceRefused, and ServiceFailed if it may have acted.
         """
-        http = import_module("aiohttp")  # most transactions call no service
+        import aiohttp  # most transactions call no service
+        from yarl import URL
+
         shown, body = shown_url(url), body_for(url, arguments)
-        # The caller limits the number of requests, and their time: none waits in a queue here.
-        self._session = self._session or http.ClientSession(connector=http.TCPConnector(limit=0))
-        limit = http.ClientTimeout(total=None if has_timeout else TIMEOUT_SECONDS)
+        self._session = self._session or aiohttp.ClientSession(
+            # The caller limits the number of requests, and their time: none waits in a queue here.
+            connector=aiohttp.TCPConnector(limit=0),
+            # The next request may be another customer's, or come from another process.
+            cookie_jar=aiohttp.DummyCookieJar(),
+        )
+        limit = aiohttp.ClientTimeout(total=None if has_timeout else TIMEOUT_SECONDS)
         with span(call, shown):
-            try:
-                for _ in range(REDIRECTS_MAX):
-                    headers = await self._headers(url, call)
+            for _ in range(REDIRECTS_MAX):
+                headers = await self._headers(url, call)
+                try:
+                    address = URL(url, encoded=bool(ENCODED.fullmatch(url)))
                     async with self._session.post(
-                        url, data=body, headers=headers, allow_redirects=False, timeout=limit
+                        address, data=body, headers=headers, allow_redirects=False, timeout=limit
                     ) as response:
                         if response.status not in SAME_REQUEST:
-                            return await _result(shown, response, call)
-                        url = urljoin(url, response.headers.get("Location", ""))
-            except (http.ClientError, ValueError) as error:
-                # Not the error itself: its representation has the request's headers.
-                cause = f"{type(error).__name__}: {_without_urls(str(error), url)}"
-                raise ServiceFailed(f"{shown} gave no valid answer: {cause}") from None
+                            return await answers.result_in(response, url, call.operation)
+                        url = answers.redirected(url, response.headers.get("Location", ""))
+                except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+                    # Not the error itself: its representation has the request's headers.
+                    cause = f"{type(error).__name__}: {_without_urls(str(error), url)}"
+                    is_malformed = isinstance(error, ValueError) and not isinstance(error, OSError)
+                    why = f"{shown} gave no valid answer: {cause}"
+                    raise answers.failure(why, None if is_malformed else 0.0) from None
+                await asyncio.sleep(answers.asked_pause(response))
         raise ServiceRefused(f"{shown} redirects more than {REDIRECTS_MAX} times")
 
     async def close(self) -> None:
@@ -149,32 +159,6 @@ def as_sent(targets: Sequence[object], arguments: Sequence[object]) -> Sequence[
         return arguments
     body = body_for(urls[0], arguments)
     return [json.loads(body)] if arguments and len(urls) == len(targets) else arguments
-
-
-async def _result(url: str, response: aiohttp.ClientResponse, call: Call) -> Any:
-    """Return what a service has answered. Raises ServiceRefused, ServiceFailed and ValueError."""
-    body, status = await response.read(), response.status
-    if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
-        try:
-            return json.loads(body, parse_float=_number) if body else None
-        except ValueError:
-            # A page in the place of a result may be a proxy's login form.
-            if call.operation is Operation.ACT and response.content_type != "text/plain":
-                raise
-            return body.decode(errors="replace")
-    if status < HTTPStatus.BAD_REQUEST:
-        moved = shown_url(response.headers.get("Location", ""))
-        error = ServiceRefused if status == HTTPStatus.MOVED_PERMANENTLY else ServiceFailed
-        raise error(f"{url} answered {status}, a redirect to {moved!r} that would drop the POST")
-    refused = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in TRY_LATER
-    error = ServiceRefused if refused else ServiceFailed
-    raise error(f"{url} answered {status}: {body[:SHOWN].decode(errors='replace')}")
-
-
-def _number(text: str) -> float | Decimal:
-    """Return a float, or a Decimal if the number has more digits than a float can have."""
-    near, exact = float(text), Decimal(text)
-    return near if exact in {Decimal(repr(near)), Decimal(f"{near:.17g}")} else exact
 
 
 def _origin(url: str) -> tuple[str, str | None, int | None]:
