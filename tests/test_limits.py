@@ -66,6 +66,8 @@ from quorate.streams.server import machine as shard
 from quorate.transactions import plans, transaction
 from quorate.transactions.coordination import results as transaction_results
 from quorate.transactions.databases.undo import changes
+from quorate.transactions.steps import answers
+from quorate.transactions.takeover import recovery, suspects
 from quorate.tree.znodes import DATA_BYTES_MAX
 
 PAGE: Final = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()
@@ -159,6 +161,11 @@ WRITTEN: Final = {
     "rows of a local transaction [with undo](../how-to/undo.md)": [changes.ROWS_MAX],
     "steps of a plan": [plans.STEPS_MAX],
     "the result of a transaction, or those of a plan": [transaction_results.BYTES_MAX],
+    "plans that a worker runs at a time, and other transactions that it ends": [recovery.AT_ONCE],
+    "processes that are lost before [a call runs alone]"
+    "(../how-to/transaction-workers.md#a-step-that-kills-its-worker)": [suspects.ALONE_DEATHS],
+    "the answer of a service, unpacked": [answers.BYTES_MAX],
+    "the pause that a service asks for by `Retry-After`": [answers.RETRY_AFTER_MAX_SECONDS],
     "the name of a transaction": [transaction_keys.NAME_BYTES_MAX],
     "a request of ZooKeeper, with its data": [DATA_BYTES_MAX + 1],
     "the reply to a `multiRead`": [MULTI_READ_BYTES_MAX],

@@ -310,6 +310,7 @@ SCRIPTS = [
         @ work travel
         parked() { eventually 'quorate transaction list --parked | has trip/1'; }
         parked
+        @ check travel
         @ --parked
         test -z "$(quorate transaction list)"
         """,

@@ -737,9 +737,9 @@ MUTANTS = (
     ),
     Mutant(
         "the transactions of living processes are taken over",
-        TRANSACTIONS + "takeover/recovery.py",
-        "transaction.owner in names or",
-        "transaction.owner in () or",
+        TRANSACTIONS + "takeover/search.py",
+        "record.owner not in living and",
+        "record.owner not in () and",
     ),
     Mutant(
         "messages of an undone transaction are sent",

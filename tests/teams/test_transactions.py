@@ -7,6 +7,8 @@ from contextlib import suppress
 
 import pytest
 from tests.teams.teams import Team
+from tests.transactions.ending import end_unfinished
+from tests.transactions.working import worker
 
 import quorate
 from quorate import Access, AsyncClient, Permission, PermissionDenied
@@ -170,6 +172,26 @@ def test_only_its_team_ends_the_prepared_branch_of_a_dead_process(
     red.run(interfere)
     blue.run(recover)
     assert root.database(name).execute("SELECT x FROM t").scalar() == 1
+
+
+def test_a_teams_worker_runs_its_own_plans_and_ignores_the_others(
+    red: Team, blue: Team, root: quorate.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    plan = Plan()
+    plan.step(note, "planned")
+
+    async def run(client: AsyncClient) -> None:
+        async with worker(client), AsyncClient(blue.url, credentials=blue.login) as other:
+            for number in range(2):
+                await other.transactions.start(plan, f"{blue.name}/{number}", here=False)
+                await client.transactions.start(plan, f"{red.name}/{number}", here=False)
+                await client.transactions.result(f"{red.name}/{number}")
+            assert await client.transactions.check() == []
+
+    red.run(run)
+    assert [root.transactions.cancel(f"{blue.name}/{number}") for number in range(2)] == [True] * 2
+    blue.run(lambda client: end_unfinished(client, ()))
+    assert "taken over later" not in caplog.text
 
 
 def test_the_machine_reads_the_format_that_clients_write() -> None:

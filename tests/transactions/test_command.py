@@ -75,6 +75,17 @@ def test_a_person_sees_why_it_is_parked_and_lets_it_go_on(store: str, tmp_path: 
     assert "inn:book" in command(store, "show", listed["id"][:8])
 
 
+@pytest.mark.system
+def test_check_names_what_new_code_could_not_finish(store: str, tmp_path: Path) -> None:
+    assert command(store, "check", "inn", "--json") == ""
+    (tmp_path / "inn.py").write_text(PROGRAM.replace("cancel(place: str)", "cancel(place, why)"))
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        command(store, "check", "inn", "--json")
+    found = json.loads(failed.value.stdout)
+    assert (failed.value.returncode, found["name"], found["phase"]) == (1, "trip/1", "undoing")
+    assert "part 1: cancel does not take 1 arguments" in found["reason"]
+
+
 @pytest.mark.soak
 @pytest.mark.system
 def test_a_person_does_a_part_by_hand(store: str) -> None:

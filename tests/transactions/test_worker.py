@@ -148,28 +148,6 @@ def test_a_plan_goes_on_after_its_unknown_step_was_done_by_hand() -> None:
     assert sent == ["second"]
 
 
-async def overlaps() -> None:
-    sent.append("began")
-    await asyncio.sleep(0)
-    sent.append("ended")
-
-
-def test_plans_that_were_left_to_workers_wait_for_a_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.transactions.takeover.recovery.PLANS_AT_ONCE", 1)
-
-    async def main() -> None:
-        async with AsyncClient("memory:") as client:
-            plan = Plan()
-            plan.step(overlaps)
-            for _ in range(3):
-                await client.transactions.start(plan, here=False)
-            async with worker(client):
-                await all_ended(client)
-
-    asyncio.run(main())
-    assert sent == ["began", "ended"] * 3
-
-
 def test_no_command_commits_half() -> None:
     async def main() -> None:
         async with AsyncClient("memory:") as client:

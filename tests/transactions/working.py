@@ -13,6 +13,7 @@ import msgspec
 from quorate import AsyncClient
 from quorate.ledger import records
 from quorate.protocol.commit import Phase
+from quorate.store.transaction_keys import OWNERS
 from quorate.transactions import TransactionInfo
 
 
@@ -64,5 +65,7 @@ async def left_by_the_dead(
     if name:
         await client.kv.put(records.name_key(name), records.encode(records.Named(identifier)))
     record = records.Transaction(phase, "dead", name, planned=planned)
+    await client.kv.put(OWNERS + b"dead", b"")
     await client.kv.put(records.transaction_key(identifier), msgspec.msgpack.encode(record))
+    await client.kv.delete(OWNERS + b"dead")
     return identifier

@@ -10,7 +10,7 @@ from quorate.errors import ConfigurationError
 
 READING: Final = (
     *("compact", "get", "list", "members", "range", "scan", "stats", "status"),
-    *("save", "size", "failed", "ls", "cat", "du", "read", "groups"),
+    *("save", "size", "failed", "ls", "cat", "du", "read", "groups", "check"),
 )
 """The commands that only read. `watch` may wait for a store that is still to come."""
 FILES: Final = ("lock", "identity.json")

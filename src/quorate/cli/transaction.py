@@ -16,6 +16,7 @@ from quorate.cli.worker_program import load_program
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing
 from quorate.transactions import TransactionInfo
+from quorate.transactions.takeover.recovery import AT_ONCE
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -44,13 +45,30 @@ def build_parser() -> argparse.ArgumentParser:
     work = add_command(
         commands,
         "work",
-        "end the transactions that dead processes have left, until it is stopped",
+        "run queued plans, and end what dead processes have left, until it is stopped",
         about="The functions of the transactions are imported from the modules of the program.\n"
         "SQLAlchemy engines that are variables of these modules reach the databases.",
         example="quorate transaction work shop.orders",
     )
     work.add_argument("module", nargs="*", help="a module that makes engines, to import first")
+    work.add_argument(
+        "--at-once",
+        type=int,
+        default=AT_ONCE,
+        metavar="N",
+        help=f"run up to N plans at a time, and end up to N other transactions ({AT_ONCE})",
+    )
     add_connection(work)
+    check = add_command(
+        commands,
+        "check",
+        "list the unfinished transactions that a worker with these modules could not finish",
+        about="Run it with the code of a new release, before the deploy. It changes nothing.\n"
+        "Exits with 1 if there are any.",
+        example="quorate transaction check shop.orders",
+    )
+    check.add_argument("module", nargs="*", help="a module that the worker would be given")
+    add_connection(check)
     undo_triggers.add_to(commands)
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
@@ -76,22 +94,26 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     if parsed.command == "triggers":
         return undo_triggers.run(parsed)
-    program = load_program(parsed.module) if parsed.command == "work" else []
+    program = load_program(parsed.module) if parsed.command in {"work", "check"} else []
 
-    async def body(client: AsyncClient) -> None:
+    async def body(client: AsyncClient) -> int:
+        for each in program:
+            client.transactions.add(each)
+        if parsed.command == "check":
+            return await _check(client, parsed)
         if parsed.command == "list":
             await _list(client, parsed)
         elif parsed.command == "work":
-            await _work(client, program)
+            await _work(client, parsed.at_once)
         else:
             found = await _find(client, parsed.id)
             if parsed.command == "show":
                 await _show(client, found, parsed)
             else:
                 await _decide(client, found, parsed)
+        return 0
 
-    with_client(parsed, body)
-    return 0
+    return with_client(parsed, body)
 
 
 async def _list(client: AsyncClient, arguments: argparse.Namespace) -> None:
@@ -104,20 +126,28 @@ async def _list(client: AsyncClient, arguments: argparse.Namespace) -> None:
             print(_line(found, as_json=arguments.json))
 
 
-async def _work(client: AsyncClient, program: list[object]) -> None:
+async def _check(client: AsyncClient, arguments: argparse.Namespace) -> int:
+    misfits = await client.transactions.check()
+    for each in misfits:
+        line = f"{each.id}  {each.name or '-'}  {each.phase}: {each.reason}"
+        print(msgspec.json.encode(each).decode() if arguments.json else line)
+    if not misfits and not arguments.json:
+        print("this code can finish all unfinished transactions")
+    return 1 if misfits else 0
+
+
+async def _work(client: AsyncClient, at_once: int) -> None:
     log = logging.StreamHandler()
     log.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     logger = logging.getLogger("quorate")
     logger.addHandler(log)
-    for each in program:
-        client.transactions.add(each)
     # Last, since the modules may set up logging of their own.
     logger.propagate = False
     for name, level in (("quorate", logging.WARNING), ("quorate.transactions", logging.INFO)):
         logging.getLogger(name).setLevel(level)
         logging.getLogger(name).disabled = False
     logging.getLogger("quorate.transactions").info("the worker runs, for %s", client.url)
-    await client.transactions.work()
+    await client.transactions.work(at_once=at_once)
 
 
 async def _find(client: AsyncClient, beginning: str) -> TransactionInfo:

@@ -13,10 +13,11 @@ from quorate.client.sync_files import SyncFileTransaction
 from quorate.client.transaction_mixins import DistributedTransactionBody
 from quorate.store.types import Compare
 from quorate.streams.client.message import Message
-from quorate.transactions.info import PartInfo, TransactionInfo
+from quorate.transactions.info import Misfit, PartInfo, TransactionInfo
 from quorate.transactions.plans import Plan, Step
 from quorate.transactions.steps.caller import Retry
 from quorate.transactions.steps.functions import Function
+from quorate.transactions.takeover.recovery import AT_ONCE
 from quorate.transactions.transaction import DistributedTransaction
 from quorate.transactions.transactions import Transactions
 
@@ -188,14 +189,24 @@ class SyncTransactions:
         """
         self._portal.run(lambda: self._wrapped.add(engine, name))
 
-    def work(self) -> None:
-        """End the transactions that dead processes have left, until this is cancelled.
+    def work(self, *, at_once: int = AT_ONCE) -> None:
+        """Run queued plans, and end what dead processes have left, until this is cancelled.
 
+        It runs up to `at_once` plans at a time, and ends as many other transactions beside them.
         Functions are imported by their names, so this process needs the modules of the program, and
         databases are reached by the engines that it was given with `add`. What it can't do, it
         leaves to other workers, and parks if none takes it. It logs as `quorate.transactions`.
+        Raises InvalidRequest.
         """
-        self._portal.call(self._wrapped.work)
+        self._portal.call(lambda: self._wrapped.work(at_once=at_once))
+
+    def check(self) -> list[Misfit]:
+        """Return the unfinished transactions that `work` could not finish in this process.
+
+        Call it with the code of a new release, before the deploy. It imports the functions and
+        classes that the records name, calls no step, and changes no record.
+        """
+        return self._portal.call(self._wrapped.check)
 
     def unfinished(self) -> list[TransactionInfo]:
         """Return all transactions that have not ended."""

@@ -39,7 +39,7 @@ from quorate.protocol.commit import PartProgress, PartState, Phase
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.store.compare import mod_revision, version
 from quorate.store.port import Store
-from quorate.store.transaction_keys import HOLD
+from quorate.store.transaction_keys import HOLD, OPEN
 from quorate.store.types import (
     CommitResult,
     Compare,
@@ -105,8 +105,12 @@ class Ledger:
     async def read(cls, store: Store, identifier: str) -> Ledger | None:
         """Return the records of a transaction, or None if it has ended."""
         found = await store.get(transaction_key(identifier))
-        if found is None:
-            return None
+        return None if found is None else await cls.of(store, found)
+
+    @classmethod
+    async def of(cls, store: Store, found: KeyValue) -> Ledger:
+        """Return the records of the transaction whose own key was read."""
+        identifier = found.key.removeprefix(OPEN).decode()
         ledger = cls(store, identifier, decode_transaction(found.value))
         ledger._revision = found.mod_revision
         await ledger._read_parts()

@@ -8,6 +8,7 @@ time don't hinder each other, and a process that has lost the transaction can't 
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote, unquote
@@ -25,7 +26,9 @@ from quorate.store.transaction_keys import (
     PARKED,
     PARTS,
     ROWS,
+    WAKE,
 )
+from quorate.store.types import Put
 
 SUMMARY: Final = 0
 """The number of the part that says more about the whole transaction.
@@ -74,6 +77,11 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
     writes: int = 0
     """Counts the writes of this key, so that each one can be recognized."""
 
+    @property
+    def goes_on(self) -> bool:
+        """Whether it is a plan whose steps are still to be run."""
+        return self.planned and self.phase is Phase.OPEN
+
 
 class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How another process calls the action of a part that it has not begun itself."""
@@ -86,6 +94,21 @@ class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     longest_pause: float = 0.0
     never_for: tuple[str, ...] = ()
     """The import paths of errors that are not worth another try."""
+    needs_service: bool = False
+    """Whether the process that started it had a `Service` with headers for the action."""
+
+
+class Suspicion(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """How often a transaction's process has died while the same parts ran."""
+
+    deaths: int = 0
+    phase: Phase = Phase.OPEN
+    parts: tuple[int, ...] = ()
+    """The parts that ran each time, in that phase."""
+    alone_in: str = ""
+    """The owner that runs it with nothing beside it."""
+    stopped: str = ""
+    """The owner that was asked to stop. Its end is not the transaction's fault."""
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -121,6 +144,10 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Limits each try to confirm or undo it, in seconds."""
     keep_ms: int | None = None
     """In the summary: how long the transaction is remembered, unless by default."""
+    parameters: tuple[tuple[str, ...], ...] = ()
+    """For each of the targets, the parameters that took the arguments. Empty if unknown."""
+    suspicion: Suspicion | None = None
+    """In the summary, once a process has died or stopped while it ran the transaction."""
 
     @property
     def targets(self) -> tuple[str, str, str]:
@@ -199,6 +226,20 @@ def partition_in(part: Part) -> tuple[str, int]:
 def transaction_key(identifier: str) -> bytes:
     """Return the key of a transaction."""
     return OPEN + identifier.encode()
+
+
+def wake(identifier: str, transaction: Transaction) -> Put:
+    """Return the write that tells workers of a transaction which is left to them."""
+    return Put(WAKE, b"%s:%s" % (b"plan" if transaction.goes_on else b"end", identifier.encode()))
+
+
+def woken_for(value: bytes) -> tuple[str, bool] | None:
+    """Return the id in such a write, and whether it is a plan that goes on.
+
+    Earlier releases name no transaction: then return None.
+    """
+    found = re.fullmatch(rb"(plan|end):([0-9a-f]{26})", value)
+    return (found[2].decode(), found[1] == b"plan") if found else None
 
 
 def parked_key(identifier: str) -> bytes:

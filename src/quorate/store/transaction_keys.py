@@ -12,7 +12,7 @@ PARTS: Final = ROOT + b"parts/"
 OWNERS: Final = ROOT + b"owners/"
 """Below it is a key with a lease for each process that runs transactions."""
 WAKE: Final = OWNERS + b"!"
-"""Writing this key lets workers look at all transactions again."""
+"""Writing this key lets workers look at the transaction that its value names, or else at all."""
 HOLD: Final = OWNERS + b"!backup"
 """While it exists, the records of transactions in the cluster's databases don't change.
 

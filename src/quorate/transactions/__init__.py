@@ -11,11 +11,12 @@ from quorate.transactions.steps.caller import Retry, current_call
 from quorate.transactions.steps.functions import step
 from quorate.transactions.steps.services import Service
 from quorate.transactions.transaction import DistributedTransaction, current_transaction
-from quorate.transactions.transactions import PartInfo, TransactionInfo, Transactions
+from quorate.transactions.transactions import Misfit, PartInfo, TransactionInfo, Transactions
 
 __all__ = [
     "Call",
     "DistributedTransaction",
+    "Misfit",
     "Operation",
     "PartInfo",
     "Plan",

@@ -40,6 +40,16 @@ class PartInfo(msgspec.Struct, frozen=True):
     """Why it failed, or could not be ended until now."""
 
 
+class Misfit(msgspec.Struct, frozen=True):
+    """A transaction that the code of a process could not finish."""
+
+    id: str
+    name: str
+    phase: str
+    reason: str
+    """Which part needs what, and the remedy."""
+
+
 def unfinished_info(identifier: str, transaction: Transaction) -> TransactionInfo:
     """Describe a transaction that has not ended."""
     return TransactionInfo(

@@ -25,13 +25,11 @@ from quorate.errors import (
 from quorate.ledger import history
 from quorate.ledger.action import Action
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Part, PartKind, PlannedCall
+from quorate.ledger.records import Part, PartKind, PlannedCall, wake
 from quorate.ledger.redaction import described, is_url
 from quorate.protocol.commit import PartState, to_begin
 from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.port import Store
-from quorate.store.transaction_keys import WAKE
-from quorate.store.types import Put
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, Coordinator
@@ -44,9 +42,11 @@ from quorate.transactions.steps.functions import (
     arguments_for,
     check_calls,
     function_at,
+    parameters_of,
     path_of,
+    with_results,
 )
-from quorate.transactions.steps.services import as_sent
+from quorate.transactions.steps.services import Services, as_sent
 
 STEPS_MAX: Final = 1_000
 
@@ -84,8 +84,8 @@ class Plan:
         """Add a call of a function or a service. It begins when the steps that it needs are done.
 
         These are the ones among its arguments, and those in `after`. `undo` and `confirm` get the
-        same arguments: see `DistributedTransaction.run`. Without `retry`, a step that fails is tried
-        for one to two minutes. Raises InvalidRequest for what another process could not run.
+        same arguments: see `DistributedTransaction.run`. Without `retry`, a step that fails is
+        tried for one to two minutes. Raises InvalidRequest for what another process could not run.
         """
         if len(self.parts) == STEPS_MAX:
             raise InvalidRequest(f"a plan has at most {STEPS_MAX:,} steps")
@@ -121,6 +121,7 @@ class Plan:
             values.encode(known, "what a function gets"),
             planned=call,
             exact=True,
+            parameters=parameters_of((action, confirm, undo), known),
         )
         check_calls(action, targets[1:], len(arguments))
         self.parts[number] = part
@@ -145,13 +146,24 @@ class PlannedTransactions:
     """Runs the plans of one client, and those that other processes have left."""
 
     def __init__(
-        self, store: Store, coordinator: Coordinator, caller: Caller, scope: TaskScope
+        self,
+        store: Store,
+        coordinator: Coordinator,
+        caller: Caller,
+        services: Services,
+        scope: TaskScope,
     ) -> None:
         self._store = store
+        self._services = services
         self._coordinator = coordinator
         self._caller = caller
         self._scope = scope
         self._runs: dict[_Run, asyncio.Task[Any] | None] = {}
+
+    @property
+    def running(self) -> list[Ledger]:
+        """The plans whose steps run now."""
+        return [run.ledger for run in self._runs]
 
     async def run(self, plan: Plan, name: str, keep: float | None) -> dict[Step, Any]:
         """Run a plan, and return what its steps have returned.
@@ -182,7 +194,8 @@ class PlannedTransactions:
         if here:
             await self._start(ledger)
         else:
-            await self._coordinator.begin(ledger, then=[Put(WAKE, b"")], owned=False)
+            news = [wake(ledger.id, ledger.transaction)]
+            await self._coordinator.begin(ledger, then=news, owned=False)
         return ledger.id
 
     async def go_on(self, ledger: Ledger) -> Exception | None:
@@ -215,7 +228,10 @@ class PlannedTransactions:
     def _new(self, plan: Plan, name: str, keep: float | None) -> Ledger:
         ledger = self._coordinator.new(name, planned=True, keep=keep)
         for number, part in plan.parts.items():
-            ledger.note(number, ledger.checked(part))
+            call = part.planned
+            if call is not None and is_url(part.action) and self._services.covers(part.action):
+                call = msgspec.structs.replace(call, needs_service=True)
+            ledger.note(number, ledger.checked(msgspec.structs.replace(part, planned=call)))
         return ledger
 
     async def _start(self, ledger: Ledger) -> asyncio.Task[Exception | None]:
@@ -245,7 +261,7 @@ class _Run:
     def __init__(
         self, ledger: Ledger, coordinator: Coordinator, caller: Caller, scope: TaskScope
     ) -> None:
-        self._ledger = ledger
+        self.ledger = ledger
         self._coordinator = coordinator
         self._caller = caller
         self._scope = scope
@@ -255,7 +271,7 @@ class _Run:
 
     async def all_steps(self) -> None:
         """Run all steps that are left. Raises the error of the first one that fails."""
-        parts = self._ledger.parts
+        parts = self.ledger.parts
         # Nobody knows whether these have acted. They run again, with the same keys.
         ready = [each for each, part in parts.items() if part.state is PartState.BEGUN]
         for number, part in parts.items():
@@ -264,7 +280,7 @@ class _Run:
         while True:
             try:
                 await self._begin(
-                    [] if self._failure else [*ready, *to_begin(self._ledger.progress)]
+                    [] if self._failure else [*ready, *to_begin(self.ledger.progress)]
                 )
             except Exception as error:  # noqa: BLE001  raised once the other steps have ended
                 self._fail(error)
@@ -275,10 +291,12 @@ class _Run:
             ready = []
         if self._failure is not None:
             raise self._failure
+        if lost := [each for each, part in parts.items() if part.state is PartState.BEGUN]:
+            raise RuntimeError(f"step {lost[0]} was interrupted before it returned")
 
     async def stop(self) -> None:
         """Wait until no action runs any more, and record the results that have come."""
-        ledger = self._ledger
+        ledger = self.ledger
         for task in list(self.steps):
             await ended(task)
         for number, action in list(ledger.actions.items()):
@@ -293,12 +311,12 @@ class _Run:
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error
-        for action in self._ledger.actions.values():
+        for action in self.ledger.actions.values():
             action.is_stopped = True
 
     async def _begin(self, numbers: list[int]) -> None:
         """Record the results so far, and begin these steps."""
-        ledger = self._ledger
+        ledger = self.ledger
         begun = {number: self._begun(ledger.parts[number]) for number in numbers}
         for number, part in begun.items():
             ledger.note(number, part)
@@ -315,33 +333,29 @@ class _Run:
         """Return a step with the results of others in their places among its arguments."""
         if part.state is not PartState.PLANNED or part.planned is None:
             return part
-        encoded = part.arguments
-        if part.planned.results:
-            arguments = values.decode(encoded)
-            for place, number in part.planned.results:
-                arguments[place] = values.decode(self._ledger.parts[number].result)
-            encoded = values.encode(arguments, "what a function gets")
-        begun = msgspec.structs.replace(part, state=PartState.BEGUN, arguments=encoded)
+        begun = msgspec.structs.replace(
+            with_results(part, self.ledger.parts), state=PartState.BEGUN
+        )
         # A result that does not fit must fail the step before it begins: its undo would get it too.
         for target in filter(None, begun.targets if part.planned.results else ()):
             if not is_url(target):
                 arguments_for(function_at(target), begun)
-        return self._ledger.checked(begun)
+        return self.ledger.checked(begun)
 
     def _note_done(self, number: int, result: object) -> None:
         stored = values.encode(result, f"the result of step {number}")
         done = msgspec.structs.replace(
-            self._ledger.parts[number], state=PartState.DONE, result=stored
+            self.ledger.parts[number], state=PartState.DONE, result=stored
         )
-        self._ledger.note(number, self._ledger.checked(done))
+        self.ledger.note(number, self.ledger.checked(done))
 
     def _ran(self, task: asyncio.Task[None]) -> None:
         del self.steps[task]
         self._one_ran.set()
 
     async def _step(self, number: int, action: Action) -> None:
-        part = self._ledger.parts[number]
-        call = Call(self._ledger.id, number, Operation.ACT)
+        part = self.ledger.parts[number]
+        call = Call(self.ledger.id, number, Operation.ACT)
         try:
             result = await self._caller.act_as_planned(call, part, action)
             action.unrecorded[:] = [result]
@@ -350,4 +364,4 @@ class _Run:
             self._fail(error)
             reason = described(error, *part.targets)
             failed = msgspec.structs.replace(part, state=PartState.FAILED, error=reason)
-            self._ledger.note(number, failed)
+            self.ledger.note(number, failed)

@@ -62,7 +62,7 @@ from quorate.transactions.steps.caller import (
     find_call,
     target_of,
 )
-from quorate.transactions.steps.functions import Function, check_calls
+from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
 
@@ -210,6 +210,7 @@ class DistributedTransaction:
             values.encode(list(sent), "what a function gets") if ends else b"",
             exact=True,
             timeout=timeout,
+            parameters=parameters_of((None, confirm, undo), arguments),
         )
         keeps_result = bool(ends) and check_calls(action, ends, len(arguments))
         running = Action(keeps_result=keeps_result, check=self._ledger.check_owned)

@@ -23,13 +23,14 @@ from quorate.transactions.coordination.inspection import Inspection
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.enlisting.undoable import UndoableBranches
-from quorate.transactions.info import PartInfo, TransactionInfo
+from quorate.transactions.info import Misfit, PartInfo, TransactionInfo
 from quorate.transactions.messages.messages import Messages
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.plans import Plan, PlannedTransactions, Step
 from quorate.transactions.steps.caller import Caller
 from quorate.transactions.steps.services import Service, Services
-from quorate.transactions.takeover.recovery import Recovery
+from quorate.transactions.takeover.fit import Fit
+from quorate.transactions.takeover.recovery import AT_ONCE, Recovery
 from quorate.transactions.takeover.repairs import Repairs
 from quorate.transactions.transaction import (
     DistributedTransaction,
@@ -37,7 +38,7 @@ from quorate.transactions.transaction import (
     current_transaction,
 )
 
-__all__ = ["PartInfo", "TransactionInfo", "Transactions"]
+__all__ = ["Misfit", "PartInfo", "TransactionInfo", "Transactions"]
 
 
 async def _no_databases() -> Sequence[DatabaseInfo]:
@@ -95,8 +96,11 @@ class Transactions:
             context.scope,
             context.clock,
         )
-        self._planned = PlannedTransactions(context.store, coordinator, caller, context.scope)
-        self._recovery = Recovery(self._context, self._planned, owner)
+        self._planned = PlannedTransactions(
+            context.store, coordinator, caller, self._services, context.scope
+        )
+        self._fit = Fit(context.store, engines, messages.topics, self._services)
+        self._recovery = Recovery(self._context, self._planned, owner, self._fit)
         self._inspection = Inspection(context.store, context.clock)
         self._repairs = Repairs(context.store, coordinator, self._inspection)
 
@@ -187,18 +191,30 @@ class Transactions:
         else:
             self._engines.add(engine, name)
 
-    async def work(self) -> None:
-        """End the transactions that dead processes have left, until this is cancelled.
+    async def work(self, *, at_once: int = AT_ONCE) -> None:
+        """Run queued plans, and end what dead processes have left, until this is cancelled.
 
+        It runs up to `at_once` plans at a time, and ends as many other transactions beside them.
         Functions are imported by their names, so this process needs the modules of the program, and
         databases are reached by the engines that it was given with `add`. What it can't do, it
         leaves to other workers, and parks if none takes it. It logs as `quorate.transactions`.
+        Raises InvalidRequest.
         """
+        if at_once < 1:
+            raise InvalidRequest(f"a worker runs one or more transactions at once, not {at_once}")
         sweeping = self._context.scope.spawn(self._sweep_databases(), name="transaction-sweep")
         try:
-            await self._recovery.work()
+            await self._recovery.work(at_once)
         finally:
             sweeping.cancel()
+
+    async def check(self) -> list[Misfit]:
+        """Return the unfinished transactions that `work` could not finish in this process.
+
+        Call it with the code of a new release, before the deploy. It imports the functions and
+        classes that the records name, calls no step, and changes no record.
+        """
+        return await self._fit.misfits()
 
     async def _sweep_databases(self) -> None:
         """Free the cluster's databases of branches whose records a recovery has lost.
@@ -269,6 +285,7 @@ class Transactions:
 
     async def close(self) -> None:
         """Leave running plans to workers, let transactions end, and close the connections."""
+        await self._recovery.close()
         await self._planned.close()
         await self._coordinator.close()
         await self._context.caller.close()

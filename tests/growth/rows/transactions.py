@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import Any
 
 from tests.growth.row import Run, alone, at_once, grows, stays
+from tests.transactions.working import worker
 
 from quorate import AsyncClient
+from quorate.transactions import Plan
 
 PACKAGES = ("transactions", "ledger")
 
@@ -46,6 +49,34 @@ async def a_transaction_after_many(run: Run) -> None:
         await run.client.transactions.was_committed("t0")
         await run.client.transactions.finished(limit=5)
         await asyncio.sleep(5)
+
+
+async def hangs() -> None:
+    await asyncio.Event().wait()
+
+
+async def queue_plans(run: Run, count: int, *step: Any) -> None:
+    plan = Plan()
+    plan.step(*step)
+    await at_once(run.client.transactions.start(plan, here=False) for _ in range(count))
+
+
+@stays(200, cluster=alone)
+async def a_worker_that_starts_before_many_queued_plans(run: Run) -> None:
+    await queue_plans(run, run.size, hangs)
+    with run.measured():
+        async with worker(run.client, at_once=5):
+            for _ in range(5):
+                await asyncio.sleep(1)
+                await queue_plans(run, 1, hangs)
+
+
+@grows(30, cluster=alone)
+async def running_queued_plans(run: Run) -> None:
+    with run.measured():
+        async with worker(run.client, at_once=20):
+            await queue_plans(run, run.size, step, 1)
+            await ended(run.client)
 
 
 @grows(20, cluster=alone)

@@ -12,7 +12,7 @@ import enum
 import ipaddress
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from fractions import Fraction
@@ -201,7 +201,7 @@ def _struct(cls: Any, state: dict[str, Any]) -> Any:
 
 def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     """Build an instance without `__init__`, which may change the values a second time."""
-    value = object.__new__(cls)
+    value, stored = object.__new__(cls), len(state)
     for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
         # A later release may have added it.
         if field.name in state or not field.init:
@@ -215,9 +215,25 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     for attribute in getattr(cls, "__attrs_attrs__", ()):
         if attribute.name not in state and attribute.init:
             state[attribute.name] = _default_of(attribute)
+    # What such a method sets is stored too, and is no field.
+    if not hasattr(cls, "__post_init__") and not hasattr(cls, "__attrs_post_init__"):
+        _check_not_renamed(cls, _field_names(cls), state, stored)
     for name, each in state.items():
         object.__setattr__(value, name, each)
     return value
+
+
+def _check_not_renamed(
+    cls: Any, fields: Collection[str], state: dict[str, Any], stored: int
+) -> None:
+    """Raise TypeError if one field has gone and another has come: its default would be wrong.
+
+    The first `stored` entries of `state` are from the record, and the others are defaults.
+    """
+    for new in list(state)[stored : stored + 1]:
+        for name in state:
+            if name not in fields and not hasattr(cls, name) and not name.startswith("_"):
+                raise TypeError(f"the field {name} is gone, and {new} may be its new name")
 
 
 def _default_of(attribute: Any) -> object:
@@ -230,11 +246,13 @@ def _default_of(attribute: Any) -> object:
 
 def _model(cls: Any, state: dict[str, Any]) -> Any:
     """Build a model of pydantic without its validators, which may change the values again."""
+    stored = len(state["__dict__"])
     for name, field in cls.model_fields.items():
         if name not in state["__dict__"]:
             if field.is_required():
                 raise TypeError(f"the field {name} has no default")
             state["__dict__"][name] = field.get_default(call_default_factory=True)
+    _check_not_renamed(cls, cls.model_fields, state["__dict__"], stored)
     value = cls.__new__(cls)
     value.__setstate__(state)
     return value

@@ -5,7 +5,7 @@ A message is a part that is only confirmed. If it has an order, it waits for its
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from quorate.errors import InvalidRequest
@@ -34,7 +34,7 @@ from quorate.transactions.encoding import values
 from quorate.transactions.messages.lanes import Lanes
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.steps.caller import Caller, check_timeout, target_of
-from quorate.transactions.steps.functions import Function, check_calls
+from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 
 QUEUE: Final = "queue:"
@@ -62,6 +62,7 @@ def message_to(
         order=order,
         exact=True,
         timeout=timeout,
+        parameters=parameters_of((None, target, None), arguments) if callable(target) else (),
     )
 
 
@@ -98,6 +99,14 @@ class Messages:
         reads = (Range(place, prefix_end(place), 1) for place in places)
         writes = (Put(place + b"%016x" % 0, b"") for place in (*places, *topics))
         return [Commit((never,), (*writes, *reads))]
+
+    async def wait_for_turns(self, transaction: str, messages: Mapping[int, Part]) -> None:
+        """Wait until no message of another transaction is before these, which have orders."""
+        reached: set[str] = set()
+        for number, part in sorted(messages.items()):
+            key = lane_key(part.order, transaction, number)
+            if part.order not in reached and await self._lanes.turn(part.order, key):
+                reached.add(part.order)
 
     async def send(self, call: Call, part: Part) -> None:
         """Send a message when it is its turn, unless it was sent already."""

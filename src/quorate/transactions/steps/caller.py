@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import copy_context
 from typing import Any, Final
 
@@ -169,7 +169,7 @@ class Caller:
             never_for=tuple(map(error_at, plan.never_for)),
         )
         target = part.action if is_url(part.action) else function_at(part.action)
-        with exits_as_errors():
+        with _only_errors():
             arguments = arguments_for(target, part)
             return await self.act(target, arguments, call, plan.timeout, retry, action)
 
@@ -185,7 +185,7 @@ class Caller:
         tries = self._late.get(call.key) or Action(keeps_result=True)
         await _wait_briefly(tries)
         if not tries.unrecorded:
-            with exits_as_errors():
+            with _only_errors():
                 await self._try(target, arguments_for(target, part), named, call, timeout, tries)
         if part.order:
             await tries.wait()  # or it could take effect after the next message
@@ -227,6 +227,18 @@ class Caller:
             raise TimeoutError(f"{name} took more than {timeout} seconds") from None
 
 
+@contextmanager
+def _only_errors() -> Iterator[None]:
+    """Let whatever a function raises be a failure of its call, such as a panic of Rust."""
+    try:
+        with exits_as_errors():
+            yield
+    except (Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
+        raise  # the last three are meant for the task or the program
+    except BaseException as error:
+        raise RuntimeError(f"the function raised {error!r}") from error
+
+
 async def _pause(seconds: float, action: Action) -> None:
     """Wait, unless the action is stopped. Raises TransactionLost if others have cancelled it."""
     while not action.is_stopped:
@@ -256,6 +268,8 @@ async def _run(
         if inspect.iscoroutinefunction(function):
             return await function(*arguments, **named)
         result, error = await _in_thread(lambda: function(*arguments, **named), action)
+        if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
+            raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
         if error is not None:
             raise error
         return await result if inspect.isawaitable(result) else result

@@ -7,8 +7,9 @@ could not call is refused before anything runs.
 from __future__ import annotations
 
 import inspect
+import types
 import typing
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Container, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, TypeAlias, TypeVar
@@ -18,6 +19,7 @@ import msgspec
 from quorate.errors import InvalidRequest
 from quorate.ledger.records import Part, is_typed
 from quorate.ledger.redaction import is_url
+from quorate.protocol.commit import PartState
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.imports import find, import_path, module_name
 
@@ -28,6 +30,8 @@ RESULT: Final = "result"
 """The parameter by which a function gets what the action has returned, or None if it is unknown."""
 NAMED: Final = ":@"
 """Stands between a step's module and its name. The module is only a hint where to find it."""
+UNTYPED: Final = "~"
+"""Precedes the name of a parameter whose argument was not of the annotated class from the start."""
 
 _by_name: Final[dict[str, Function]] = {}
 _paths: Final[dict[Function, str]] = {}
@@ -99,9 +103,9 @@ def check_calls(action: Function | str, ends: Sequence[Function | str], count: i
     for each in ends:
         if not isinstance(each, str):
             takes_result |= wants_result(each)
-            _check_call(each, count, with_result=wants_result(each))
+            check_call(each, count, with_result=wants_result(each))
     if not isinstance(action, str):
-        _check_call(action, count, with_result=False)
+        check_call(action, count, with_result=False)
         if takes_result and values.is_never_stored(returns := _hints(action).get("return")):
             raise InvalidRequest(
                 f"the result of {shown(action)} can't be stored for another process: return an id, "
@@ -110,8 +114,59 @@ def check_calls(action: Function | str, ends: Sequence[Function | str], count: i
     return takes_result
 
 
-def arguments_for(function: Function | str, part: Part) -> list[Any]:
-    """Return a new copy of a part's arguments. Raises InvalidRequest."""
+def parameters_of(
+    targets: Sequence[Function | str | None], arguments: Sequence[object]
+) -> tuple[tuple[str, ...], ...]:
+    """Return for each target which parameters take the arguments, for `check_parameters`."""
+    return tuple(
+        tuple(
+            _parameter_name(each, place)
+            if _is_of(value, _parameter_type(each, place))
+            else UNTYPED + _parameter_name(each, place)
+            for place, value in enumerate(arguments)
+        )
+        if callable(each)
+        else ()
+        for each in targets
+    )
+
+
+def check_parameters(
+    function: Function, recorded: Sequence[str], arguments: Mapping[int, object]
+) -> None:
+    """Raise InvalidRequest if a parameter has another place or class than it had for a record.
+
+    `arguments` has those of the record by their places. A parameter may have a new name.
+    """
+    for place, marked in enumerate(recorded):
+        name, kind = marked.removeprefix(UNTYPED), _parameter_type(function, place)
+        if name in _signature(function).parameters and name != _parameter_name(function, place):
+            raise InvalidRequest(
+                f"{name!r} was parameter {place + 1} of {shown(function)}, and is not any more"
+            )
+        if name == marked and place in arguments and not _is_of(arguments[place], kind):
+            raise InvalidRequest(
+                f"{shown(function)} takes {inspect.formatannotation(kind)} as parameter "
+                f"{place + 1}, and the record has {type(arguments[place]).__name__}"
+            )
+
+
+def with_results(part: Part, parts: Mapping[int, Part]) -> Part:
+    """Return a planned step with the results that are known in their places among its arguments."""
+    if part.state is not PartState.PLANNED or part.planned is None or not part.planned.results:
+        return part
+    arguments = values.decode(part.arguments)
+    for place, number in part.planned.results:
+        if parts[number].result:
+            arguments[place] = values.decode(parts[number].result)
+    return msgspec.structs.replace(part, arguments=values.encode(arguments, "what a function gets"))
+
+
+def arguments_for(function: Function | str, part: Part, unknown: Container[int] = ()) -> list[Any]:
+    """Return a new copy of a part's arguments. Raises InvalidRequest.
+
+    The places in `unknown` are still waiting for the results of other steps.
+    """
     found: list[Any] = values.decode(part.arguments)
     if isinstance(function, str):
         return found
@@ -120,7 +175,7 @@ def arguments_for(function: Function | str, part: Part) -> list[Any]:
     else:
         # What another step has returned may be the JSON of a service.
         places = [place for place, _ in part.planned.results] if part.planned else ()
-    for place in places:
+    for place in (each for each in places if each not in unknown):
         if not part.exact or not is_typed(values.encode(found[place], "an argument")):
             found[place] = _converted(found[place], _parameter_type(function, place), function)
     return found
@@ -150,13 +205,20 @@ def wants_result(function: Function) -> bool:
     return RESULT in _signature(function).parameters
 
 
+def needs_result(function: Function) -> bool:
+    """Return whether a function has such a parameter, and no default for it."""
+    parameter = _signature(function).parameters.get(RESULT)
+    return parameter is not None and parameter.default is parameter.empty
+
+
 def shown(function: object) -> str:
     """Return a function's name for messages. Its `repr` could show the arguments of a partial."""
     return getattr(function, "__qualname__", None) or f"this {type(function).__name__}"
 
 
 @lru_cache(maxsize=1024)
-def _check_call(function: Function, count: int, *, with_result: bool) -> None:
+def check_call(function: Function, count: int, *, with_result: bool) -> None:
+    """Raise InvalidRequest unless a function takes so many arguments."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise InvalidRequest(f"{shown(function)} is a generator: calling it would do nothing")
     try:
@@ -180,15 +242,37 @@ def _signature(function: Function) -> inspect.Signature:
 def _hints(function: Function) -> dict[str, Any]:
     try:
         return typing.get_type_hints(function, include_extras=True)
-    except (NameError, TypeError):  # a name that only type checkers import
+    except Exception:  # noqa: BLE001  such as a name that only type checkers import
         return {}
 
 
-def _parameter_type(function: Function, place: int) -> Any:
+@lru_cache(maxsize=1024)
+def _parameter_name(function: Function, place: int) -> str:
     for at, parameter in enumerate(_signature(function).parameters.values()):
         if at == place or parameter.kind is parameter.VAR_POSITIONAL:
-            return _hints(function).get(parameter.name, Any)
-    return Any
+            return parameter.name
+    return ""
+
+
+def _parameter_type(function: Function, place: int) -> Any:
+    return _hints(function).get(_parameter_name(function, place), Any)
+
+
+def _is_of(value: object, kind: Any) -> bool:
+    """Return False if a value is certainly not of an annotation's outermost class."""
+    origin = typing.get_origin(kind)
+    if origin is typing.Annotated:
+        return _is_of(value, typing.get_args(kind)[0])
+    if origin in (typing.Union, types.UnionType):
+        return any(_is_of(value, each) for each in typing.get_args(kind))
+    cls = origin or kind
+    try:
+        if cls is Any or isinstance(value, (int, float) if cls is float else cls):
+            return True
+    except TypeError:  # no class, or one that does not know its instances
+        return True
+    # A program that also imports itself has each class twice.
+    return _origin(cls) in map(_origin, type(value).__mro__)
 
 
 def _converted(value: object, kind: Any, function: Function) -> object:

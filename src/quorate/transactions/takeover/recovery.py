@@ -1,166 +1,227 @@
-"""Ends the transactions that other processes have left when they died.
+"""Runs queued plans, and ends the transactions that other processes have left when they died.
 
 A transaction is left if the key of its owner is gone. The first process that writes itself into the
-transaction's key ends it: it undoes what was open, and completes what was committed.
+transaction's key ends it: it undoes what was open, and completes what was committed. A worker does
+that only once it has a free slot, so the rest stays free for other workers.
 
-A worker that lacks a function or a database first leaves the transaction to others, and then parks
-it. Such a transaction is still taken by any worker that has what it needs.
+A worker whose code does not fit first leaves the transaction to others, and then parks it. Such a
+transaction is still taken by any worker that has what it needs.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import nullcontext, suppress
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, nullcontext, suppress
+from functools import partial
+from typing import Any, Final
 
 import msgspec
 
-from quorate.errors import InvalidRequest, LockTimeout, QuorateError, TransactionLost
+from quorate.errors import (
+    InvalidRequest,
+    OutcomeUnknown,
+    PermissionDenied,
+    QuorateError,
+    TransactionLost,
+    Unavailable,
+)
 from quorate.ledger.duties import PROCESS_ENDED, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
-from quorate.ledger.records import (
-    Part,
-    PartKind,
-    Transaction,
-    decode_transaction,
-    is_batch,
-    is_typed,
-    parked_key,
-)
-from quorate.ledger.redaction import is_url, redacted
-from quorate.protocol.commit import PartState, Phase
-from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
-from quorate.store.transaction_keys import OPEN, OWNERS
-from quorate.store.types import Content, Delete, Range, prefix_end, prefix_range
-from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS
+from quorate.ledger.records import Part, decode_transaction, parked_key, transaction_key
+from quorate.protocol.commit import Phase
+from quorate.runtime.tasks import ended
+from quorate.store.types import Delete
+from quorate.transactions.coordination.coordinator import CLOSE_SECONDS, STORE_PAUSE_SECONDS
 from quorate.transactions.current import enter
-from quorate.transactions.encoding import values
-from quorate.transactions.messages.messages import QUEUE
 from quorate.transactions.plans import PlannedTransactions
-from quorate.transactions.steps.functions import error_at, function_at
+from quorate.transactions.takeover import suspects
+from quorate.transactions.takeover.fit import Fit, calls_left, is_function
+from quorate.transactions.takeover.search import UNKNOWN, Found, Search
 from quorate.transactions.transaction import TransactionContext
 
 POLL_SECONDS: Final = 10.0
-"""How often all open transactions are looked at, even if no process has ended."""
-PLANS_AT_ONCE: Final = 500
-"""How many plans that were left to workers one of them runs. Each may need threads."""
-UNKNOWN: Final = "no worker could end it: "
-"""How the reason begins for which a transaction is parked until a worker has what it needs."""
+"""How often a worker looks again without a cause, unless there is much to read."""
+AT_ONCE: Final = 500
+"""How many plans a worker runs by default, and how many other transactions it ends beside them.
+
+These have slots of their own, since they may hold locks in databases while plans take hours."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 
-@dataclass
-class _Skipped:
-    """A transaction that this worker can't end. Times are those of the event loop."""
-
-    revision: int
-    since: float
-    checked: float
-
-
 class Recovery:
-    """Takes over the transactions of dead processes for one client."""
+    """Takes over the transactions of other processes for one client."""
 
     def __init__(
-        self, context: TransactionContext, planned: PlannedTransactions, owner: Owner
+        self, context: TransactionContext, planned: PlannedTransactions, owner: Owner, fit: Fit
     ) -> None:
         self._store = context.store
         self._planned = planned
         self._owner = owner
+        self._fit = fit
         self._engines = context.engines
         self._branches = context.branches
         self._undoable = context.undoable
         self._coordinator = context.coordinator
+        self._messages = context.messages
         self._scope = context.scope
-        self._topics = context.messages.topics
-        self._ending: set[str] = set()
+        self._quarantine = suspects.Quarantine(context.scope)
+        self._busy: dict[str, Callable[[], None] | None] = {}
+        """The transactions that have a task, and what to do after it if they were found again."""
+        self._waiting: dict[asyncio.Task[Any], Search] = {}
+        """The tasks that wait before they take their transactions."""
+        self._owned: dict[Ledger, None] = {}
         self._sweeping: asyncio.Task[None] | None = None
-        self._passed: dict[str, _Skipped] = {}
-        self._plan_slots = asyncio.Semaphore(PLANS_AT_ONCE)
+        self._is_closed = False
 
-    async def work(self) -> None:
+    async def work(self, at_once: int) -> None:
         """Take over what is left, now and later, until this is cancelled."""
-        while True:
-            try:
-                await self._engines.identify_all()
-                revision = await self.look()
-                # Beside this loop: a database may accept connections, and never answer.
-                if self._sweeping is None or self._sweeping.done():
-                    self._sweeping = self._scope.spawn(self._sweep(), name="transaction-sweep")
-                self._coordinator.clean_soon()
-                changes = wait_for_change(self._store, OWNERS, prefix_end(OWNERS), revision)
-                with suppress(LockTimeout):
-                    await in_time(changes, deadline(POLL_SECONDS), "no process has ended")
-            except InvalidRequest:
-                raise
-            except QuorateError as error:
-                logger.warning("the store does not answer: %s", error)
-                await asyncio.sleep(STORE_PAUSE_SECONDS)
+        await self._engines.identify_all()
+        search = Search(self._store, POLL_SECONDS)
+        duties = (
+            search.follow,
+            partial(self._look_around, search),
+            partial(self._take_next, search, search.next_plan, asyncio.Semaphore(at_once)),
+            partial(self._take_next, search, search.next_ending, asyncio.Semaphore(at_once)),
+        )
+        # Not in the scope, which would log the error that the caller gets.
+        tasks = [asyncio.create_task(_repeat(each)) for each in duties]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            tasks += [task for task, its in self._waiting.items() if its is search]
+            for task in tasks:
+                task.cancel()
+            for task in tasks:
+                await ended(task)
+
+    async def close(self) -> None:
+        """Take nothing more, and record that what runs is not to blame for the end of this process.
+
+        That comes before the wait for running steps, since a supervisor may not wait so long.
+        """
+        self._is_closed = True
+        running = dict.fromkeys((*self._owned, *self._planned.running))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await asyncio.gather(*map(suspects.excuse, running))
+
+    async def _look_around(self, search: Search) -> None:
+        await search.wait_for_survey()
+        await self._engines.identify_all()
+        await search.survey()
+        # Beside this loop: a database may accept connections, and never answer.
+        if self._sweeping is None or self._sweeping.done():
+            self._sweeping = self._scope.spawn(self._sweep(), name="transaction-sweep")
+        self._coordinator.clean_soon()
 
     async def _sweep(self) -> None:
         await self._branches.sweep()
         await self._undoable.sweep()
 
-    async def look(self) -> int:
-        """Begin to end what is left now. Return the revision from which to watch for more."""
-        # The owners are read later: each one has its key before its first transaction.
-        found, revision = await read_range(self._store, prefix_range(OPEN))
-        living = Range(OWNERS, prefix_end(OWNERS), content=Content.KEYS)
-        owners, _ = await read_range(self._store, living)
-        names = {item.key.removeprefix(OWNERS).decode() for item in owners}
-        now, before, self._passed = asyncio.get_running_loop().time(), self._passed, {}
-        for item in found:
-            identifier = item.key.removeprefix(OPEN).decode()
-            transaction = decode_transaction(item.value)
-            if transaction.owner in names or not _is_for_workers(transaction):
-                continue
-            passed = before.get(identifier)
-            if passed is not None and passed.revision == item.mod_revision:
-                self._passed[identifier] = passed
-                if now - passed.checked < POLL_SECONDS / 2:
-                    continue
-            if identifier not in self._ending:
-                self._ending.add(identifier)
-                taking = self._take_in_turn(identifier, transaction, item.mod_revision)
-                self._scope.spawn(taking, name=f"transaction-{identifier}")
-        return revision
+    async def _take_next(
+        self, search: Search, next_found: Callable[[], Awaitable[Found]], slots: asyncio.Semaphore
+    ) -> None:
+        found = await next_found()
+        await slots.acquire()
+        if found.id in self._busy:
+            self._busy[found.id] = partial(search.add, found)
+            slots.release()
+        else:
+            self._busy[found.id] = None
+            self._scope.spawn(self._take(found, search, slots), name=f"transaction-{found.id}")
 
-    async def _take_in_turn(self, identifier: str, seen: Transaction, revision: int) -> None:
-        """Wait for a slot if this is a plan that nobody has begun. Others may take it meanwhile."""
-        is_queued = seen.planned and seen.phase is Phase.OPEN and not seen.owner
-        async with self._plan_slots if is_queued else nullcontext():
-            await self._take_over(identifier, seen, revision)
-
-    async def _take_over(self, identifier: str, seen: Transaction, revision: int) -> None:
+    async def _take(self, found: Found, search: Search, slots: asyncio.Semaphore) -> None:
+        """Finish a transaction if this process can. The caller has acquired one of the slots."""
         enter(None)
-        try:
-            await self._owner.presence()
-            ledger = await Ledger.read(self._store, identifier)
-            if ledger is None or ledger.transaction.owner != seen.owner:
-                return
-            if not _is_for_workers(ledger.transaction):
-                return
-            if ledger.transaction.phase is Phase.OPEN and not ledger.transaction.planned:
-                ledger.transaction = msgspec.structs.replace(
-                    ledger.transaction, phase=Phase.UNDOING
-                )
-                ledger.summarize(error=PROCESS_ENDED)
-            if missing := self._missing(ledger):
-                await self._pass_over(ledger, missing, revision)
-            else:
-                await self._end(ledger)
-        except TransactionLost as error:
-            logger.info("%s", error)
-        except (QuorateError, msgspec.DecodeError) as error:
-            logger.warning("transaction %s is taken over later: %s", identifier, error)
-        finally:
-            self._ending.discard(identifier)
+        async with AsyncExitStack() as held:
+            held.callback(slots.release)
+            try:
+                if (ledger := await self._read_if_fit(found, search)) is not None:
+                    await self._wait_to_take(ledger, held, slots, search)
+                    await self._finish(ledger, held, slots)
+            except TransactionLost:
+                search.add(found)  # the other process may only have parked it
+            except (QuorateError, msgspec.DecodeError) as error:
+                logger.warning("transaction %s is taken over later: %s", found.id, error)
+                if isinstance(error, Unavailable | OutcomeUnknown):
+                    await asyncio.sleep(STORE_PAUSE_SECONDS)
+                    search.add(found)
+            finally:
+                if (again := self._busy.pop(found.id)) is not None:
+                    again()
 
-    async def _end(self, ledger: Ledger) -> None:
+    async def _read_if_fit(self, found: Found, search: Search) -> Ledger | None:
+        """Return a transaction that this process should take. Park one that nobody should."""
+        item = None
+        with suppress(PermissionDenied):  # all teams hear all announcements
+            item = await self._store.get(transaction_key(found.id))
+        if self._is_closed or item is None or not found.is_free(decode_transaction(item.value)):
+            return None
+        ledger = await Ledger.of(self._store, item)
+        if guilt := suspects.count_death(ledger):
+            await self._coordinator.park(ledger, guilt)
+            return None
+        if ledger.transaction.phase is Phase.OPEN and not ledger.transaction.planned:
+            ledger.transaction = msgspec.structs.replace(ledger.transaction, phase=Phase.UNDOING)
+            ledger.summarize(error=PROCESS_ENDED)
+        if not (lack := self._fit.lack(ledger)):
+            return ledger
+        seconds = search.pass_over(ledger.id, item.mod_revision)
+        if seconds is None:
+            logger.warning("transaction %s is left to other workers: %s", ledger.shown, lack)
+        elif not ledger.transaction.parked and seconds >= POLL_SECONDS / 2:
+            await self._coordinator.park(ledger, UNKNOWN + lack)
+            search.pass_over(ledger.id, ledger.written_at)
+        return None
+
+    async def _wait_to_take(
+        self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore, search: Search
+    ) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._waiting[task] = search
+        try:
+            await self._wait_to_run(ledger, held, slots, suspects.deaths_of(ledger))
+        finally:
+            del self._waiting[task]
+
+    async def _wait_to_run(
+        self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore, deaths: int
+    ) -> None:
+        """Wait until a transaction may run. `held` has its slot, and gets what else it needs."""
+        ordered = _ordered_messages(ledger, stage=0)
+        if ordered or deaths >= suspects.SUSPECT_DEATHS:
+            await held.aclose()  # what it waits for may need the slot
+            await self._messages.wait_for_turns(ledger.id, ordered)
+            await held.enter_async_context(self._quarantine.place_for(deaths))
+            await held.enter_async_context(slots)
+        calls = ((ledger.parts[n], at) for n, places in calls_left(ledger).items() for at in places)
+        if deaths < suspects.ALONE_DEATHS and any(is_function(*call) for call in calls):
+            await held.enter_async_context(self._quarantine.in_company())
+
+    async def _finish(self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore) -> None:
+        if self._is_closed:
+            return
+        is_alone = suspects.deaths_of(ledger) >= suspects.ALONE_DEATHS
+        await self._take_over(ledger)
+        self._owned[ledger] = None
+        try:
+            async with self._quarantine.alone(ledger) if is_alone else nullcontext():
+                await self._run(ledger)
+            if not ledger.is_over and not self._is_closed:  # ordered messages are left
+                await _outlast(partial(self._wait_to_run, ledger, held, slots, 0))
+                await self._coordinator.end(ledger)
+        finally:
+            del self._owned[ledger]
+        if ledger.has_ended:
+            outcome = "undone" if ledger.transaction.phase is Phase.UNDOING else "committed"
+            logger.info("transaction %s has ended: it was %s", ledger.shown, outcome)
+
+    async def _take_over(self, ledger: Ledger) -> None:
         record = ledger.transaction
         taken = await self._coordinator.owned(ledger, msgspec.structs.replace(record, parked=""))
         try:
@@ -171,73 +232,44 @@ class Recovery:
             ledger.release()
             raise
         aim = {Phase.OPEN: "run", Phase.UNDOING: "undone", Phase.COMMITTING: "completed"}
+        deaths = suspects.deaths_of(ledger)
         logger.log(
             logging.WARNING if record.owner else logging.INFO,
-            "transaction %s is taken over%s: it is %s",
+            "transaction %s is taken over%s: it is %s%s",
             *(ledger.shown, f", since {PROCESS_ENDED}" if record.owner else "", aim[taken.phase]),
+            f", after {deaths} processes were lost while it ran" if deaths > 1 else "",
         )
-        if taken.phase is not Phase.OPEN:
-            await self._coordinator.end(ledger)
+
+    async def _run(self, ledger: Ledger) -> None:
+        if self._is_closed:
+            await suspects.excuse(ledger)
+        elif ledger.transaction.phase is not Phase.OPEN:
+            await self._coordinator.end(ledger, messages=not _ordered_messages(ledger, stage=1))
         elif await self._planned.go_on(ledger) is not None:
             logger.warning("the plan %s has failed: %s", ledger.shown, ledger.summary.error)
-        if ledger.has_ended:
-            outcome = "undone" if ledger.transaction.phase is Phase.UNDOING else "committed"
-            logger.info("transaction %s has ended: it was %s", ledger.shown, outcome)
 
-    async def _pass_over(self, ledger: Ledger, missing: str, revision: int) -> None:
-        """Leave a transaction to other workers, and park it if none has taken it in time."""
-        now = asyncio.get_running_loop().time()
-        passed = self._passed.setdefault(ledger.id, _Skipped(revision, now, now))
-        passed.checked = now
-        if passed.since == now:
-            logger.warning("transaction %s is left to other workers: %s", ledger.shown, missing)
-        elif not ledger.transaction.parked and now - passed.since >= POLL_SECONDS / 2:
-            await self._coordinator.park(ledger, UNKNOWN + missing)
-            passed.revision = ledger.written_at
 
-    def _missing(self, ledger: Ledger) -> str:
-        """Return what this process lacks to end a transaction and the remedy, or an empty text."""
-        phase = ledger.transaction.phase
-        needed = {
-            number: [ledger.parts[number].undo if undo else ledger.parts[number].confirm]
-            for group in left(phase, ledger)
-            for number, undo in group
-        }
-        if phase is Phase.OPEN:
-            # A step that an operator has skipped has no action.
-            needed = {
-                number: list(part.targets[part.state is PartState.DONE :])
-                for number, part in ledger.parts.items()
-                if part.action
-            }
-        for number, targets in needed.items():
-            if lack := self._lack(ledger.parts[number], targets):
-                return redacted(f"part {number}: {lack}; or end the part by hand, and `skip` it")
-        return ""
+def _ordered_messages(ledger: Ledger, *, stage: int) -> dict[int, Part]:
+    """Return the messages with an order that are sent next (0), or after the confirms (1)."""
+    if ledger.transaction.phase is not Phase.COMMITTING:
+        return {}
+    groups = left(Phase.COMMITTING, ledger)[stage : stage + 1]
+    parts = ((duty.part, ledger.parts[duty.part]) for group in groups for duty in group)
+    return {number: part for number, part in parts if part.order}
 
-    def _lack(self, part: Part, targets: list[str]) -> str:
-        if is_batch(part):
-            return self._topics.lack(part)
-        if part.kind in {PartKind.TWO_PHASE, PartKind.UNDOABLE}:
-            if part.action in self._engines:
-                return ""
-            return f"there is no engine for {part.action}. Start a worker that has one"
+
+async def _repeat(duty: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        await _outlast(duty)
+
+
+async def _outlast(duty: Callable[[], Awaitable[None]]) -> None:
+    """Try something until the store has answered. Raises InvalidRequest."""
+    while True:
         try:
-            for target in filter(None, targets):
-                if not is_url(target) and not target.startswith(QUEUE):
-                    function_at(target)
-            for encoded in filter(is_typed, (part.arguments, part.result)):
-                values.decode(encoded)
-            if part.planned is not None and part.action in targets:
-                for path in part.planned.never_for:
-                    error_at(path)
-        except InvalidRequest as error:
-            return (
-                f"{error}. Start a worker that can import it; a renamed function needs "
-                "@step(NAME, formerly=[OLD])"
-            )
-        return ""
-
-
-def _is_for_workers(transaction: Transaction) -> bool:
-    return not transaction.parked or transaction.parked.startswith(UNKNOWN)
+            return await duty()
+        except InvalidRequest:
+            raise
+        except QuorateError as error:
+            logger.warning("the store does not answer: %s", error)
+            await asyncio.sleep(STORE_PAUSE_SECONDS)

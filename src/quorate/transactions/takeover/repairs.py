@@ -9,11 +9,10 @@ from msgspec.structs import replace
 from quorate.errors import InvalidRequest, TransactionLost, TransactionMissing
 from quorate.ledger.duties import left
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Part, PartKind, lane_key, parked_key
+from quorate.ledger.records import Part, PartKind, lane_key, parked_key, wake
 from quorate.protocol.commit import PartState, Phase
 from quorate.store.port import Store
-from quorate.store.transaction_keys import WAKE
-from quorate.store.types import Delete, Put
+from quorate.store.types import Delete
 from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.coordination.inspection import Inspection, Outcome
@@ -44,7 +43,7 @@ class Repairs:
         else:
             ledger.note(number, replace(part, state=PartState.ENDED))
         lane = [Delete(lane_key(part.order, ledger.id, number))] if part.order else []
-        await ledger.write(ledger.transaction, then=lane)
+        await ledger.write(ledger.transaction, then=[*lane, wake(ledger.id, ledger.transaction)])
 
     async def decide(self, identifier: str, *, commit: bool) -> None:
         """Undo an open transaction, or commit a plan whose steps are all done."""
@@ -114,7 +113,7 @@ class Repairs:
 
     async def _hand_over(self, ledger: Ledger, phase: Phase, owner: str) -> None:
         changed = replace(ledger.transaction, phase=phase, owner=owner, parked="")
-        await ledger.write(changed, then=[Delete(parked_key(ledger.id)), Put(WAKE, b"")])
+        await ledger.write(changed, then=[Delete(parked_key(ledger.id)), wake(ledger.id, changed)])
 
     async def _read(self, identifier: str) -> Ledger:
         found = await self._inspection.find(identifier)
