@@ -45,6 +45,10 @@ def test_a_process_that_dies_at_any_step_leaves_all_or_nothing(
         arguments, check=True, stdout=subprocess.PIPE, text=True
     ).stdout.split()
     outcomes = outcomes_of(customers, url, engines, str(tmp_path))
+    for engine in engines:  # the web guide has another table of this name
+        with engine.begin() as connection:
+            connection.execute(text("DROP TABLE orders"))
+        engine.dispose()
     # Each has ended in both ways.
     possible = {(kind, done) for kind in programs.split() for done in (False, True)}
     assert outcomes == possible - {("change_mind", True)}

@@ -169,6 +169,10 @@ async def worker(context: WorkloadContext, client: AsyncClient, name: str, _: Ra
         with suppress(QuorateError):
             unfinished = await client.transactions.unfinished()
             waits[0] = f"waits for {unfinished[0]}" if unfinished else ""
+            for each in unfinished:
+                # A worker can't tell these faults from a step that kills its process.
+                if "ends or freezes its process" in each.parked:
+                    await client.transactions.retry(each.id)
     working.cancel()
 
 
