@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -17,8 +18,11 @@ from pathlib import Path
 
 import httpx
 import pytest
+from fastapi import FastAPI
 from sqlalchemy import create_engine, make_url, text
 from tests.shared_servers import SharedServers
+
+from quorate import AsyncClient
 
 PAGE = (Path(__file__).parents[2] / "docs/how-to/transactions-web.md").read_text()
 PATIENCE = 120

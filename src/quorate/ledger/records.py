@@ -96,6 +96,7 @@ class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The import paths of errors that are not worth another try."""
     needs_service: bool = False
     """Whether the process that started it had a `Service` with headers for the action."""
+    tries_in_outage: int = 0
 
 
 class Suspicion(msgspec.Struct, array_like=True, frozen=True, gc=False):

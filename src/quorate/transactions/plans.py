@@ -85,7 +85,8 @@ class Plan:
 
         These are the ones among its arguments, and those in `after`. `undo` and `confirm` get the
         same arguments: see `DistributedTransaction.run`. Without `retry`, a step that fails is
-        tried for one to two minutes. Raises InvalidRequest for what another process could not run.
+        tried five times, and for one to two minutes if a service is away. Raises InvalidRequest for
+        what another process could not run.
         """
         if len(self.parts) == STEPS_MAX:
             raise InvalidRequest(f"a plan has at most {STEPS_MAX:,} steps")
@@ -109,6 +110,7 @@ class Plan:
             retry.pause,
             retry.longest_pause,
             tuple(map(path_of, retry.never_for)),
+            tries_in_outage=retry.tries_in_outage,
         )
         number = len(self.parts) + 1
         part = Part(

@@ -33,6 +33,7 @@ from quorate.transactions.steps.functions import (
     shown,
     wants_result,
 )
+from quorate.transactions.steps.outages import is_outage
 from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
@@ -42,12 +43,16 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
     worth another try. A service's `Retry-After` makes a pause longer, up to five minutes.
+
+    A call gets `tries_in_outage` instead, if that is more, as long as it fails by a lost
+    connection, a timeout, or a status of HTTP such as 429 and 503.
     """
 
     tries: int = 1
     pause: float = 0.1
     longest_pause: float = 30.0
     never_for: tuple[type[Exception], ...] = ()
+    tries_in_outage: int = 0
 
     def __post_init__(self) -> None:
         if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
@@ -57,7 +62,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     def pauses(self, randomness: Randomness) -> Iterator[float]:
         """Give the pause before each further try."""
         pause = self.pause
-        for _ in range(self.tries - 1):
+        for _ in range(max(self.tries, self.tries_in_outage) - 1):
             # Callers that failed together don't come back together.
             yield randomness.uniform(pause / 2, pause)
             pause = min(2 * pause, self.longest_pause)
@@ -71,10 +76,11 @@ LATE_SECONDS: Final = 5.0
 """How long a retry, and `close`, wait for the thread of a try that has timed out."""
 LATE_CALLS_MAX: Final = 1_000
 ONCE: Final = Retry()
-DEFAULT_RETRY: Final = Retry(tries=13)
+DEFAULT_RETRY: Final = Retry(tries=5, tries_in_outage=13)
 """For services and for the steps of plans, which have to recognize a retry.
 
-The pauses take from 70 to 140 seconds together, so that a service can restart meanwhile."""
+The pauses take about a second together. In an outage they take from 70 to 140 seconds, so that a
+service can restart meanwhile."""
 CHECK_SECONDS: Final = 5.0
 """How often a step that waits for its next try looks whether that is still wanted."""
 
@@ -144,13 +150,15 @@ class Caller:
 
         A function that is not async runs in a thread. `action` runs until that has ended.
         """
-        pauses = retry.pauses(self._randomness)
+        pauses, failures = retry.pauses(self._randomness), 0
         while True:
             try:
                 return await self._try(target, arguments, {}, call, timeout, action)
             except Exception as error:
-                pause = next(pauses, None)
+                pause, failures = next(pauses, None), failures + 1
                 if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
+                    raise
+                if failures >= retry.tries and not is_outage(error):
                     raise
                 if isinstance(error, ServiceFailed) and error.retry_after is None:
                     raise
@@ -167,6 +175,7 @@ class Caller:
             pause=plan.pause,
             longest_pause=plan.longest_pause,
             never_for=tuple(map(error_at, plan.never_for)),
+            tries_in_outage=plan.tries_in_outage,
         )
         target = part.action if is_url(part.action) else function_at(part.action)
         with _only_errors():
