@@ -65,9 +65,11 @@ from quorate.streams import offsets, topics
 from quorate.streams.server import machine as shard
 from quorate.transactions import plans, transaction
 from quorate.transactions.coordination import results as transaction_results
+from quorate.transactions.databases.postgresql import POOLED_LOCK_SECONDS
 from quorate.transactions.databases.undo import changes
 from quorate.transactions.steps import answers
 from quorate.transactions.takeover import recovery, suspects
+from quorate.transactions.transaction import VOTE_SECONDS
 from quorate.tree.znodes import DATA_BYTES_MAX
 
 PAGE: Final = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()
@@ -164,6 +166,10 @@ WRITTEN: Final = {
     "plans that a worker runs at a time, and other transactions that it ends": [recovery.AT_ONCE],
     "processes that are lost before [a call runs alone]"
     "(../how-to/transaction-workers.md#a-step-that-kills-its-worker)": [suspects.ALONE_DEATHS],
+    "the time that databases take to [prepare](../how-to/transactions-production.md#deadlines)": [
+        VOTE_SECONDS
+    ],
+    "the wait of a branch for a lock, behind a pooler": [POOLED_LOCK_SECONDS],
     "the answer of a service, unpacked": [answers.BYTES_MAX],
     "the pause that a service asks for by `Retry-After`": [answers.RETRY_AFTER_MAX_SECONDS],
     "the name of a transaction": [transaction_keys.NAME_BYTES_MAX],

@@ -325,9 +325,9 @@ def test_a_transaction_of_a_stuck_process_is_restored_as_it_was_decided(
 ) -> None:
     prepare, is_stuck = DatabaseBranch.prepare, asyncio.Event()
 
-    async def stuck(branch: DatabaseBranch) -> None:
+    async def stuck(branch: DatabaseBranch, *seconds: float) -> None:
         if step == "prepare":
-            await prepare(branch)
+            await prepare(branch, *seconds)
         is_stuck.set()
         await asyncio.Event().wait()
 

@@ -27,10 +27,10 @@ from quorate.transactions.enlisting.own_databases import DatabaseBranch
 url, method, calls, name = sys.argv[1:]
 original, seen = getattr(DatabaseBranch, method), []
 
-async def stopping(branch):
+async def stopping(branch, *arguments):
     seen.append(branch)
     is_last = len(seen) == int(calls)
-    result = await original(branch) if method == "prepare" or not is_last else None
+    result = await original(branch, *arguments) if method == "prepare" or not is_last else None
     if is_last:
         print("stopped", flush=True)
         signal.raise_signal(signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""Tells the errors of a service that is away for a while from those of a step that can't succeed."""
+"""Tells the errors of a service that is away from those of a step that can't succeed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ERRORS: Final = (ServiceFailed, Unavailable, ConnectionError, TimeoutError, sock
 OF_LIBRARIES: Final = frozenset(
     {"OperationalError", "TransportError", "ClientConnectionError", "ConnectionError", "URLError"}
 )
-"""Classes of PEP 249, httpx, aiohttp, requests and redis-py, and urllib. None has to be imported."""
+"""Classes of PEP 249, httpx, aiohttp, requests, redis-py and urllib, which need no import."""
 STATUSES: Final = frozenset({408, 425, 429, *range(500, 600)})
 CAUSES_MAX: Final = 10
 
