@@ -39,12 +39,9 @@ WAITING = (
 
 
 def sql(url, *statements):
-    engine = create_engine(url, isolation_level="AUTOCOMMIT")
-    with engine.connect() as connection:
-        found = [connection.exec_driver_sql(each) for each in statements][-1]
-        rows = list(map(tuple, found)) if found.returns_rows else None
-    engine.dispose()
-    return rows
+    with create_engine(url, isolation_level="AUTOCOMMIT", poolclass=NullPool).connect() as own:
+        found = [own.exec_driver_sql(each) for each in statements][-1]
+        return list(map(tuple, found)) if found.returns_rows else None
 
 
 def unpooled(url):

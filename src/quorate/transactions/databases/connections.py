@@ -74,7 +74,7 @@ async def connect(engine: AnyEngine) -> AnyConnection:
 
 def _close_late(connecting: Future[Connection]) -> None:
     if connecting.exception() is None:
-        connecting.result().close()
+        _discard(connecting.result())  # its pool may be gone
 
 
 async def run(
