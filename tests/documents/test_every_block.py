@@ -29,7 +29,7 @@ RUN_ELSEWHERE = {
     ("docs/how-to/transactions.md", "python"): (3, GUIDE),
     ("docs/how-to/transactions-services.md", "python"): (2, GUIDE),
     ("docs/how-to/transaction-workers.md", "python"): (1, GUIDE),
-    ("docs/how-to/transactions-web.md", "python"): (4, "transactions/test_web_guide.py"),
+    ("docs/how-to/transactions-web.md", "python"): (5, "transactions/test_web_guide.py"),
 }
 """By page and language: how many of the other blocks a test reads from the page, and which test."""
 
@@ -53,6 +53,7 @@ EXEMPT = {
     ("docs/how-to/frameworks.md", "celery --app"): "system/test_guides.py starts the same program",
     ("docs/how-to/transactions-web.md", "uvicorn orders:app"): WEB,
     ("docs/how-to/transactions-web.md", "django runserver"): WEB,
+    ("docs/how-to/transactions-production.md", "ALTER ROLE"): "transactions/deployments sets it",
     ("docs/how-to/transactions.md", "work travel"): "the same line runs for transaction-workers.md",
     ("docs/how-to/patroni.md", "scope: shop"): (
         "it has the addresses and paths of a server; gateways/etcd/test_patroni.py runs the same "

@@ -6,13 +6,13 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import copy_context
 from typing import Any, Final
 
 import msgspec
 
-from quorate.errors import InvalidRequest, ServiceRefused, Unavailable
+from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavailable
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
@@ -33,6 +33,7 @@ from quorate.transactions.steps.functions import (
     shown,
     wants_result,
 )
+from quorate.transactions.steps.outages import is_outage
 from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
@@ -41,13 +42,17 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     """How often a call is tried, and how long the pauses are, in seconds.
 
     Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
-    worth another try.
+    worth another try. A service's `Retry-After` makes a pause longer, up to five minutes.
+
+    A call gets `tries_in_outage` instead, if that is more, as long as it fails by a lost
+    connection, a timeout, or a status of HTTP such as 429 and 503.
     """
 
     tries: int = 1
     pause: float = 0.1
     longest_pause: float = 30.0
     never_for: tuple[type[Exception], ...] = ()
+    tries_in_outage: int = 0
 
     def __post_init__(self) -> None:
         if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
@@ -57,7 +62,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     def pauses(self, randomness: Randomness) -> Iterator[float]:
         """Give the pause before each further try."""
         pause = self.pause
-        for _ in range(self.tries - 1):
+        for _ in range(max(self.tries, self.tries_in_outage) - 1):
             # Callers that failed together don't come back together.
             yield randomness.uniform(pause / 2, pause)
             pause = min(2 * pause, self.longest_pause)
@@ -71,8 +76,18 @@ LATE_SECONDS: Final = 5.0
 """How long a retry, and `close`, wait for the thread of a try that has timed out."""
 LATE_CALLS_MAX: Final = 1_000
 ONCE: Final = Retry()
-FIVE_TIMES: Final = Retry(tries=5)
-"""The default for services and for the steps of plans, which have to recognize a retry."""
+DEFAULT_RETRY: Final = Retry(tries=5, tries_in_outage=13)
+"""For services and for the steps of plans, which have to recognize a retry.
+
+The pauses take about a second together. In an outage they take from 70 to 140 seconds, so that a
+service can restart meanwhile."""
+CHECK_SECONDS: Final = 5.0
+"""How often a step that waits for its next try looks whether that is still wanted."""
+
+
+def pause_after(error: Exception, pause: float) -> float:
+    """Return the pause before the next try, which a service may have asked to be longer."""
+    return max(pause, error.retry_after or 0.0) if isinstance(error, ServiceFailed) else pause
 
 
 def current_call() -> Call:
@@ -135,20 +150,21 @@ class Caller:
 
         A function that is not async runs in a thread. `action` runs until that has ended.
         """
-        pauses = retry.pauses(self._randomness)
+        pauses, failures = retry.pauses(self._randomness), 0
         while True:
             try:
                 return await self._try(target, arguments, {}, call, timeout, action)
             except Exception as error:
-                pause = next(pauses, None)
+                pause, failures = next(pauses, None), failures + 1
                 if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
                     raise
-                await asyncio.sleep(pause)
+                if failures >= retry.tries and not is_outage(error):
+                    raise
+                if isinstance(error, ServiceFailed) and error.retry_after is None:
+                    raise
+                await _pause(pause_after(error, pause), action)
                 if action.is_stopped:
                     raise
-                with suppress(Unavailable):
-                    if action.check is not None:
-                        await action.check()
 
     async def act_as_planned(self, call: Call, part: Part, action: Action) -> object:
         """Do what a planned part says, and return its result."""
@@ -159,9 +175,10 @@ class Caller:
             pause=plan.pause,
             longest_pause=plan.longest_pause,
             never_for=tuple(map(error_at, plan.never_for)),
+            tries_in_outage=plan.tries_in_outage,
         )
         target = part.action if is_url(part.action) else function_at(part.action)
-        with exits_as_errors():
+        with _only_errors():
             arguments = arguments_for(target, part)
             return await self.act(target, arguments, call, plan.timeout, retry, action)
 
@@ -177,7 +194,7 @@ class Caller:
         tries = self._late.get(call.key) or Action(keeps_result=True)
         await _wait_briefly(tries)
         if not tries.unrecorded:
-            with exits_as_errors():
+            with _only_errors():
                 await self._try(target, arguments_for(target, part), named, call, timeout, tries)
         if part.order:
             await tries.wait()  # or it could take effect after the next message
@@ -219,6 +236,29 @@ class Caller:
             raise TimeoutError(f"{name} took more than {timeout} seconds") from None
 
 
+@contextmanager
+def _only_errors() -> Iterator[None]:
+    """Let whatever a function raises be a failure of its call, such as a panic of Rust."""
+    try:
+        with exits_as_errors():
+            yield
+    except (Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
+        raise  # the last three are meant for the task or the program
+    except BaseException as error:
+        raise RuntimeError(f"the function raised {error!r}") from error
+
+
+async def _pause(seconds: float, action: Action) -> None:
+    """Wait, unless the action is stopped. Raises TransactionLost if others have cancelled it."""
+    while not action.is_stopped:
+        await asyncio.sleep(min(seconds, CHECK_SECONDS))
+        if action.check is not None and not action.is_stopped:
+            with suppress(Unavailable):
+                await action.check()
+        if (seconds := seconds - CHECK_SECONDS) <= 0:
+            return
+
+
 async def _wait_briefly(action: Action) -> None:
     if action.is_running:
         with suppress(TimeoutError):
@@ -237,6 +277,8 @@ async def _run(
         if inspect.iscoroutinefunction(function):
             return await function(*arguments, **named)
         result, error = await _in_thread(lambda: function(*arguments, **named), action)
+        if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
+            raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
         if error is not None:
             raise error
         return await result if inspect.isawaitable(result) else result
