@@ -23,6 +23,7 @@ import pytest
 from tests.engines.etcd_servers import EtcdServers
 from tests.engines.servers import Servers
 from tests.engines.zookeeper_servers import TICK_MILLISECONDS, ZooKeeperServers
+from tests.files.objects.servers import Hdfs, Minio
 from tests.gateways.zookeeper.ensembles import Nodes
 from tests.transactions.databases.servers import (
     HOW_TO_GET,
@@ -86,6 +87,18 @@ class SharedServers:
             pytest.skip(HOW_TO_GET)
         address = self.pgbouncer() if pooled else self.postgresql()
         return f"postgresql://{address}?schema=store_{uuid4().hex}"
+
+    def minio(self) -> str:
+        """One MinIO with a bucket: its endpoint."""
+        if not Minio.program.exists():
+            pytest.skip("MinIO is not installed: run `make peers`")
+        return self._once("minio", _start_database(Minio))
+
+    def hdfs(self) -> str:
+        """One HDFS: the address of its name node."""
+        if not Hdfs.jars.exists():
+            pytest.skip("HDFS is not installed: run `make peers`, with Maven")
+        return self._once("hdfs", _start_database(Hdfs))
 
     def mariadb(self) -> str:
         """One MariaDB: the part of its URL after the driver."""

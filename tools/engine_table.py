@@ -1,6 +1,7 @@
 """Writes the table of what works on which engine into docs/how-to/engines.md.
 
-It asks a client of each engine. With `--check` it changes nothing, and fails if the page differs.
+It asks a client of each engine, and of each place for files.
+With `--check` it changes nothing, and fails if the page differs.
 """
 
 from __future__ import annotations
@@ -37,11 +38,23 @@ PARTS: Final[dict[str, Callable[[AsyncClient], object]]] = {
     "transactions and plans": lambda client: client.transactions,
     "maps": lambda client: client.maps,
     "SQL databases": lambda client: client.database("any"),
-    "files": lambda client: client.files,
+    "files, without an object store": lambda client: client.files,
+    "files [in an object store](object-stores.md)": lambda client: client.files,
+    "quotas of files (`files.capabilities.quotas`)": lambda client: (
+        client.files.capabilities.quotas
+    ),
     "topics, without [a Kafka](own-kafka.md)": lambda client: client.streams,
     "znodes": lambda client: client.znodes,
     "users and roles": lambda client: client.accounts,
 }
+WITH_OBJECTS: Final = [label for label in PARTS if label.startswith(("files [", "quotas"))]
+PLACES: Final = {
+    "the store's nodes": ("", ""),
+    "`s3://`": ("s3://bucket", "MinIO 2025-01-20"),
+    "`hdfs://`": ("hdfs://127.0.0.1", "Hadoop 3.4.1"),
+    "`file:PATH`": ("file:/shared", "a local disk; GlusterFS 10.3"),
+}
+"""An example of each, and the versions that `tests/files/objects/test_contract.py` runs on."""
 FEATURES: Final = {
     "exactly_once": "a write whose answer is lost takes effect once",
     "past_revisions": "reads and watches of old revisions, previous values, `compact`",
@@ -62,18 +75,25 @@ NOT_SHOWN: Final = ("engine", "answers_at_once")
 
 async def column_of(url: str) -> list[bool]:
     """Return which parts and features an engine has. No server has to answer for that."""
-    async with AsyncClient(url, timeout=0.1) as client:
+    async with AsyncClient(url, timeout=0.1, files="file:/shared", streams="") as client:
+        with_objects = {label: _has(client, PARTS[label]) for label in WITH_OBJECTS}
+    async with AsyncClient(url, timeout=0.1, files="", streams="") as client:
         able = client.store.capabilities
-        parts = [_has(client, part) for part in PARTS.values()]
+        parts = [with_objects.get(label, _has(client, part)) for label, part in PARTS.items()]
         return [*parts, *(getattr(able, name) for name in FEATURES)]
 
 
 def _has(client: AsyncClient, part: Callable[[AsyncClient], object]) -> bool:
     try:
-        part(client)
+        return part(client) is not False
     except UnsupportedByEngine:
         return False
-    return True
+
+
+async def has_nodes(files: str) -> bool:
+    """Return whether the files in a place offer what needs nodes."""
+    async with AsyncClient("memory:", files=files) as client:
+        return client.files.capabilities.nodes
 
 
 def table() -> str:
@@ -94,7 +114,22 @@ def table() -> str:
         ),
         ["tested with", *TESTED.values()],
     ]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    nodes = [asyncio.run(has_nodes(url)) for url, _ in PLACES.values()]
+    of_files = [
+        ["the bytes of files are in", *PLACES],
+        ["---"] * (1 + len(PLACES)),
+        [
+            "renames, editing, transactions, trash, `check`, fsspec, the mount",
+            *["yes"] * len(PLACES),
+        ],
+        [
+            "`set_copies`, `disks` (`files.capabilities.nodes`)",
+            *("yes" if x else "no" for x in nodes),
+        ],
+        ["`collect_garbage`, `adopt`", *("no" if each else "yes" for each in nodes)],
+        ["tested with", *(versions for _, versions in PLACES.values())],
+    ]
+    return "\n".join("".join(f"| {' | '.join(row)} |\n" for row in x) for x in (rows, of_files))
 
 
 def main(arguments: list[str]) -> int:

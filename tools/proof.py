@@ -73,7 +73,6 @@ def parts() -> Iterator[Part]:
     yield soak("seeds of recipes and maps", 7, *mixes)
     yield soak("worlds with sessions", 11, "simulation/test_sessions.py")
     yield soak("quick mutants", 1, "mutation")
-    yield soak("recipes on every engine", 3, "recipes", "fencing", "files")
     yield from parts_of_engines()
     yield soak("protocols", 5, "protocol", "runtime")
     yield soak("schedules of maps", 11, "dht")
@@ -122,6 +121,10 @@ def parts() -> Iterator[Part]:
 
 def parts_of_engines() -> Iterator[Part]:
     """Return the parts that test the engines of the store."""
+    objects = "tests/files/objects"
+    folders = ("tests/recipes", "tests/fencing", "tests/files", f"--ignore={objects}")
+    yield marked_tests("recipes on every engine", 3, "soak and not root", *folders)
+    yield marked_tests("files in object stores", 4, "soak and not root", objects)
     yield soak("engines", 6, "engines", "migration")
     yield marked_tests("engines beside memory", 3, "slow", "tests/engines/test_like_memory.py")
     pooled = ("-k", "pgbouncer", "tests/transactions", "--ignore=tests/transactions/databases")

@@ -122,15 +122,25 @@ class Migration:
     """Copies `source`, which has the name `name`, to `target`.
 
     `told` is called with the number of copied keys, the number of all keys, and how many revisions
-    are missing.
+    are missing. Keys that begin with one of `left_out` are neither copied nor compared. `rest`
+    moves what these stand for, once the writers have stopped, and returns whether all is equal.
     """
 
     def __init__(
-        self, source: Store, target: Store, name: str, told: Callable[[int, int, int], None]
+        self,
+        source: Store,
+        target: Store,
+        name: str,
+        told: Callable[[int, int, int], None],
+        *,
+        left_out: tuple[bytes, ...] = (),
+        rest: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         self._source = source
         self._target = target
         self._name = name
+        self._left_out = left_out
+        self._rest = rest
         self._told = told
         self._leases = (
             LeaseCopies(source, target)
@@ -226,10 +236,13 @@ class Migration:
         if progress.again:
             end = page.items[-1].key + b"\0" if page.more else b""
             await self._delete_others(progress, end, {item.key for item in page.items})
-        for some in _portions(page.items, self._commit_bytes):
+        wanted = [item for item in page.items if not item.key.startswith(self._left_out)]
+        for some in _portions(wanted, self._commit_bytes):
             puts = [await self._copy_of(item) for item in some]
             progress = msgspec.structs.replace(progress, cursor=some[-1].key + b"\0")
             await self._commit(puts, progress)
+        if page.items:
+            progress = msgspec.structs.replace(progress, cursor=page.items[-1].key + b"\0")
         self._copied += len(page.items)
         self._told(
             self._copied, max(self._total, self._copied + 1) if page.more else self._copied, 0
@@ -248,6 +261,7 @@ class Migration:
                 self._target, Range(start, end, limit=PAGE_KEYS, content=Content.KEYS)
             )
             others = [item for item in page.items if item.key not in kept]
+            others = [item for item in others if not item.key.startswith(self._left_out)]
             for some in _portions(others, self._commit_bytes):
                 gone = [Delete(item.key) for item in some if item.key != PROGRESS]
                 await self._commit(gone, progress)
@@ -287,7 +301,8 @@ class Migration:
         latest: dict[bytes, Event] = {}
         for event in events:
             # Keys after the cursor will be copied later, with their values at that time.
-            if progress.copied or event.kv.key < progress.cursor:
+            is_due = progress.copied or event.kv.key < progress.cursor
+            if is_due and not event.kv.key.startswith(self._left_out):
                 latest[event.kv.key] = event
         reached = msgspec.structs.replace(progress, revision=max(revision, progress.revision))
         portions = _portions([event.kv for event in latest.values()], self._commit_bytes)
@@ -316,14 +331,15 @@ class Migration:
             await self._leases.renew(now)
 
     async def _end(self, progress: Progress, needed: tuple[str, ...]) -> Report:
+        is_rest_equal = self._rest is None or await self._rest()
         if self._leases is not None:
             await self._leases.renew(float("inf"))
         rises = await self._raise(progress.revision)
         source, keys, left_out = await _digest(
-            self._source, PROGRESS, with_leases=self._leases is not None
+            self._source, PROGRESS, self._left_out, with_leases=self._leases is not None
         )
-        target, _ = await digest(self._target, PROGRESS)
-        if source == target:
+        target, *_ = await _digest(self._target, PROGRESS, self._left_out, with_leases=True)
+        if source == target and is_rest_equal:
             await self._target.delete(PROGRESS)
         return Report(
             keys=keys,
@@ -466,11 +482,13 @@ async def digest(store: Store, left_out: bytes) -> tuple[str, int]:
 
     Returns the hash and the number of keys.
     """
-    found, count, _ = await _digest(store, left_out, with_leases=True)
+    found, count, _ = await _digest(store, left_out, (), with_leases=True)
     return found, count
 
 
-async def _digest(store: Store, left_out: bytes, *, with_leases: bool) -> tuple[str, int, int]:
+async def _digest(
+    store: Store, left_out: bytes, prefixes: tuple[bytes, ...], *, with_leases: bool
+) -> tuple[str, int, int]:
     """Also return the number of keys that were left out for their leases."""
     found = sha256()
     start, count, leased = b"", 0, 0
@@ -478,6 +496,8 @@ async def _digest(store: Store, left_out: bytes, *, with_leases: bool) -> tuple[
         # Without a revision, which could be compacted before the last page is read.
         page = await read_page(store, Range(start, b"", limit=PAGE_KEYS))
         for item in page.items:
+            if item.key.startswith(prefixes):
+                continue
             if item.lease and not with_leases:
                 leased += 1
             elif item.key != left_out:

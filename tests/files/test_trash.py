@@ -105,11 +105,11 @@ def test_a_directory_that_is_restored_while_its_time_ends_keeps_its_files() -> N
             await files.write("a/deep/one", b"1")
             await files.keep_removed("a", 3_600)
             await files.remove("a/deep", recursive=True)
-            planned = next_step(machine, now_ms=1 << 62)
+            planned = await next_step(machine, now_ms=1 << 62)
             assert planned
             await files.restore("a/deep")
             await client.store.commit(then=planned)
-            while steps := next_step(machine, now_ms=0):
+            while steps := await next_step(machine, now_ms=0):
                 await client.store.commit(then=steps)
             assert await files.read("a/deep/one") == b"1"
 

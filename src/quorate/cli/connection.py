@@ -63,6 +63,7 @@ def with_client(
             tls=tls_of(arguments),
             credentials=credentials,
             timeout=arguments.timeout,
+            files=getattr(arguments, "files_url", None),
         ) as client:
             return await body(client)
 

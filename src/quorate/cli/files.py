@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import io
 import json
+import logging
 import sys
 from collections.abc import Awaitable, Callable
 from datetime import datetime
@@ -23,7 +24,14 @@ from quorate.cli.file_copies import (
     copy,
     parts_of_input,
 )
-from quorate.cli.options import add_command, add_commands, add_connection, new_parser, size
+from quorate.cli.options import (
+    add_command,
+    add_commands,
+    add_connection,
+    add_files,
+    new_parser,
+    size,
+)
 from quorate.cli.sql_files import size_for_people
 from quorate.cli.sql_output import visible
 from quorate.cli.sql_session import progress
@@ -94,13 +102,33 @@ def build_parser() -> argparse.ArgumentParser:
         "check",
         "find files that lack a good copy",
         "--read",
-        "The nodes make missing copies by themselves. The exit code is 1 if some are missing now.",
+        "Nodes make missing copies by themselves. The exit code is 1 if some are missing now.",
     )
     check.add_argument("path", nargs="?", default="", metavar="PATH")
     check.add_argument("--read", action="store_true", help="also read all copies, to find damage")
-    for command in (ls, cp, mv, rm, cat, du, mkdir, trash, restore, *_add_tops(add), df, check):
+    others = *_add_tops(add), df, check, *_add_objects(add)
+    for command in (ls, cp, mv, rm, cat, du, mkdir, trash, restore, *others):
         add_connection(command)
+        add_files(command)
     return parser
+
+
+def _add_objects(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.ArgumentParser]:
+    """Add the commands about files in an object store."""
+    work = add(
+        "work",
+        "collect the garbage of files in an object store",
+        "--files-url s3://bucket/prefix",
+        "Programs that use the files do that too, if they run for some minutes. One is elected.",
+    )
+    work.add_argument("--once", action="store_true", help="end after one round, of about a minute")
+    adopt = add(
+        "adopt",
+        "let a store that was restored or moved collect its garbage again",
+        "--files-url s3://bucket/prefix",
+        "Never run it on a copy of a store that is still in use: the copy would delete its files.",
+    )
+    return [work, adopt]
 
 
 def _add_tops(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.ArgumentParser]:
@@ -298,6 +326,18 @@ async def _drop(files: Files, arguments: argparse.Namespace) -> None:
         raise InvalidRequest(f"there is no top directory {arguments.path}: see quorate files ls")
 
 
+async def _work(files: Files, arguments: argparse.Namespace) -> None:
+    if not arguments.once:
+        logging.basicConfig(format="%(asctime)s %(message)s", stream=sys.stderr)
+        logging.getLogger("quorate.files").setLevel(logging.INFO)
+    count = await files.collect_garbage(once=arguments.once)
+    print(json.dumps({"deleted": count}) if arguments.json else f"deleted {count:,} objects")
+
+
+async def _adopt(files: Files, _: argparse.Namespace) -> None:
+    await files.adopt()
+
+
 async def _df(client: AsyncClient, arguments: argparse.Namespace) -> int:
     names = await _node_names(client)
     found = await client.files.disks(skip_down=True)
@@ -350,6 +390,8 @@ _COMMANDS: Final[dict[str, Callable[[Files, argparse.Namespace], Awaitable[None]
     "quota": _quota,
     "copies": _copies,
     "drop": _drop,
+    "work": _work,
+    "adopt": _adopt,
 }
 
 

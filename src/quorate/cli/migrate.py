@@ -5,6 +5,10 @@ the programs that write, and press Ctrl-C (or send SIGTERM): the rest is copied,
 are compared. Then start your programs with the new URL. If the command was killed, start it
 again: it continues.
 
+With --target-files, the files are copied too after the writers have stopped, and compared. If
+both stores name the same place for their files, the bytes stay there, and the target takes them
+over.
+
 With --znodes, it copies the persistent znodes of a ZooKeeper into a cluster, once. A path in the
 source's URL selects a subtree. The exit code is 1 if the copy is not of one moment.
 """
@@ -15,6 +19,8 @@ import argparse
 import asyncio
 import json
 import signal
+import sys
+from typing import Final
 
 import msgspec
 import uvloop
@@ -32,9 +38,16 @@ from quorate.cli.options import (
     tls_of,
 )
 from quorate.client.async_client import AsyncClient
+from quorate.engines.objects.address import parse_files_address
 from quorate.errors import InvalidRequest
+from quorate.files.client.migration import FILE_KEYS, FileMigration, FilesReport
+from quorate.files.entries import BINDING, ENTRIES
 from quorate.migration import Migration, Report
 from quorate.store.credentials import without_password
+from quorate.store.optional import read_page
+from quorate.store.types import Range, prefix_end
+
+NODES: Final = "nodes"
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -44,6 +57,7 @@ def build_parser() -> argparse.ArgumentParser:
         __doc__ or "",
         example="quorate migrate etcd://10.0.0.9:2379 quorate://10.0.0.1:7400\n"
         "quorate migrate --once file:./store postgresql://app@10.0.0.5/app\n"
+        "quorate migrate --once file:./store postgresql://app@db/app --target-files s3://app/files\n"
         "quorate migrate --znodes zookeeper://10.0.0.9:2181/app quorate://10.0.0.1:7400",
     )
     parser.add_argument(
@@ -53,6 +67,17 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("target", help="the URL of a store; for keys, it must be empty")
     parser.add_argument(
         "--once", action="store_true", help="copy once and finish: nobody writes any more"
+    )
+    parser.add_argument(
+        "--source-files",
+        default=NODES,
+        metavar="URL",
+        help="where the source has its files, such as s3://bucket/prefix (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--target-files",
+        metavar="URL",
+        help=f"move the files too: to such a URL, or with `{NODES}` to the target's own nodes",
     )
     parser.add_argument("--znodes", action="store_true", help="copy znodes, and no keys")
     parser.add_argument(
@@ -82,27 +107,61 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Move the store; return 1 if the two stores differ at the end."""
     parsed = build_parser().parse_args(arguments)
+    if parsed.target_files is None and parsed.source_files != NODES:
+        raise InvalidRequest("--source-files needs --target-files")
+    if parsed.znodes and parsed.target_files is not None:
+        raise InvalidRequest("--znodes moves no files: leave out --target-files")
     if parsed.znodes:
         return migrate_znodes.run(parsed)
     if parsed.replace or parsed.source_user:
         raise InvalidRequest("--replace and --source-user need --znodes")
     need_store(parsed.source)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        report = runner.run(_move(parsed))
+        report, files = runner.run(_move(parsed))
+    is_equal = report.equal and not (files and files.different)
     if parsed.json:
-        print(json.dumps({**msgspec.structs.asdict(report), "equal": report.equal}))
+        moved = {} if files is None else {"files": files._asdict()}
+        print(json.dumps({**msgspec.structs.asdict(report), **moved, "equal": is_equal}))
+    elif files and files.different:
+        print(f"{len(files.different)} files differ, such as {files.different[0]!r}: run it again")
     else:
+        if files:
+            print(f"moved {files.files} files with {files.bytes} bytes: all are equal")
         _print_report(report, parsed.target)
-    return 0 if report.equal else 1
+    return 0 if is_equal else 1
 
 
 def _client(url: str, arguments: argparse.Namespace, whose: str) -> AsyncClient:
     # The certificates of the environment are those of a cluster, not of the etcd that it replaces.
     find_tls = client_tls_of if url.startswith("quorate:") else tls_of
-    return AsyncClient(url, tls=find_tls(arguments, whose), timeout=arguments.timeout)
+    files = arguments.source_files if whose == "source-" else arguments.target_files
+    # A collector would write to the stores while they are compared.
+    files = "" if files in (None, NODES) else f"{files}{'&' if '?' in files else '?'}collect=no"
+    return AsyncClient(url, tls=find_tls(arguments, whose), timeout=arguments.timeout, files=files)
 
 
-async def _move(arguments: argparse.Namespace) -> Report:
+def _stay(arguments: argparse.Namespace) -> bool:
+    """Return whether both stores name the same object store."""
+    places = arguments.source_files, arguments.target_files
+    if None in places or NODES in places:
+        return False
+    return len({parse_files_address(each).url for each in places}) == 1
+
+
+async def _check_files(
+    source: AsyncClient, target: AsyncClient, arguments: argparse.Namespace
+) -> None:
+    """Learn of wrong places before anything is copied, and warn of files that are left behind."""
+    if arguments.target_files is not None:
+        for client in (source,) if _stay(arguments) else (source, target):
+            await client.files.exists("any")
+    elif (await read_page(source.store, Range(ENTRIES, prefix_end(ENTRIES), 1))).items:
+        print("the bytes of the files are not moved without --target-files", file=sys.stderr)
+    elif await source.store.get(BINDING):
+        print("the files stay where they are: run `quorate files adopt` later", file=sys.stderr)
+
+
+async def _move(arguments: argparse.Namespace) -> tuple[Report, FilesReport | None]:
     cut_over = asyncio.Event()
     loop = asyncio.get_running_loop()
     if arguments.once:
@@ -114,8 +173,10 @@ async def _move(arguments: argparse.Namespace) -> Report:
         _client(arguments.source, arguments, "source-") as source,
         _client(arguments.target, arguments, "target-") as target,
     ):
+        await _check_files(source, target, arguments)
+        files: FilesReport | None = None
         with _shown(arguments) as progress:
-            task = progress.add_task("copying", missing="")
+            task = progress.add_task("copying", missing="", unit="keys")
 
             def on_progress(copied: int, total: int, missing: int) -> None:
                 following = "copying changes; stop the writers, then press Ctrl-C"
@@ -127,9 +188,25 @@ async def _move(arguments: argparse.Namespace) -> Report:
                     missing=f"{missing} revisions behind" if missing else "",
                 )
 
-            return await Migration(source.store, target.store, source.url, on_progress).run(
-                cut_over
-            )
+            async def move_files() -> bool:
+                nonlocal files
+                bar = progress.add_task("copying", missing="", unit="MiB of files")
+
+                def on_bytes(phase: str, done: int, total: int) -> None:
+                    progress.update(bar, description=phase, completed=done >> 20, total=total >> 20)
+
+                files = await FileMigration(source.files, target.files, on_bytes).run()
+                return not files.different
+
+            copies = arguments.target_files is not None and not _stay(arguments)
+            report = await Migration(
+                *(source.store, target.store, source.url, on_progress),
+                left_out=FILE_KEYS if copies else (),
+                rest=move_files if copies else None,
+            ).run(cut_over)
+        if report.equal and _stay(arguments) and await target.store.get(BINDING):
+            await target.files.adopt()
+        return report, files
 
 
 def _shown(arguments: argparse.Namespace) -> Progress:
@@ -138,7 +215,7 @@ def _shown(arguments: argparse.Namespace) -> Progress:
         TextColumn("{task.description}"),
         BarColumn(),
         MofNCompleteColumn(),
-        TextColumn("keys {task.fields[missing]}"),
+        TextColumn("{task.fields[unit]} {task.fields[missing]}"),
         TimeElapsedColumn(),
         console=console,
         disable=arguments.json or not console.is_terminal,

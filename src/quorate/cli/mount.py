@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.cli.connection import credentials_of
-from quorate.cli.options import DEADLINE_SECONDS, add_cluster, new_parser, tls_of
+from quorate.cli.options import DEADLINE_SECONDS, add_cluster, add_files, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.client.portal import LoopThread
 from quorate.drivers.mount.session import serve
@@ -56,6 +56,7 @@ def build_parser() -> argparse.ArgumentParser:
         "(default: %(default)s)",
     )
     add_cluster(parser)
+    add_files(parser)
     parser.add_argument(
         "--timeout",
         type=float,
@@ -116,6 +117,7 @@ async def _connect(arguments: argparse.Namespace, credentials: Credentials | Non
         tls=tls_of(arguments),
         credentials=credentials,
         timeout=arguments.timeout,
+        files=arguments.files_url,
     )
     try:
         found = await client.files.info(arguments.path)

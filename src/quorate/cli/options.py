@@ -101,6 +101,16 @@ def add_cluster(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(**{f"tls_{name}": getattr(default, name, "") for name in TLS_FILES})
 
 
+def add_files(parser: argparse.ArgumentParser) -> None:
+    """Add the option that says where the bytes of files are."""
+    parser.add_argument(
+        "--files-url",
+        metavar="URL",
+        help="where the bytes of files are: s3://bucket/prefix, hdfs://host/path or file:PATH "
+        "(default: $QUORATE_FILES, or the store's own nodes)",
+    )
+
+
 def add_user(parser: argparse.ArgumentParser) -> None:
     """Add the option for the login."""
     parser.add_argument(

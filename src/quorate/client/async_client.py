@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
 
 from quorate.client import lazy
-from quorate.client.engine_table import open_store
+from quorate.client.engine_table import addresses_of, open_objects, open_store
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.kv import AsyncKV
 from quorate.dht.writes import MapWrites
@@ -59,7 +59,9 @@ if TYPE_CHECKING:  # a program loads an engine, maps, databases or files when it
     from quorate.dht.client.router import Router
     from quorate.engines.cluster import ClusterStore
     from quorate.engines.memory import MemoryStore
+    from quorate.engines.objects.address import FilesAddress
     from quorate.files.client.chunk_router import ChunkRouter
+    from quorate.files.objects.files import ObjectFiles
     from quorate.sql.client.router import SqlRouter
     from quorate.streams.client.broker import Broker
     from quorate.streams.kafka.address import KafkaAddress
@@ -79,10 +81,13 @@ class AsyncClient:
     `credentials`, by default QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10
     seconds) limits each request with its retries and failovers, but not the wait for a lock or a
     job. Close the client when done, or use it in an `async with`: that revokes its leases.
-    With `streams="kafka://host:9092"`, its topics are in that Kafka. Only simulations set `ports`.
+    With `streams="kafka://host:9092"`, its topics are in that Kafka. With `files="s3://bucket/x"`,
+    `hdfs://host/path` or `file:/shared/directory`, the bytes of its files are there. The defaults
+    are QUORATE_STREAMS and QUORATE_FILES; an empty text means the store's own nodes.
+    Only simulations set `ports`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  all but the URL are keywords
         self,
         url: str | None = None,
         *,
@@ -90,19 +95,27 @@ class AsyncClient:
         credentials: Credentials | None = None,
         timeout: float = TIMEOUT_SECONDS,
         streams: str | None = None,
+        files: str | None = None,
         ports: Ports | None = None,
     ) -> None:
         if timeout <= 0:
             raise InvalidRequest(f"a timeout is a positive number of seconds, not {timeout}")
         self._kafka: KafkaAddress | None = None
-        if streams is not None:
+        environment = os.environ if ports is None else {}
+        if streams := environment.get("QUORATE_STREAMS") if streams is None else streams:
             from quorate.streams.kafka.address import parse_address
 
             self._kafka = parse_address(streams)
+        self._objects: FilesAddress | None = None
+        if files := environment.get("QUORATE_FILES") if files is None else files:
+            from quorate.engines.objects.address import parse_files_address
+
+            self._objects = parse_files_address(files)
         home = OwningLoop()
         url = resolve_url(url)
         self.url: str = without_password(url)
         self._scheme = url.partition(":")[0]
+        self._addresses = addresses_of(url) if files else []
         simulated = ports is not None
         ports = ports or real_ports()
         credentials = credentials or Credentials.of_environment()
@@ -437,7 +450,15 @@ class AsyncClient:
 
     @property
     def files(self) -> lazy.Files:
-        """The files of the cluster. Raises `UnsupportedByEngine` if the engine has none."""
+        """The files. Raises `UnsupportedByEngine` without nodes and without `files=`."""
+        if self._files is None and self._objects is not None:
+            self._check_open()
+            from quorate.files.objects.files import ObjectFiles
+
+            place = open_objects(self._objects, self._timeout)
+            parts = self._context, place, self._addresses, self._ports, self._timeout
+            self._files = ObjectFiles(*parts, collects=self._objects.collects)
+            self._chunks = self._files.access.router
         if self._files is None:
             self._check_open()
             self._chunks = self._chunk_router()
@@ -465,6 +486,12 @@ class AsyncClient:
         """Return the backups in a directory, or at a URL of fsspec with its `storage_options`."""
         from quorate.client._backup_parts import cluster_of
 
+        if self._objects is not None:
+            raise UnsupportedByEngine(
+                f"backups don't have the files in {self._objects.url}: copy them with the tools of "
+                'that place, and save the rest with a client that has files=""'
+            )
+
         cluster = partial(
             cluster_of, self, self._broker, self._keeper, self._ports, self._backup_turn
         )
@@ -477,6 +504,11 @@ class AsyncClient:
             from quorate.files.memory import LocalRouter
 
             return LocalRouter(cast("MemoryStore", self._store))
+        if self._scheme not in ("quorate", "file"):
+            raise UnsupportedByEngine(
+                f"{self.url} has no files by itself: name a place for their bytes in files= or "
+                "QUORATE_FILES, such as s3://bucket/prefix"
+            )
         from quorate.files.client.chunk_router import NodeRouter
 
         router: ChunkRouter = self._router_to_nodes("files", NodeRouter)
@@ -552,6 +584,8 @@ class AsyncClient:
             await self._databases.close()
         if self._znodes is not None:
             await self._znodes.router.close()
+        if self._objects is not None and self._files is not None:
+            await cast("ObjectFiles", self._files).stop_collecting()
         await self._keeper.close()
         await self._scope.close()
         if self._chunks is not None:

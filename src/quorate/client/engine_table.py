@@ -1,4 +1,4 @@
-"""The table of engines: which scheme of a URL opens which store.
+"""The table of engines: which scheme of a URL opens which store, or which place for files.
 
 The engines are in `quorate.engines`. The table is above them because `file:` runs a node. Each
 engine is imported only when it is used. Another package adds one by an entry point in the group
@@ -7,15 +7,21 @@ engine is imported only when it is used. Another package adds one by an entry po
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from urllib.parse import parse_qsl
 
 from quorate.engines.options import EngineOptions
 from quorate.engines.urls import ETCD_PORT, ZOOKEEPER_PORT, parse_addresses, split_login, user_of
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
+
+if TYPE_CHECKING:
+    from quorate.engines.objects.address import FilesAddress
+    from quorate.engines.objects.port import ObjectStore
 
 ENTRY_POINTS: Final = "quorate.engines"
 POSTGRESQL: Final = r"postgres(ql)?(\+psycopg\w*)?://"
@@ -121,6 +127,50 @@ def open_store(url: str, options: EngineOptions) -> Store:
         if re.match(engine.pattern, url, re.DOTALL):
             return engine.open(url, options)
     return _added_engine(url)(url, options)
+
+
+def open_objects(address: FilesAddress, timeout: float) -> ObjectStore:
+    """Return the place for the bytes of files. Raises ConfigurationError if a package lacks."""
+    try:
+        if address.scheme == "s3":
+            from quorate.engines.objects.s3 import S3Objects
+
+            return S3Objects(address, timeout)
+        if address.scheme == "hdfs":
+            from quorate.engines.objects.hdfs import HdfsObjects
+
+            return HdfsObjects(address, timeout)
+    except ImportError as error:
+        raise ConfigurationError(
+            f"{address.scheme}:// needs {error.name}: pip install 'quorate[{address.scheme}]'"
+        ) from error
+    from quorate.engines.objects.directory import DirectoryObjects
+
+    return DirectoryObjects(address, timeout)
+
+
+def addresses_of(url: str) -> list[str]:
+    """Return a name of a store for each server in its URL. They have no login and no option.
+
+    Clients of the same store mostly have one in common, and those of a copy of it have none.
+    """
+    scheme, _, rest = url.partition(":")
+    if scheme == "file":
+        return [f"file:{os.path.realpath(rest.removeprefix('//'))}"]
+    if scheme == "memory":
+        return [url]
+    place, _, query = without_password(url).partition("://")[2].partition("?")
+    hosts, _, path = place.rpartition("@")[2].partition("/")
+    if not re.match(POSTGRESQL, url):
+        return [f"{scheme}://{host}/{path}".rstrip("/") for host in hosts.split(",")]
+    given = dict(parse_qsl(url.partition("?")[2] if query else ""))
+    hosts = given.get("host") or hosts or os.environ.get("PGHOST", "")
+    port = given.get("port") or os.environ.get("PGPORT", "5432")
+    service = given.get("service") or os.environ.get("PGSERVICE", "")
+    database = given.get("dbname") or path or os.environ.get("PGDATABASE", service)
+    inside = f"{database}?schema={given.get('schema', 'quorate')}"
+    ports = (host if re.search(r":\d+$", host) else f"{host}:{port}" for host in hosts.split(","))
+    return [f"postgresql://{host}/{inside}" for host in ports]
 
 
 def _added_engine(url: str) -> OpenStore:

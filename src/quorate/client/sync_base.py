@@ -564,7 +564,7 @@ class ClientBase:
 
     @property
     def files(self) -> lazy.SyncFiles:
-        """The files of the cluster. Raises `UnsupportedByEngine` if the engine has none."""
+        """The files. Raises `UnsupportedByEngine` without nodes and without `files=`."""
         from quorate.client import sync_files
 
         return sync_files.SyncFiles(self._portal, self._wrapped.files)

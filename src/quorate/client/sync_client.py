@@ -24,7 +24,9 @@ class Client(ClientBase):
     `credentials`, by default QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10
     seconds) limits each request with its retries and failovers, but not the wait for a lock or a
     job. Close the client when done, or use it in a `with`: that revokes its leases.
-    With `streams="kafka://host:9092"`, its topics are in that Kafka.
+    With `streams="kafka://host:9092"`, its topics are in that Kafka. With `files="s3://bucket/x"`,
+    `hdfs://host/path` or `file:/shared/directory`, the bytes of its files are there. The defaults
+    are QUORATE_STREAMS and QUORATE_FILES; an empty text means the store's own nodes.
     """
 
     def __init__(
@@ -35,13 +37,19 @@ class Client(ClientBase):
         credentials: Credentials | None = None,
         timeout: float = TIMEOUT_SECONDS,
         streams: str | None = None,
+        files: str | None = None,
     ) -> None:
         engine, _, name = resolve_url(url).partition(":")
         portal = Portal(shares_data=engine == "memory" and bool(name))
         try:
             client = portal.run(
                 lambda: AsyncClient(
-                    url, tls=tls, credentials=credentials, timeout=timeout, streams=streams
+                    url,
+                    tls=tls,
+                    credentials=credentials,
+                    timeout=timeout,
+                    streams=streams,
+                    files=files,
                 )
             )
         except BaseException:

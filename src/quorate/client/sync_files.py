@@ -14,6 +14,7 @@ from quorate.files.client.check import CopyReport
 from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import (
     Disks,
+    FileCapabilities,
     FileReader,
     Files,
     Listing,
@@ -233,6 +234,11 @@ class SyncFiles(FilesBody):
     def __init__(self, portal: Portal, wrapped: Files) -> None:
         self._portal = portal
         self._wrapped: Files = wrapped
+
+    @property
+    def capabilities(self) -> FileCapabilities:
+        """The features that these files have."""
+        return self._wrapped.capabilities
 
     def info(self, path: str) -> PathInfo:
         """Return what is known about a file or directory. Raises PathMissing."""
@@ -468,6 +474,24 @@ class SyncFiles(FilesBody):
         Raises Unavailable if one is down; with `skip_down`, only if all are.
         """
         return self._portal.call(lambda: self._wrapped.disks(skip_down=skip_down))
+
+    def collect_garbage(self, *, once: bool = False) -> int:
+        """Delete the objects that no file needs, whenever this client is elected, without an end.
+
+        With `once`, delete what is garbage now, which takes a minute, and return the number of
+        objects. Raises ConfigurationError if the store may be a copy (see `adopt`), and
+        UnsupportedByEngine unless the files are in an object store.
+        """
+        return self._portal.call(lambda: self._wrapped.collect_garbage(once=once))
+
+    def adopt(self) -> None:
+        """Declare that this store owns its objects, after it or they were restored or moved.
+
+        From now on, the objects that it does not need are deleted, even if another copy of the
+        store needs them. Raises ConfigurationError if the objects are not in the client's place,
+        and UnsupportedByEngine unless the files are in an object store.
+        """
+        self._portal.call(self._wrapped.adopt)
 
     def watch(self, path: str = "", *, timeout: float | None = None) -> Iterator[PathChange]:
         """Iterate over the changes of names directly in a directory, from now on.

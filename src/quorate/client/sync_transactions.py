@@ -102,7 +102,7 @@ class SyncDistributedTransaction(DistributedTransactionBody):
     def files(self) -> SyncFileTransaction:
         """Files that appear in the moment in which the transaction commits.
 
-        Raises UnsupportedByEngine for etcd and ZooKeeper.
+        Raises UnsupportedByEngine if the client has neither nodes nor `files=`.
         """
         from quorate.client import sync_files
 

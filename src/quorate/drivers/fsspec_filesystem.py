@@ -67,6 +67,7 @@ CHANGES: Final = ("ab", "r+b", "w+b", "a+b", "x+b")
 """Modes that change a file in place."""
 ENVIRONMENT: Final = (
     "QUORATE_URL",
+    "QUORATE_FILES",
     "QUORATE_USER",
     "QUORATE_PASSWORD",
     "QUORATE_TOKEN",
@@ -102,13 +103,14 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
 
     `cluster` is the URL for `AsyncClient`; `url` means the same, but some functions of fsspec have
     an argument with this name. `credentials` and `tls` may be dicts with the same fields.
+    `files` is that of `AsyncClient`.
     """
 
     protocol = "quorate"
     transaction_type = FsspecTransaction
     _extra_tokenize_attributes = ("environment",)
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  all are keywords
         self,
         *,
         cluster: str | None = None,
@@ -116,6 +118,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         credentials: Credentials | Mapping[str, str] | None = None,
         timeout: float = TIMEOUT_SECONDS,
         tls: TlsConfig | Mapping[str, str] | None = None,
+        files: str | None = None,
         batch_size: int = AT_ONCE,
         **options: Any,
     ) -> None:
@@ -132,6 +135,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         if self._tls is None and self._url.startswith("quorate:"):
             self._tls = TlsConfig.of_environment()
         self._timeout = timeout
+        self._files_url = os.environ.get("QUORATE_FILES", "") if files is None else files
         self._clients: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
         weakref.finalize(self, _close_unused, os.getpid(), self._clients).atexit = False
 
@@ -144,7 +148,11 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             for ended in [each for each in self._clients if each.is_closed()]:
                 del self._clients[ended]
             self._clients[loop] = AsyncClient(
-                self._url, tls=self._tls, credentials=self._credentials, timeout=self._timeout
+                self._url,
+                tls=self._tls,
+                credentials=self._credentials,
+                timeout=self._timeout,
+                files=self._files_url,
             )
         return self._clients[loop]
 

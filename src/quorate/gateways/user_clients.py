@@ -145,6 +145,8 @@ class UserClients:
         return AsyncClient(
             f"quorate://{config.address}",
             tls=config.tls,
+            files="",  # a gateway serves its own cluster, whatever the environment says
+            streams="",
             credentials=credentials,
             ports=self._ports,
         )

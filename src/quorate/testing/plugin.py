@@ -9,21 +9,26 @@ Put `pytest_plugins = ["quorate.testing.plugin"]` into a `conftest.py`, then wri
 repeats one that failed.
 
 `quorate_url` gives each test an empty store: in memory, or with
-`pytest --quorate-url postgresql://localhost/test` in a schema of its own.
+`pytest --quorate-url postgresql://localhost/test` in a schema of its own. With
+`--quorate-files s3://bucket/tests`, the bytes of its files are there until the test ends.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, Final, cast
 from uuid import uuid4
 
 import pytest
 
 from quorate.client.async_client import AsyncClient
-from quorate.client.engine_table import POSTGRESQL
+from quorate.client.engine_table import POSTGRESQL, open_objects
+from quorate.client.event_stream import TIMEOUT_SECONDS
+from quorate.engines.objects.address import parse_files_address
+from quorate.engines.objects.port import ObjectStore
 from quorate.errors import QuorateError
 from quorate.store.credentials import without_password
 from quorate.testing import ALL, FaultKind, Result, Service, simulate
@@ -55,7 +60,14 @@ class Simulation:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options `--quorate-seeds` and `--quorate-url`."""
+    """Add the options `--quorate-seeds`, `--quorate-url` and `--quorate-files`."""
+    parser.getgroup("quorate").addoption(
+        "--quorate-files",
+        default="",
+        metavar="URL",
+        help="where the stores of quorate_url have the bytes of files: s3://..., hdfs://... or "
+        "file:PATH (default: in the store, or for postgresql:// in a temporary directory)",
+    )
     parser.getgroup("quorate").addoption(
         "--quorate-url",
         default="memory:",
@@ -89,7 +101,10 @@ def quorate_url(
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[str]:
-    """The URL of an empty store for this test alone, which is also in QUORATE_URL meanwhile."""
+    """The URL of an empty store for this test alone, which is also in QUORATE_URL meanwhile.
+
+    QUORATE_FILES is set to match, and QUORATE_STREAMS is removed: both may name real data.
+    """
     __tracebackhide__ = True  # pytest would show the URL with its password
     given, name = str(pytestconfig.getoption("--quorate-url")), f"quorate_test_{uuid4().hex}"
     if given == "memory:":
@@ -101,15 +116,33 @@ def quorate_url(
     else:
         pytest.fail("--quorate-url takes memory:, file: or a postgresql:// URL", pytrace=False)
     monkeypatch.setenv("QUORATE_URL", url)
+    place, files = str(pytestconfig.getoption("--quorate-files")), ""
+    if place:
+        path, mark, options = place.partition("?")
+        files = f"{path.rstrip('/')}/{name}{mark}{options}"
+        _run(_make_directory(place, name), "--quorate-files can't be used")
+    elif url.startswith("postgres"):
+        files = f"file:{tmp_path_factory.mktemp('quorate-files')}"
+    monkeypatch.setenv("QUORATE_FILES", files)
+    monkeypatch.delenv("QUORATE_STREAMS", raising=False)
     yield _Url(url)
-    if url.startswith("postgres"):
-        try:
-            asyncio.run(_drop_schema(url))
-        except QuorateError as error:
-            failure = f"the schema {name} was not dropped: {error}"
-        else:
-            return
-        pytest.fail(failure, pytrace=False)
+    try:
+        if place:
+            _run(_delete_directory(place, name), f"the files of {name} were not deleted")
+    finally:
+        if url.startswith("postgres"):
+            _run(_drop_schema(url), f"the schema {name} was not dropped")
+
+
+def _run(work: Coroutine[Any, Any, None], what_failed: str) -> None:
+    __tracebackhide__ = True
+    try:
+        asyncio.run(work)
+    except QuorateError as error:
+        failure = f"{what_failed}: {error}"
+    else:
+        return
+    pytest.fail(failure, pytrace=False)
 
 
 class _Url(str):
@@ -124,3 +157,22 @@ class _Url(str):
 async def _drop_schema(url: str) -> None:
     async with AsyncClient(url) as client:
         await cast("PostgreSqlStore", client.store).drop()
+
+
+async def _make_directory(url: str, name: str) -> None:
+    async with _opened(url) as place:
+        await place.put(f"{name}/test", b"")
+
+
+async def _delete_directory(url: str, name: str) -> None:
+    async with _opened(url) as place:
+        await place.delete([each async for page in place.names(name) for each in page])
+
+
+@asynccontextmanager
+async def _opened(url: str) -> AsyncIterator[ObjectStore]:
+    place = open_objects(parse_files_address(url), TIMEOUT_SECONDS)
+    try:
+        yield place
+    finally:
+        await place.close()

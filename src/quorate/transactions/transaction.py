@@ -400,7 +400,7 @@ class DistributedTransaction:
     def files(self) -> lazy.FileTransaction:
         """Files that appear in the moment in which the transaction commits.
 
-        Raises UnsupportedByEngine for etcd and ZooKeeper.
+        Raises UnsupportedByEngine if the client has neither nodes nor `files=`.
         """
         self._check_open()
         if self._files is None:

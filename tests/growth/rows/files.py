@@ -6,8 +6,10 @@ import asyncio
 
 from tests.conformance.cluster import Cluster, until
 from tests.files.clusters import chunks_on
+from tests.files.objects.places import collect
 from tests.growth.row import Run, alone, at_once, grows, stays
 
+from quorate import AsyncClient
 from quorate.files.server.garbage_collector import GRACE_SECONDS
 from quorate.hosting.scrub import START_SECONDS
 
@@ -127,3 +129,29 @@ async def draining_a_node(run: Run) -> None:
     await fill(run)
     with run.measured():
         await run.cluster.drain(run.client, run.cluster.nodes[0])
+
+
+def in_an_object_store(run: Run, removed: int) -> None:
+    """Write files, and measure the removal of some of them, up to the deletion of their objects."""
+    url, place = "memory:growth", f"file:{run.directory}?collect=no"
+
+    async def main() -> None:
+        async with AsyncClient(url, files=place) as client:
+            async with AsyncClient(url, files=place) as run.client:
+                await fill(run)
+            await collect(client)
+            with run.measured():
+                await at_once(client.files.remove(f"top/inner/{each}") for each in range(removed))
+                assert await collect(client) == removed
+
+    asyncio.run(main())
+
+
+@stays(40)
+def collecting_a_few_objects_of_many(run: Run) -> None:
+    in_an_object_store(run, 5)
+
+
+@grows(40)
+def collecting_all_objects(run: Run) -> None:
+    in_an_object_store(run, run.size)

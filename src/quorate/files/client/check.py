@@ -48,7 +48,7 @@ class CopyReport(NamedTuple):
 
     files: int
     copies: int
-    """How many pieces of up to 64 MiB are on the nodes, with all their copies."""
+    """How many pieces of up to 64 MiB are on the nodes, with all their copies; or objects."""
     problems: list[CopyProblem]
     surplus: int
     """How many more the nodes have: of removed files, and of some that are being written.
@@ -103,9 +103,15 @@ class Check:
                 problems += found
         surplus = 0
         if not path and not problems and await self._sees_all():
-            stored = sum(disk.chunks for disk in await disks_of(self._router))
-            surplus = max(0, stored - self._copies)
+            surplus = max(0, await self._stored() - self._copies)
         return CopyReport(self._files, self._copies, problems, surplus)
+
+    async def _stored(self) -> int:
+        """Return how many copies there are, with or without a name."""
+        return sum(disk.chunks for disk in await disks_of(self._router))
+
+    def _copies_of(self, extent: Extent) -> int:
+        return sum(len(extent.holders(chunk)) for chunk in range(extent.chunks))
 
     async def _wanted(self, path: Path, entry: Entry) -> int:
         """Return how many copies a file should have."""
@@ -165,9 +171,7 @@ class Check:
                 break
             entry = now.entry
             new = list(entry.extents)
-        self._copies += sum(
-            len(extent.holders(chunk)) for extent in new for chunk in range(extent.chunks)
-        )
+        self._copies += sum(map(self._copies_of, new))
         return found
 
     async def _check_chunk(

@@ -14,6 +14,7 @@ from quorate.engines.cluster.pool import AnyNode, NodePool, OneNode
 from quorate.errors import InvalidRequest, Unavailable
 from quorate.files.client.late_nodes import LateNodes
 from quorate.files.requests import (
+    PIECE_BYTES,
     SERVICE,
     ChunkWritten,
     FileAnswer,
@@ -40,6 +41,8 @@ class ChunkRouter(Protocol):
     """How long a request may take, in seconds."""
     copies: int = 1
     """The cluster's number of copies, as of the last `nodes_for`."""
+    read_bytes: int = PIECE_BYTES
+    """How much one request reads at most. None crosses a multiple of it."""
 
     async def nodes_for(self, file: bytes, chunk: int) -> tuple[int, ...]:
         """Return the nodes that a new chunk belongs on, then those that can take their places."""

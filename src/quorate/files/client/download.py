@@ -57,7 +57,7 @@ async def fetch(
     router: ChunkRouter, places: Iterable[Place]
 ) -> AsyncGenerator[bytes | memoryview, None]:
     """Give the bytes of some places, as `read_pieces` does."""
-    ranges = _ranges(places)
+    ranges = _ranges(places, router.read_bytes)
     coming: deque[asyncio.Task[bytes | memoryview]] = deque()
     try:
         while True:
@@ -65,7 +65,9 @@ async def fetch(
                 coming.append(asyncio.create_task(_read(router, source, first, last)))
             if not coming:
                 return
-            yield await coming.popleft()
+            data = await coming.popleft()
+            for start in range(0, len(data), PIECE_BYTES):
+                yield data[start : start + PIECE_BYTES]
     finally:
         for task in coming:
             task.cancel()
@@ -108,12 +110,12 @@ def _places(entry: Entry, start: int, end: int) -> Iterator[Place]:
         begin += part.size
 
 
-def _ranges(places: Iterable[Place]) -> Iterator[Place]:
-    """Cut places into those that each fit into one piece."""
+def _ranges(places: Iterable[Place], size: int) -> Iterator[Place]:
+    """Cut places into those that one request each can read."""
     for source, first, last in places:
         begin = first
         while begin < last:
-            stop = min(last, (begin // PIECE_BYTES + 1) * PIECE_BYTES)
+            stop = min(last, (begin // size + 1) * size)
             yield Place(source, begin, stop)
             begin = stop
 
@@ -147,7 +149,7 @@ async def _read_extent(router: ChunkRouter, extent: Extent, start: int, end: int
             with suppress(QuorateError):
                 again = partial(ReadChunk, file=extent.id, chunk=chunk, offset=first, size=size)
                 await router.ask(node, partial(again, verify=True), until=until)
-            raise FileDamaged("a part of the file is damaged on all nodes that have it")
+            raise FileDamaged("a part of the file is damaged in all its copies")
         return answer.data[offset - first : needed]
 
     return await _first_copy(read, ordered, router.timeout * HEDGE_SHARE)

@@ -1,4 +1,4 @@
-"""`Files`: reads, writes and finds files, which are on the nodes of the cluster."""
+"""`Files`: reads, writes and finds files, which are on the nodes or in an object store."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from quorate.errors import (
     PathNotDirectory,
     PermissionDenied,
     Unavailable,
+    UnsupportedByEngine,
 )
 from quorate.files.client.check import Check, CopyReport, NodeDisk, disks_of
 from quorate.files.client.chunk_router import ChunkRouter
@@ -130,6 +131,15 @@ class PathChange(NamedTuple):
     """What is there now, or None after a removal."""
 
 
+class FileCapabilities(NamedTuple):
+    """What the files of an engine offer. They refuse the rest with `UnsupportedByEngine`."""
+
+    nodes: bool = True
+    """The bytes are on Quorate's nodes: there are `set_copies`, `copies` and `disks`. Otherwise
+    there are `collect_garbage` and `adopt`."""
+    quotas: bool = True
+
+
 class FileReader:
     """Reads one version of a file, whatever gets its name meanwhile.
 
@@ -227,6 +237,11 @@ class Files:
         self._writers = Writers(store, keeper, ports.randomness, scope)
         holds = Holds(router, scope)
         self.access = Access(self._tree, router, self._begin_upload, self._writers.permit, holds)
+
+    @property
+    def capabilities(self) -> FileCapabilities:
+        """The features that these files have."""
+        return FileCapabilities()
 
     async def info(self, path: str) -> PathInfo:
         """Return what is known about a file or directory. Raises PathMissing."""
@@ -643,6 +658,29 @@ class Files:
         Raises Unavailable if one is down; with `skip_down`, only if all are.
         """
         return await disks_of(self._router, skip_down=skip_down)
+
+    async def collect_garbage(self, *, once: bool = False) -> int:
+        """Delete the objects that no file needs, whenever this client is elected, without an end.
+
+        With `once`, delete what is garbage now, which takes a minute, and return the number of
+        objects. Raises ConfigurationError if the store may be a copy (see `adopt`), and
+        UnsupportedByEngine unless the files are in an object store.
+        """
+        del once
+        await self._tree.need_own_files()
+        raise UnsupportedByEngine(
+            "these files are on nodes, which collect their garbage themselves"
+        )
+
+    async def adopt(self) -> None:
+        """Declare that this store owns its objects, after it or they were restored or moved.
+
+        From now on, the objects that it does not need are deleted, even if another copy of the
+        store needs them. Raises ConfigurationError if the objects are not in the client's place,
+        and UnsupportedByEngine unless the files are in an object store.
+        """
+        await self._tree.need_own_files()
+        raise UnsupportedByEngine("these files are on nodes: there are no objects to adopt")
 
     def watch(
         self, path: str = "", *, timeout: float | None = None

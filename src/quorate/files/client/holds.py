@@ -47,20 +47,21 @@ class Holds:
         try:
             while True:
                 await asyncio.sleep(RENEW_SECONDS)
-                if not self._held:
+                if self._is_idle():
                     return
                 # A node that hangs must not delay the next round on the others.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RENEW_SECONDS):
-                        await asyncio.gather(
-                            *(
-                                self._tell(node, files)
-                                for node, files in self._by_node().items()
-                                for _ in range(AT_ONCE)
-                            )
-                        )
+                        await self._tell_all()
         finally:
             self._is_renewing = False
+
+    def _is_idle(self) -> bool:
+        return not self._held
+
+    async def _tell_all(self) -> None:
+        by_node = self._by_node().items()
+        await asyncio.gather(*(self._tell(*each) for each in by_node for _ in range(AT_ONCE)))
 
     def _by_node(self) -> dict[int, Iterator[bytes]]:
         files: dict[int, dict[bytes, None]] = {}

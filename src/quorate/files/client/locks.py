@@ -102,14 +102,19 @@ class FencedTree(Tree):
 
     def __init__(self, tree: Tree) -> None:
         vars(self).update(vars(tree))  # both share what is known of names
+        self._plain = tree
         self.tenure: LockLease | None = None
 
     def stage(self) -> Stage:
         """Return an empty stage with the fence."""
-        stage = super().stage()
+        stage = self._plain.stage()
         if self.tenure is not None:
             stage.permits[self.tenure.fence] = None
         return stage
+
+    async def need_own_files(self) -> None:
+        """Check what the tree without the fence checks."""
+        await self._plain.need_own_files()
 
 
 class LockTable:

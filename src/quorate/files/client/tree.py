@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from quorate.errors import (
+    ConfigurationError,
     DirectoryNotEmpty,
     FileChanged,
     FileRefused,
@@ -34,6 +35,7 @@ from quorate.files.client.quota_accounting import Counts, QuotaAccounting, entri
 from quorate.files.client.removed import TopDirectoryRemoval, batches_of, path_in
 from quorate.files.client.upload import Permit, PermitEnded
 from quorate.files.entries import (
+    BINDING,
     ENTRIES,
     KEEP_SECONDS,
     KEPT,
@@ -180,6 +182,8 @@ class Stage:
         """Nodes that are leaving the cluster, or have left. One may stay after all."""
         self.may_be_old: bool = False
         """Whether anything was not read just now."""
+        self.is_first_try: bool = False
+        """Whether the change is made again if its commit fails, and then reads everything."""
         self._clock = clock
         self._chance = chance
         self._read: dict[bytes, KeyValue | None] = {}
@@ -196,6 +200,8 @@ class Stage:
         self.operations: list[Operation] = []
         """Changes of other keys, in the same commit."""
         self.counting: QuotaAccounting = QuotaAccounting(store, counts)
+        self.is_counted: bool = True
+        """Whether quotas count the changes."""
         self.departures: dict[str, TopDirectoryRemoval] = {}
         """The top directories that give up their names. Their removed files must follow."""
 
@@ -203,6 +209,11 @@ class Stage:
     def now_ms(self) -> int:
         """The time to note in new entries."""
         return self._clock.wall() // MILLISECOND
+
+    @property
+    def makes_a_top(self) -> bool:
+        """Whether it creates a name in the directory that has all others."""
+        return any(directory_in(key) == ROOT and not self._read.get(key) for key in self._written)
 
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, with this stage's changes, or None."""
@@ -495,6 +506,12 @@ class Stage:
         key, _ = await self._place(path)
         self._written[key] = entry
 
+    def replace(self, seen: Iterable[KeyValue], written: Mapping[bytes, Entry | None]) -> None:
+        """Write or delete keys as they are, if those that were `seen` stay."""
+        for version in seen:
+            self._read[version.key], self._relied[version.key] = version, None
+        self._written |= written
+
     async def limit(self, path: Path, limits: Limits | None, missing: Usage | None = None) -> None:
         """Change the quota of a top directory, and add to its count what is `missing` there."""
         key, found = await self._place(path)
@@ -614,7 +631,7 @@ class Stage:
         keys = dict.fromkeys(key for path in paths for key in self._known.expected(path))
         if not fresh:
             self._read.update(self._recent.of(keys))
-            self.may_be_old = bool(self._read)
+            self.may_be_old, self.is_first_try = bool(self._read), True
         missing = [key for key in keys if key not in self._read]
         found = await asyncio.gather(*map(self._store.get, missing), return_exceptions=True)
         for key, version in zip(missing, found, strict=True):
@@ -707,6 +724,7 @@ class Tree:
         self._clock = clock
         self._chance = chance
         self._known = NameCache(Directories(), RecentCache(clock), Counts(chance))
+        self._has_own_files = False
 
     @property
     def now_ms(self) -> int:
@@ -717,7 +735,26 @@ class Tree:
         """Return what is at a path, or None."""
         stage = self.stage()
         await stage.prepare([path])
-        return await stage.find(path)
+        found = await stage.find(path)
+        if found is None or not path:
+            await self.need_own_files()
+        return found
+
+    async def need_own_files(self) -> None:
+        """Raise ConfigurationError if the store has its files in an object store.
+
+        Such a store seems to have none. So a client that finds a name never needs to ask.
+        """
+        if self._has_own_files:
+            return
+        # A user with rights on top directories gets these only if the files are on the nodes.
+        with suppress(PermissionDenied):
+            if (binding := await self.store.get(BINDING)) is not None:
+                url = msgspec.json.decode(binding.value)["url"]
+                raise ConfigurationError(
+                    f"this store has its files in {url}: name that place in files= or QUORATE_FILES"
+                )
+        self._has_own_files = True
 
     def key_of(self, path: Path) -> bytes:
         """Return the key of a path that was just found; empty if that is unknown."""
@@ -753,11 +790,12 @@ class Tree:
             try:
                 await make(stage)
                 is_made = True
-                await self._take_first_along(stage)
-                await stage.count()
+                await self._complete(stage)
                 revision = await stage.commit(publish)
-            except (FileRefused, InvalidRequest, PermissionDenied):
+            except (FileRefused, InvalidRequest, PermissionDenied) as error:
                 if not stage.may_be_old:
+                    if isinstance(error, PathMissing):
+                        await self.need_own_files()
                     raise
             except QuorateError:
                 raise
@@ -771,6 +809,14 @@ class Tree:
                 await self._take_rest_along(stage, revision)
                 return revision
         raise Unavailable("others change the same directories all the time: try again later")
+
+    async def _complete(self, stage: Stage) -> None:
+        """Add to a stage what follows from its changes."""
+        if stage.makes_a_top:
+            await self.need_own_files()
+        await self._take_first_along(stage)
+        if stage.is_counted:
+            await stage.count()
 
     async def _take_first_along(self, stage: Stage) -> None:
         """Let removed files follow their top directory in its own commit, as many as fit."""
@@ -812,6 +858,12 @@ class Tree:
 
         Only with `after=""` there may be a hidden one.
         """
+        if not self.store.capabilities.past_revisions:
+            # Such an engine gives a whole range at once, and no second page of the same moment.
+            items = (await self.store.range(content_of(directory, after, 0, revision))).items
+            for start in range(0, max(len(items), 1), size):
+                yield [(name_in(each.key), found_in(each)) for each in items[start : start + size]]
+            return
         while True:
             page = await self.store.range(
                 content_of(directory, after, size, revision),

@@ -82,6 +82,9 @@ class Upload:
     have lost is sent again. After an error, it has the first `size` bytes, and can go on.
     """
 
+    piece_bytes: int = PIECE_BYTES
+    """How much is sent at a time."""
+
     def __init__(
         self, file: bytes, router: ChunkRouter, permit: Permit, scope: TaskScope, copies: int = 0
     ) -> None:
@@ -116,9 +119,9 @@ class Upload:
         assert not self.is_closed or not data
         view = memoryview(data).cast("B")
         while view:
-            if self.size - self._sent == PIECE_BYTES:
+            if self.size - self._sent == self.piece_bytes:
                 await self._send()
-            room = PIECE_BYTES - (self.size - self._sent)
+            room = self.piece_bytes - (self.size - self._sent)
             part, view = view[:room], view[room:]
             if isinstance(data, bytes):
                 self._held.append(data if len(part) == len(data) else part)

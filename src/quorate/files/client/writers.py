@@ -59,10 +59,14 @@ class Writers:
             permit = self._permits.get(top)
             if permit is None or permit.ended:
                 number = self._chance.bits(PERMIT_BITS)
-                birth = await self._store.put(permit_key(number), top, lease=lease.id)
+                birth = await self._create(number, top, lease.id)
                 permit = self._permits[top] = Permit(number, lease.id, birth)
                 self._scope.spawn(self._retire(top, permit, lease), "files-permit")
             return permit
+
+    async def _create(self, number: int, top: bytes, lease: int) -> int:
+        """Write the key of a permit, and return the revision."""
+        return await self._store.put(permit_key(number), top, lease=lease)
 
     async def _retire(self, top: bytes, permit: Permit, lease: SharedLease) -> None:
         """Delete a permit when no upload needs it any more."""

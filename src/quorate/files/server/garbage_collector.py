@@ -187,7 +187,7 @@ class GarbageCollector:
             self._sweep_within(self._pause)
 
     async def _empty_trash(self) -> None:
-        while steps := next_step(self._machine(), self._now_ms()):
+        while steps := await next_step(self._machine(), self._now_ms()):
             # The collection has to keep up, or it misses changes and sweeps.
             if not await self._commit(steps) or not await self._follow():
                 return

@@ -1,0 +1,66 @@
+"""Reads the URLs of the places for files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from quorate.errors import ConfigurationError, InvalidRequest
+
+OPTIONS: Final = {
+    "s3": ("collect", "endpoint", "region", "profile"),
+    "hdfs": ("collect",),
+    "file": ("collect",),
+}
+EXAMPLES: Final = "s3://bucket/prefix, hdfs://namenode:8020/path or file:/shared/directory"
+
+
+class FilesAddress(NamedTuple):
+    """The parts of a URL. `host` is the bucket or the name node, and `path` has no end slash."""
+
+    scheme: str
+    host: str
+    path: str
+    options: Mapping[str, str]
+
+    @property
+    def url(self) -> str:
+        """The URL without its options."""
+        if self.scheme == "file":
+            return f"file:{self.path}"
+        return f"{self.scheme}://{self.host}{self.path}"
+
+    @property
+    def collects(self) -> bool:
+        """Whether the client offers to collect garbage in the background."""
+        return self.options.get("collect") != "no"
+
+
+def parse_files_address(url: str) -> FilesAddress:
+    """Return the parts of a URL. Raises InvalidRequest, which never repeats what may be secret."""
+    scheme, _, rest = url.partition(":")
+    if scheme not in OPTIONS or (scheme != "file" and not rest.startswith("//")):
+        raise InvalidRequest(f"the URL of the files names no engine: use {EXAMPLES}")
+    if scheme != "file" and "@" in rest:
+        raise ConfigurationError(
+            f"a URL of {scheme}:// takes no login: give it as other programs get it, such as by "
+            f"{'AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY' if scheme == 's3' else 'kinit'}"
+        )
+    place, _, query = rest.removeprefix("//").partition("?")
+    options = dict(parse_qsl(query, keep_blank_values=True))
+    if not options.keys() <= set(OPTIONS[scheme]):
+        raise InvalidRequest(f"the files at {scheme}: take only {', '.join(OPTIONS[scheme])}")
+    if options.get("collect", "yes") not in ("yes", "no"):
+        raise InvalidRequest("the option collect of the files is yes or no")
+    host, slash, path = ("", "", place) if scheme == "file" else place.partition("/")
+    path = unquote(slash + path)
+    if scheme == "file" and not path.startswith("/"):
+        raise InvalidRequest("all clients must find the same files: give file: an absolute path")
+    if scheme != "file" and not re.fullmatch(r"[\w.-]+(:\d+)?", host):
+        raise InvalidRequest(f"the URL of the files lacks its bucket or host: use {EXAMPLES}")
+    names = [name for name in path.split("/") if name]
+    if {".", ".."} & set(names):
+        raise InvalidRequest("the path in the URL of the files can't have the names . and ..")
+    return FilesAddress(scheme, host, "".join(f"/{name}" for name in names), options)

@@ -1,0 +1,148 @@
+"""Objects as the files of a directory that all clients have mounted, as from GlusterFS or NFS."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from quorate.engines.objects.address import FilesAddress
+from quorate.engines.objects.port import ObjectStore, directories_of
+from quorate.engines.objects.threads import Threads
+from quorate.errors import (
+    ConfigurationError,
+    DiskFull,
+    PermissionDenied,
+    QuorateError,
+    Unavailable,
+)
+
+TRIES: Final = 10
+"""How often a directory is made again that the collector has removed just then."""
+
+
+class DirectoryObjects(ObjectStore):
+    """The files below an existing directory. `timeout` (seconds) limits each call."""
+
+    def __init__(self, address: FilesAddress, timeout: float) -> None:
+        self._url = address.url
+        self._root = Path(address.path or "/")
+        self._threads = Threads(self._url, timeout, self._error)
+
+    @property
+    def url(self) -> str:
+        """Where the objects are."""
+        return self._url
+
+    async def put(self, name: str, data: bytes) -> None:
+        """Write a file, and sync it and its name."""
+        await self._threads.run(self._put, self._root / name, data)
+
+    async def get(self, name: str, start: int, end: int) -> bytes | None:
+        """Return some bytes of a file, or None if it does not exist."""
+
+        def read() -> bytes | None:
+            with suppress(FileNotFoundError), (self._root / name).open("rb") as file:
+                file.seek(start)
+                return file.read(end - start)
+            return None
+
+        return await self._threads.run(read)
+
+    async def size(self, name: str) -> int | None:
+        """Return the number of bytes of a file, or None if it does not exist."""
+
+        def look() -> int | None:
+            with suppress(FileNotFoundError):
+                return (self._root / name).stat().st_size
+            return None
+
+        return await self._threads.run(look)
+
+    def names(self, directory: str) -> AsyncIterator[list[str]]:
+        """Iterate over the names of all files below a directory."""
+        return self._threads.pages(self._walk(directory))
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete files, and their directories if they are empty now."""
+
+        def remove(some: Sequence[str]) -> None:
+            for name in some:
+                (self._root / name).unlink(missing_ok=True)
+            for directory in directories_of(some):
+                with suppress(OSError):
+                    (self._root / directory).rmdir()
+
+        for start in range(0, len(names), 100):
+            await self._threads.run(remove, names[start : start + 100])
+
+    async def space(self) -> tuple[int, int]:
+        """Return the size of the file system, and what is free of it."""
+        usage = await self._threads.run(shutil.disk_usage, self._root)
+        return usage.total, usage.free
+
+    async def close(self) -> None:
+        """End the threads."""
+        await self._threads.close()
+
+    def _put(self, path: Path, data: bytes) -> None:
+        # It is never cut off first: a call that was given up may go on after its retry has ended.
+        flags = os.O_WRONLY | os.O_CREAT
+        for _ in range(TRIES):
+            with suppress(FileNotFoundError):
+                descriptor = os.open(path, flags, 0o666)
+                break
+            with suppress(FileNotFoundError):
+                self._make(path.parent)
+        else:
+            descriptor = os.open(path, flags, 0o666)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+        _sync(path.parent)
+
+    def _make(self, directory: Path) -> None:
+        if directory == self._root:
+            self._need_root()
+            return
+        if not directory.parent.is_dir():
+            self._make(directory.parent)
+        directory.mkdir(exist_ok=True)
+        _sync(directory.parent)
+
+    def _walk(self, directory: str) -> Iterator[str]:
+        self._need_root()
+        waiting = [directory]
+        while waiting:
+            above = waiting.pop()
+            with suppress(FileNotFoundError):
+                with os.scandir(self._root / above) as entries:
+                    found = [(f"{above}/{each.name}", each.is_dir()) for each in entries]
+                waiting += [name for name, is_directory in found if is_directory]
+                yield from (name for name, is_directory in found if not is_directory)
+
+    def _need_root(self) -> None:
+        if not self._root.is_dir():
+            raise ConfigurationError(f"there is no directory {self._root}: create or mount it")
+
+    def _error(self, error: Exception) -> QuorateError:
+        number = getattr(error, "errno", None)
+        reason = f"{self._url}: {os.strerror(number) if number else error}"
+        if number in (errno.ENOSPC, errno.EDQUOT):
+            return DiskFull(reason)
+        if number in (errno.EACCES, errno.EPERM, errno.EROFS):
+            return PermissionDenied(reason)
+        return Unavailable(reason)
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,192 @@
+"""Objects in a bucket of S3, or of a server with its API.
+
+The library is botocore, which finds credentials, regions and endpoints as the AWS CLI does. Those
+with a runtime of their own, such as obstore, hang in the fork of a process that has used them.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from typing import Any, Final
+
+import botocore.session
+from botocore import exceptions
+from botocore.config import Config
+
+from quorate.engines.objects.address import FilesAddress
+from quorate.engines.objects.port import ObjectStore
+from quorate.engines.objects.threads import THREADS, Threads
+from quorate.errors import (
+    ConfigurationError,
+    DiskFull,
+    PermissionDenied,
+    QuorateError,
+    Unauthenticated,
+    Unavailable,
+)
+
+DELETED_AT_ONCE: Final = 1_000
+ATTEMPTS: Final = 3
+BAD_LOGIN: Final = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken")
+NO_LOGIN: Final = (exceptions.NoCredentialsError, exceptions.PartialCredentialsError)
+BAD_SETTINGS: Final = (
+    exceptions.ProfileNotFound,
+    exceptions.ConfigParseError,
+    exceptions.ParamValidationError,
+    ValueError,
+)
+
+
+class S3Objects(ObjectStore):
+    """The objects with a prefix in an existing bucket. `timeout` (seconds) limits each call."""
+
+    def __init__(self, address: FilesAddress, timeout: float) -> None:
+        self._address = address
+        self._bucket = address.host
+        self._prefix = f"{address.path}/".lstrip("/")
+        self._timeout = timeout
+        self._threads = Threads(address.url, timeout, self._error)
+        self._client: Any = None
+
+    @property
+    def url(self) -> str:
+        """Where the objects are."""
+        return self._address.url
+
+    async def put(self, name: str, data: bytes) -> None:
+        """Write an object."""
+        await self._threads.run(lambda: self._s3().put_object(**self._at(name), Body=data))
+
+    async def get(self, name: str, start: int, end: int) -> bytes | None:
+        """Return some bytes of an object, or None if it does not exist."""
+
+        def read() -> bytes | None:
+            attempts_left = ATTEMPTS
+            while True:
+                attempts_left -= 1
+                try:
+                    found = self._s3().get_object(
+                        **self._at(name), Range=f"bytes={start}-{end - 1}"
+                    )
+                    return bytes(found["Body"].read())
+                except exceptions.ClientError as error:
+                    if _code(error) not in ("NoSuchKey", "InvalidRange"):
+                        raise
+                    return None if _code(error) == "NoSuchKey" else b""
+                except (exceptions.ResponseStreamingError, exceptions.IncompleteReadError):
+                    # The library repeats a request only until its answer begins.
+                    if not attempts_left:
+                        raise
+
+        return await self._threads.run(read)
+
+    async def size(self, name: str) -> int | None:
+        """Return the number of bytes of an object, or None if it does not exist."""
+
+        def look() -> int | None:
+            try:
+                return int(self._s3().head_object(**self._at(name))["ContentLength"])
+            except exceptions.ClientError as error:
+                if _status(error) != 404:
+                    raise
+                return None
+
+        return await self._threads.run(look)
+
+    def names(self, directory: str) -> AsyncIterator[list[str]]:
+        """Iterate over the names of all objects below a directory."""
+        return self._threads.pages(self._walk(directory))
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete objects. In a bucket with versions, their bytes stay as old versions."""
+
+        def remove(some: Sequence[str]) -> None:
+            keys = {"Objects": [{"Key": self._prefix + name} for name in some], "Quiet": True}
+            answer = self._s3().delete_objects(Bucket=self._bucket, Delete=keys)
+            for failure in answer.get("Errors", ()):
+                if failure["Code"] != "NoSuchKey":
+                    raise self._refusal(failure["Code"], 0, "DeleteObjects")
+
+        for start in range(0, len(names), DELETED_AT_ONCE):
+            await self._threads.run(remove, names[start : start + DELETED_AT_ONCE])
+
+    async def space(self) -> None:
+        """Return None: a bucket has no size."""
+
+    async def close(self) -> None:
+        """End the threads and the connections."""
+        await self._threads.close(lambda: self._client and self._client.close())
+
+    def _at(self, name: str) -> dict[str, str]:
+        return {"Bucket": self._bucket, "Key": self._prefix + name}
+
+    def _walk(self, directory: str) -> Iterator[str]:
+        pages = self._s3().get_paginator("list_objects_v2")
+        for page in pages.paginate(Bucket=self._bucket, Prefix=f"{self._prefix}{directory}/"):
+            yield from (each["Key"].removeprefix(self._prefix) for each in page.get("Contents", ()))
+
+    def _s3(self) -> Any:
+        """Return the library's client. Making it reads files, and may ask for credentials."""
+        with self._threads.setup:
+            if self._client is None:
+                options = self._address.options
+                config = Config(
+                    connect_timeout=self._timeout / ATTEMPTS,
+                    read_timeout=self._timeout,
+                    retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
+                    max_pool_connections=THREADS,
+                    # The objects have checksums of their own, and many servers lack these.
+                    request_checksum_calculation="when_required",
+                    response_checksum_validation="when_required",
+                )
+                self._client = botocore.session.Session(
+                    profile=options.get("profile")
+                ).create_client(
+                    "s3", options.get("region"), endpoint_url=options.get("endpoint"), config=config
+                )
+                self._client.meta.events.register("before-sign.s3.DeleteObjects", _add_md5)
+            return self._client
+
+    def _error(self, error: Exception) -> QuorateError:
+        if isinstance(error, exceptions.ClientError):
+            return self._refusal(_code(error), _status(error), error.operation_name)
+        if isinstance(error, NO_LOGIN):
+            return Unauthenticated(
+                f"there are no credentials for {self.url}: set AWS_ACCESS_KEY_ID and "
+                "AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
+            )
+        kind = type(error).__name__
+        if isinstance(error, BAD_SETTINGS):
+            return ConfigurationError(
+                f"the settings for {self.url} are wrong ({kind}): check the bucket's name, the "
+                "profile, the region and the endpoint"
+            )
+        where = f" at {self._client.meta.endpoint_url.rpartition('@')[2]}" if self._client else ""
+        return Unavailable(f"can't reach {self.url}{where} ({kind})")
+
+    def _refusal(self, code: str, status: int, operation: str) -> QuorateError:
+        if code == "NoSuchBucket":
+            return ConfigurationError(f"there is no bucket {self._bucket}: create it")
+        if code in BAD_LOGIN:
+            return Unauthenticated(f"{self.url} refuses the access key or its secret ({code})")
+        if code == "AccessDenied" or status == 403:
+            return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
+        kind = DiskFull if status == 507 else Unavailable
+        return kind(f"{self.url} has answered {operation} with {code}")
+
+
+def _add_md5(request: Any, **_: object) -> None:
+    """Add the checksum that S3 demanded until 2025, and that many other servers still do."""
+    digest = hashlib.md5(request.body, usedforsecurity=False).digest()
+    del request.headers["Content-MD5"]
+    request.headers["Content-MD5"] = base64.b64encode(digest).decode()
+
+
+def _code(error: Any) -> str:
+    return str(error.response.get("Error", {}).get("Code", ""))
+
+
+def _status(error: Any) -> int:
+    return int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))

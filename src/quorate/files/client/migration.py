@@ -1,0 +1,191 @@
+"""Copies all files of a store to another one, whichever engines have their bytes.
+
+It copies entry by entry, under the same keys. So times, modes, links, holes, quotas and what can be
+restored all stay. Nobody may write meanwhile. If it is interrupted, the next run goes on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+from hashlib import sha256
+from typing import Final, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.files.client.download import Place, fetch
+from quorate.files.client.files import Files
+from quorate.files.client.tree import Stage
+from quorate.files.client.upload import Upload
+from quorate.files.entries import (
+    ENTRIES,
+    KEPT,
+    OBJECT_KEYS,
+    OPEN,
+    QUOTAS,
+    TRASH,
+    WRITERS,
+    Entry,
+    Extent,
+    Kind,
+    decode_entry,
+    directory_in,
+    name_in,
+)
+from quorate.store.optional import read_page
+from quorate.store.types import KeyValue, Range, prefix_end
+
+FILE_KEYS: Final = (ENTRIES, WRITERS, OBJECT_KEYS)
+"""How the keys begin that mean nothing without the bytes. A copy of the keys leaves them out."""
+PAGE: Final = 1_000
+AT_ONCE: Final = 8
+
+Result = TypeVar("Result")
+
+
+class FilesReport(NamedTuple):
+    """What a migration has found. `different` has the names of the files that are not equal."""
+
+    files: int
+    bytes: int
+    different: list[str]
+
+
+class FileMigration:
+    """One run. `told` gets the phase, "copying" or "comparing", the bytes done and all bytes."""
+
+    def __init__(self, source: Files, target: Files, told: Callable[[str, int, int], None]) -> None:
+        self._source = source
+        self._target = target
+        self._told = told
+        self._done = self._total = 0
+        self._different: list[str] = []
+
+    async def run(self) -> FilesReport:
+        """Copy all files, and compare their bytes. Raises FileDamaged, and the engines' errors."""
+        count = 0
+        async for page in _pages(self._source):
+            entries = [
+                decode_entry(each.value) for each in page if directory_in(each.key) != QUOTAS
+            ]
+            count += sum(entry.kind is Kind.FILE for entry in entries)
+            self._total += sum(extent.size for entry in entries for extent in entry.extents)
+        await _for_each(self._target, self._remove_if_surplus)
+        # What was removed comes last, or the target would delete directories before they are full.
+        await _for_each(self._source, self._copy, lambda directory: directory not in (TRASH, KEPT))
+        await _for_each(self._source, self._copy, lambda directory: directory in (TRASH, KEPT))
+        self._done = 0
+        await _for_each(self._source, self._compare)
+        return FilesReport(count, self._total, self._different)
+
+    async def _remove_if_surplus(self, there: KeyValue) -> None:
+        if await self._source.tree.store.get(there.key) is None:
+            await self._write(there.key, None, [])
+
+    async def _copy(self, version: KeyValue) -> None:
+        entry = decode_entry(version.value)
+        there = await self._target.tree.store.get(version.key)
+        if there is not None and _described(decode_entry(there.value)) == _described(entry):
+            self._advance("copying", sum(extent.size for extent in entry.extents))
+            return
+        uploads: list[Upload] = []
+        extents: list[Extent] = []
+        try:
+            for extent in entry.extents:
+                uploads.append(await self._target.access.begin_upload(()))
+                async with aclosing(_pieces(self._source, extent)) as pieces:
+                    async for piece in pieces:
+                        await uploads[-1].write(bytes(piece))
+                        self._advance("copying", len(piece))
+                extents += await uploads[-1].finish()
+            await self._write(version.key, replace(entry, extents=(*extents,), written=0), uploads)
+        finally:
+            for upload in uploads:
+                upload.release()
+
+    async def _compare(self, version: KeyValue) -> None:
+        entry = decode_entry(version.value)
+        there = await self._target.tree.store.get(version.key)
+        copy = None if there is None else decode_entry(there.value)
+        if copy is None or _described(copy) != _described(entry):
+            self._different.append(name_in(version.key))
+            return
+        for ours, theirs in zip(entry.extents, copy.extents, strict=True):
+            digests = await _all([_digest(self._source, ours), _digest(self._target, theirs)])
+            self._advance("comparing", ours.size)
+            if digests[0] != digests[1]:
+                self._different.append(name_in(version.key))
+                await self._write(version.key, None, [])  # so that the next run copies it
+                return
+
+    async def _write(self, key: bytes, entry: Entry | None, uploads: Sequence[Upload]) -> None:
+        tree = self._target.tree
+
+        async def write(stage: Stage) -> None:
+            there = await tree.store.get(key)
+            stage.permits.update((upload.permit, None) for upload in uploads)
+            new = None
+            if entry is not None:
+                new = replace(entry, extents=tuple(map(stage.staying, entry.extents)))
+            stage.replace([] if there is None else [there], {key: new})
+            stage.is_counted = False  # the counts of the quotas are copied, too
+
+        await tree.change(write)
+
+    def _advance(self, phase: str, size: int) -> None:
+        self._done += size
+        self._told(phase, self._done, self._total)
+
+
+async def _pages(files: Files) -> AsyncIterator[list[KeyValue]]:
+    """Iterate over all entries, but for locks."""
+    start, more = ENTRIES, True
+    while more:
+        page = await read_page(files.tree.store, Range(start, prefix_end(ENTRIES), PAGE))
+        yield [each for each in page.items if directory_in(each.key) != OPEN]
+        more = page.more
+        start = page.items[-1].key + b"\0" if more else b""
+
+
+async def _for_each(
+    files: Files,
+    call: Callable[[KeyValue], Awaitable[None]],
+    is_wanted: Callable[[bytes], bool] = bool,
+) -> None:
+    """Call a function with the entries of the wanted directories, some at a time."""
+
+    async def work(waiting: list[KeyValue]) -> None:
+        while waiting:
+            await call(waiting.pop())
+
+    async for page in _pages(files):
+        waiting = [each for each in page if is_wanted(directory_in(each.key))]
+        await _all([work(waiting) for _ in range(AT_ONCE)])
+
+
+async def _all(calls: Sequence[Awaitable[Result]]) -> list[Result]:
+    """Return the results of calls. An error ends the others."""
+    tasks = [asyncio.ensure_future(call) for call in calls]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+def _pieces(files: Files, extent: Extent) -> AsyncGenerator[bytes | memoryview, None]:
+    return fetch(files.access.router, [Place(extent, 0, extent.size)])
+
+
+async def _digest(files: Files, extent: Extent) -> bytes:
+    found = sha256()
+    async with aclosing(_pieces(files, extent)) as pieces:
+        async for piece in pieces:
+            found.update(piece)
+    return found.digest()
+
+
+def _described(entry: Entry) -> tuple[Entry, list[int]]:
+    """Return what is equal for an entry and its copy."""
+    return replace(entry, extents=(), written=0), [extent.size for extent in entry.extents]

@@ -1,0 +1,246 @@
+"""Ties a store to the one place that has the bytes of its files.
+
+The store records the place, and a random id. All its objects are in a directory with this id, so
+stores that share a place never meet. The place has a *mark*, which each round of the collector
+replaces. A store that was restored or copied has the same id as the original, but misses the newer
+marks or has another address. Then it must delete nothing: the original may need it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.engines.objects.port import ObjectStore
+from quorate.errors import ConfigurationError, Unavailable
+from quorate.files.entries import BINDING, ENTRIES
+from quorate.runtime.ports import Randomness
+from quorate.runtime.setup_lock import SetupLock
+from quorate.store.compare import mod_revision
+from quorate.store.optional import read_page
+from quorate.store.port import Store
+from quorate.store.types import Put, Range, prefix_end
+
+FORMAT: Final = 1
+"""The version of the keys and of the objects."""
+MARKS: Final = "marks"
+TRIES: Final = 3
+_MARK: Final = re.compile(r"marks/([0-9a-f]{12}-[0-9a-f]{16})")
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What the store knows of the place, as JSON. It has no secret."""
+
+    format: int
+    url: str
+    id: str
+    addresses: tuple[str, ...]
+    """The addresses of the store at which garbage may be collected."""
+    mark: str
+    """The last mark that is known to be in the place: a rising number, and a random one."""
+    next_mark: str = ""
+    """The one that may have followed it."""
+
+
+class Binding:
+    """The object store of one client, and its check against the store's record.
+
+    `addresses` are those by which this client reaches the store.
+    """
+
+    def __init__(
+        self, store: Store, place: ObjectStore, addresses: Sequence[str], chance: Randomness
+    ) -> None:
+        self.place = place
+        self.on_bound: Callable[[], None] = lambda: None
+        """Called once, when the record is known to name this place."""
+        self._store = store
+        self._addresses = tuple(addresses)
+        self._chance = chance
+        self._id = ""
+        self._is_reachable = False
+        self._checking = SetupLock()
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether the record is known to name this place."""
+        return bool(self._id)
+
+    async def check(self, *, writes: bool = False) -> None:
+        """Raise ConfigurationError unless the files are in this place, or there are none yet.
+
+        The first client that `writes` records its place.
+        """
+        if self._id:
+            return
+        async with self._checking.held():
+            while not self._id:
+                record, _ = await self.read()
+                if record is not None:
+                    self._need_same_place(record)
+                    await self._need_marks(record)
+                    self._id = record.id
+                    self.on_bound()
+                    return
+                await self._need_no_other_files()
+                if not writes:
+                    return
+                await self._bind()
+
+    async def name(self, name: str) -> str:
+        """Return the full name of one of this store's objects."""
+        await self.check(writes=True)
+        return f"{self._id}/{name}"
+
+    async def names(self, directory: str) -> AsyncIterator[list[str]]:
+        """Iterate over this store's objects below a directory, without the id in their names."""
+        async for page in self.place.names(await self.name(directory)):
+            yield [name.partition("/")[2] for name in page]
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete some of this store's objects."""
+        await self.place.delete([await self.name(name) for name in names])
+
+    async def read(self) -> tuple[Record | None, int]:
+        """Return the record and its revision. Raises ConfigurationError for a later format."""
+        found = await self._store.get(BINDING)
+        if found is None:
+            return None, 0
+        if (number := msgspec.json.decode(found.value)["format"]) != FORMAT:
+            raise ConfigurationError(
+                f"this store's files have the format {number}: upgrade Quorate"
+            )
+        return msgspec.json.decode(found.value, type=Record), found.mod_revision
+
+    async def need_ownership(self) -> tuple[Record, int]:
+        """Return the record and its revision. Raises ConfigurationError if it may be a copy's."""
+        for _ in range(TRIES):
+            record, revision = await self.read()
+            if record is None or record.id != self._id:
+                raise ConfigurationError("the store was replaced: start this program again")
+            self._need_same_place(record)
+            if not set(self._addresses) & set(record.addresses):
+                raise _not_the_owner(
+                    f"the files belong to the store at {record.addresses[0]}, and this client "
+                    f"uses {self._addresses[0]}"
+                )
+            marks = await self._need_marks(record)
+            newer = {mark for mark in marks if _number(mark) >= _number(record.mark)}
+            if newer and newer <= {record.mark, record.next_mark}:
+                return record, revision
+            if (await self.read())[1] == revision:
+                raise _not_the_owner(
+                    f"the store and {record.url} are not of the same time: one was restored, or a "
+                    "copy of the store has taken over"
+                )
+        raise Unavailable("another client collects the garbage of the files just now")
+
+    async def begin_round(self) -> int:
+        """Announce the next mark. Return the revision for `confirm`, or 0 if another was faster."""
+        record, revision = await self.need_ownership()
+        following = record.next_mark or self._mark_after(record.mark)
+        return await self._write(replace(record, next_mark=following), revision)
+
+    async def confirm(self, begun: int) -> bool:
+        """Put the announced mark into the place. Return False if the announcement is gone."""
+        record, revision = await self.need_ownership()
+        if revision != begun:
+            return False
+        await self._put_mark(record.id, record.next_mark)
+        # A copy may have put its own mark at the same moment. Then both stop.
+        await self.need_ownership()
+        if not await self._write(replace(record, mark=record.next_mark, next_mark=""), revision):
+            return False
+        await self._drop_marks_before(record, record.next_mark)
+        return True
+
+    async def adopt(self) -> None:
+        """Record that this client's store owns the objects in this client's place."""
+        while True:
+            record, revision = await self.read()
+            if record is None:
+                raise ConfigurationError("this store has no files in an object store to adopt")
+            newest = max([record.mark, record.next_mark, *await self._need_marks(record)])
+            mark = self._mark_after(newest)
+            await self._put_mark(record.id, mark)
+            addresses = tuple(dict.fromkeys((*self._addresses, *record.addresses)))
+            if await self._write(
+                Record(FORMAT, self.place.url, record.id, addresses, mark), revision
+            ):
+                await self._drop_marks_before(record, mark)
+                return
+
+    async def _bind(self) -> None:
+        # The mark comes first, so that a place that can't be written is never recorded.
+        identifier, mark = f"{self._chance.bits(64):016x}", self._mark_after("0")
+        await self._put_mark(identifier, mark)
+        record = Record(FORMAT, self.place.url, identifier, self._addresses, mark)
+        if not await self._write(record, 0):
+            await self.place.delete([f"{identifier}/{MARKS}/{mark}"])
+
+    async def _write(self, record: Record, revision: int) -> int:
+        result = await self._store.commit(
+            when=[mod_revision(BINDING) == revision],
+            then=[Put(BINDING, msgspec.json.encode(record))],
+        )
+        return result.revision if result.succeeded else 0
+
+    async def _need_no_other_files(self) -> None:
+        on_nodes = await read_page(self._store, Range(ENTRIES, prefix_end(ENTRIES), limit=1))
+        if on_nodes.items:
+            raise ConfigurationError(
+                f"this store has its files on its own nodes, not in {self.place.url}: leave out "
+                "files= and QUORATE_FILES, or move them with `quorate migrate`"
+            )
+        if not self._is_reachable:
+            async for _ in self.place.names(MARKS):
+                pass  # only to learn of a wrong address or login
+            self._is_reachable = True
+
+    def _need_same_place(self, record: Record) -> None:
+        if record.url != self.place.url:
+            raise ConfigurationError(
+                f"this store has its files in {record.url}, not in {self.place.url}: name that "
+                "place in files= or QUORATE_FILES"
+            )
+
+    async def _need_marks(self, record: Record) -> list[str]:
+        # A listing may miss both the old and the new mark while the collector replaces it.
+        for _ in range(TRIES):
+            if marks := [mark for _, mark in await self._marks(record)]:
+                return marks
+        raise ConfigurationError(
+            f"{self.place.url} lacks this store's files, which are below {record.id}/: check "
+            "that it is the right server, or that the directory is mounted"
+        )
+
+    async def _marks(self, record: Record) -> list[tuple[str, str]]:
+        pages = self.place.names(f"{record.id}/{MARKS}")
+        names = [name async for page in pages for name in page]
+        found = ((name, _MARK.fullmatch(name.partition("/")[2])) for name in names)
+        return [(name, match[1]) for name, match in found if match is not None]
+
+    async def _put_mark(self, identifier: str, mark: str) -> None:
+        await self.place.put(f"{identifier}/{MARKS}/{mark}", b"Quorate needs this object.\n")
+
+    async def _drop_marks_before(self, record: Record, mark: str) -> None:
+        marks = await self._marks(record)
+        await self.place.delete([name for name, each in marks if _number(each) < _number(mark)])
+
+    def _mark_after(self, mark: str) -> str:
+        return f"{_number(mark) + 1:012x}-{self._chance.bits(64):016x}"
+
+
+def _number(mark: str) -> int:
+    return int(mark.partition("-")[0], 16)
+
+
+def _not_the_owner(reason: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"no garbage is collected, because {reason}. If no other store uses these files, run "
+        "`quorate files adopt`"
+    )
