@@ -173,13 +173,13 @@ class JuiceFs(Mounted):
         database = ("--port", redis, "--bind", "127.0.0.1", "--dir", self.directory)
         self.start("redis-server", *database, "--appendonly", "yes", "--appendfsync", "everysec")
         store = ("--storage", "file", "--bucket", f"{self.directory}/objects/")
-        await _insist(JUICEFS, "format", *store, place, "bench")
+        await insist(JUICEFS, "format", *store, place, "bench")
         cache = ("--cache-dir", self.directory / "cache", "--no-usage-report")
         self.start(JUICEFS, "mount", *cache, place, self.root)
         os.environ.update(MINIO_ROOT_USER="benchmark", MINIO_ROOT_PASSWORD="benchmark")
         self.start(JUICEFS, "gateway", *cache, "--multi-buckets", place, f"127.0.0.1:{door}")
         self.s3 = f"http://127.0.0.1:{door}"
-        await _until(self.root.is_mount)
+        await until_true(self.root.is_mount)
 
 
 class GlusterFs(Mounted):
@@ -206,7 +206,7 @@ class GlusterFs(Mounted):
         await self._gluster("volume", "create", "bench", "replica", "3", *bricks, "force")
         await self._gluster("volume", "start", "bench")
         await self._inside("mount", "-t", "glusterfs", f"{GLUSTER_HOST}:/bench", self.root)
-        await _until(self.root.is_mount)
+        await until_true(self.root.is_mount)
 
     async def close(self) -> None:
         with suppress(TimeoutError):
@@ -217,7 +217,7 @@ class GlusterFs(Mounted):
         await self._inside("gluster", "--mode=script", *arguments)
 
     async def _inside(self, *command: object) -> None:
-        await _insist("nsenter", "--net", "--target", self._server.pid, *command)
+        await insist("nsenter", "--net", "--target", self._server.pid, *command)
 
 
 def write_to(path: Path, data: Sequence[bytes]) -> None:
@@ -229,7 +229,7 @@ def write_to(path: Path, data: Sequence[bytes]) -> None:
         os.fsync(file.fileno())
 
 
-async def _insist(*command: object) -> None:
+async def insist(*command: object) -> None:
     """Run a command until it succeeds. Raises TimeoutError with what it said last."""
     line = [str(each) for each in command]
     until = time.monotonic() + START_SECONDS
@@ -242,7 +242,7 @@ async def _insist(*command: object) -> None:
         await asyncio.sleep(0.5)
 
 
-async def _until(is_true: Callable[[], bool]) -> None:
+async def until_true(is_true: Callable[[], bool]) -> None:
     async with asyncio.timeout(START_SECONDS):
         while not is_true():  # noqa: ASYNC110  another process tells no event
             await asyncio.sleep(0.1)

@@ -158,7 +158,7 @@ def addresses_of(url: str) -> list[str]:
     if scheme == "file":
         return [f"file:{os.path.realpath(rest.removeprefix('//'))}"]
     if scheme == "memory":
-        return [url]
+        return [f"memory:{rest}"]
     place, _, query = without_password(url).partition("://")[2].partition("?")
     hosts, _, path = place.rpartition("@")[2].partition("/")
     if not re.match(POSTGRESQL, url):

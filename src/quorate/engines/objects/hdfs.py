@@ -7,7 +7,7 @@ import os
 import secrets
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from hdfs_native import Client
 
@@ -15,6 +15,9 @@ from quorate.engines.objects.address import FilesAddress
 from quorate.engines.objects.port import ObjectStore, directories_of
 from quorate.engines.objects.threads import Threads
 from quorate.errors import ConfigurationError, PermissionDenied, QuorateError, Unavailable
+
+AT_ONCE: Final = 8
+"""How many files are deleted at a time. The other threads stay free for the program."""
 
 
 class HdfsObjects(ObjectStore):
@@ -85,7 +88,9 @@ class HdfsObjects(ObjectStore):
             with suppress(RuntimeError, OSError):
                 remove(directory)
 
-        await asyncio.gather(*(self._threads.run(remove, name) for name in names))
+        for start in range(0, len(names), AT_ONCE):
+            some = names[start : start + AT_ONCE]
+            await asyncio.gather(*(self._threads.run(remove, name) for name in some))
         for directory in directories_of(names):
             await self._threads.run(remove_if_empty, directory)
 

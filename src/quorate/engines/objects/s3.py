@@ -117,7 +117,9 @@ class S3Objects(ObjectStore):
 
     async def close(self) -> None:
         """End the threads and the connections."""
-        await self._threads.close(lambda: self._client and self._client.close())
+        await self._threads.close()
+        if self._client is not None:
+            self._client.close()
 
     def _at(self, name: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + name}

@@ -1,20 +1,25 @@
-"""Runs the blocking calls of a library in threads, so that the event loop goes on."""
+"""Runs the blocking calls of a library in threads, so that the event loop goes on.
+
+They are not those of `concurrent.futures`: a call that hangs there keeps the program from ending.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from queue import SimpleQueue
+from typing import Any, Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 
 THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
 PAGE: Final = 1_000
+CLOSE_SECONDS: Final = 2.0
 
 Result = TypeVar("Result")
 
@@ -28,7 +33,12 @@ class Threads:
         self._url = url
         self._timeout = timeout
         self._translate = translate
-        self._pool = ThreadPoolExecutor(THREADS, "quorate-objects")
+        self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = (
+            SimpleQueue()
+        )
+        self._threads = self._running = 0
+        self._idle = asyncio.Event()
+        self._idle.set()
         self._free = asyncio.Semaphore(THREADS)
         self._answered_at = 0.0
         self._is_closed = False
@@ -37,20 +47,15 @@ class Threads:
 
     async def run(self, call: Callable[..., Result], *arguments: object) -> Result:
         """Return the result of a call. Raises Unavailable if it takes longer than the timeout."""
-        loop = asyncio.get_running_loop()
         try:
             await self._turn()
-            try:
-                if self._is_closed:
-                    raise Unavailable(CLIENT_CLOSED)
-                async with asyncio.timeout(self._timeout):
-                    result = await loop.run_in_executor(self._pool, self._call, call, arguments)
-            finally:
+            if self._is_closed:
                 self._free.release()
+                raise Unavailable(CLIENT_CLOSED)
+            async with asyncio.timeout(self._timeout):
+                return await self._start(partial(call, *arguments))
         except TimeoutError:
             raise Unavailable(f"{self._url} did not answer within {self._timeout:g} s") from None
-        self._answered_at = loop.time()
-        return result
 
     async def _turn(self) -> None:
         """Wait for a thread. That is no failure as long as earlier calls get their answers."""
@@ -64,35 +69,58 @@ class Threads:
             if self._answered_at < begun:
                 raise TimeoutError
 
-    def _call(self, call: Callable[..., Result], arguments: tuple[object, ...]) -> Result:
+    def _start(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+        if self._running >= self._threads:
+            self._threads += 1
+            threading.Thread(target=self._work, name="quorate-objects", daemon=True).start()
+        self._running += 1
+        self._idle.clear()
+        done: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self._calls.put((call, done))
+        return done
+
+    def _work(self) -> None:
+        while (job := self._calls.get()) is not None:
+            self._do(*job)
+            del job  # it may have megabytes
+
+    def _do(self, call: Callable[[], Any], done: asyncio.Future[Any]) -> None:
+        result, failure = None, None
         try:
-            return call(*arguments)
-        except QuorateError:
-            raise
+            result = call()
+        except QuorateError as error:
+            failure = error
         except Exception as error:  # noqa: BLE001  each library has errors of its own
-            # Without the cause, whose text and variables may have a secret.
-            raise self._translate(error) from None
+            failure = self._translate(error)  # without the cause, which may have a secret
+        with suppress(RuntimeError):  # the loop is closed
+            done.get_loop().call_soon_threadsafe(self._end, done, result, failure)
+
+    def _end(self, done: asyncio.Future[Any], result: object, failure: Exception | None) -> None:
+        # Only now, and not when the caller gives up: a place that hangs must not get ever more.
+        self._free.release()
+        self._running -= 1
+        self._answered_at = done.get_loop().time()
+        if not self._running:
+            self._idle.set()
+        if done.done():
+            return
+        if failure is None:
+            done.set_result(result)
+        else:
+            done.set_exception(failure)
 
     async def pages(self, names: Iterator[str]) -> AsyncIterator[list[str]]:
         """Iterate over what a blocking iterator gives, some at a time."""
-        while page := await self.run(lambda: list(islice(names, PAGE))):
+        is_full = True
+        while is_full and (page := await self.run(lambda: list(islice(names, PAGE)))):
+            is_full = len(page) == PAGE
             yield page
 
-    async def close(self, end: Callable[[], None] = lambda: None) -> None:
-        """Call `end` after the last running call. If one hangs, that happens after the return."""
+    async def close(self) -> None:
+        """End the threads. One that hangs ends after the return."""
         self._is_closed = True
-
-        def finish() -> None:
-            self._pool.shutdown(cancel_futures=True)
-            end()
-
-        last = ThreadPoolExecutor(1, "quorate-objects")
-        try:
-            ending = asyncio.get_running_loop().run_in_executor(last, finish)
-        except RuntimeError:  # the interpreter is ending, and has joined all threads
-            end()
-            return
-        last.shutdown(wait=False)
+        for _ in range(self._threads):
+            self._calls.put(None)
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._timeout):
-                await asyncio.shield(ending)
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await self._idle.wait()
