@@ -34,6 +34,7 @@ DOCUMENTS = [
     "docs/how-to/database.md",
     "docs/how-to/fencing.md",
     "docs/how-to/files.md",
+    "docs/how-to/object-stores.md",
     "docs/how-to/libsql.md",
     "docs/how-to/maps.md",
     "docs/how-to/maps-changes.md",

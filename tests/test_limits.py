@@ -14,9 +14,12 @@ from quorate.dht import change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
 from quorate.engines import postgresql
+from quorate.engines.objects.threads import THREADS
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
 from quorate.files.client import files, links, locks, tree, writers
+from quorate.files.objects import collector
+from quorate.files.objects.layout import OBJECT_BYTES
 from quorate.files.server import garbage_collector
 from quorate.gateways import s3
 from quorate.gateways.etcd import long_ranges, services, translation, watch_shares
@@ -162,6 +165,11 @@ WRITTEN: Final = {
     "the extended attributes of a file": [metadata.XATTR_BYTES],
     "locked ranges of a file, on one mount": [locking.RANGES_MAX],
     "locks of a mount that is gone": [locks.LOCK_TTL_SECONDS],
+    "in an object store: the writes that a failover may lose": [collector.GRACE_SECONDS],
+    "in an object store: what one request writes or reads, within the client's `timeout`": [
+        OBJECT_BYTES
+    ],
+    "in an object store: requests of one client at a time": [THREADS],
     "unpublished bytes of a client that is gone": [writers.TTL_SECONDS],
     "parts of a transaction": [transaction.PARTS_MAX],
     "rows of a local transaction [with undo](../how-to/undo.md)": [changes.ROWS_MAX],

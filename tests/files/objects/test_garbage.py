@@ -290,3 +290,17 @@ async def test_a_directory_that_is_not_mounted_is_refused(world: World) -> None:
     inside.rename(inside.with_name("away"))
     with pytest.raises(ConfigurationError, match="mounted"):
         await world.write("other")
+
+
+@in_a_world
+async def test_a_run_of_small_appends_reads_nothing_that_it_has_just_written(world: World) -> None:
+    client, reads = await world.client(), []
+    place = client.files._binding.place
+    get = place.get
+    place.get = lambda *arguments: reads.append(arguments) or get(*arguments)
+    async with await client.files.editor("log", create=True) as editor:
+        for number in range(100):
+            await editor.write(bytes([number]))
+            await editor.publish()
+    assert not reads
+    assert await client.files.read("log") == bytes(range(100))

@@ -22,7 +22,7 @@ from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import NEAR_BYTES, Place, SmallReads, fetch
 from quorate.files.client.holds import Holds
 from quorate.files.client.in_doubt import InDoubtCommit, content_in
-from quorate.files.client.layout import Layout, crowded
+from quorate.files.client.layout import CHEAP_BYTES, EXTENTS_MAX, Layout, crowded
 from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.tree import Found, Path, Stage, Tree, shown
 from quorate.files.client.upload import Permit, Upload
@@ -32,6 +32,8 @@ from quorate.files.requests import PIECE_BYTES
 
 HELD_BYTES: Final = 8 * 1024 * 1024
 """How much of a file waits in memory before it goes to the nodes."""
+OWN_BYTES: Final = 1024 * 1024
+"""How much an editor keeps of its small changes, so that it need not read them to join them."""
 HELD: Final = -2
 """In the place of an extent: the bytes are in memory."""
 APPENDED: Final = -3
@@ -97,6 +99,8 @@ class FileEditor:
         """The numbers of the extents that `found` has."""
         self._unpublished: list[Upload] = []
         """The uploads of new extents, whose permits keep the nodes from deleting them."""
+        self._own: dict[bytes, bytes] = {}
+        """The last small extents that it has written, by their ids. Compactions need them."""
         self._reset()
         self._follow(found)
 
@@ -411,8 +415,9 @@ class FileEditor:
         if upload is None:
             upload, number = await self._access.begin_upload(self.path), next(self._numbers)
         sent: list[tuple[int, Slice]] = []
+        held = [each for each in self._layout if each[1].extent == HELD]
         try:
-            for start, part in [each for each in self._layout if each[1].extent == HELD]:
+            for start, part in held:
                 sent.append((start, Slice(number, upload.size, part.size)))
                 last = part.first + part.size
                 for first in range(part.first, last, PIECE_BYTES):
@@ -427,11 +432,20 @@ class FileEditor:
             raise
         if self._upload is None:
             self._unpublished.append(upload)
+            self._remember(upload, [part for _, part in held])
         self._upload, self._uploading = (None, HOLE) if ends else (upload, number)
         self._new[number] = None
         for start, part in sent:
             self._layout.put(start, part)
         self._held = bytearray()
+
+    def _remember(self, upload: Upload, parts: list[Slice]) -> None:
+        """Keep the bytes of an upload that consists of these parts in memory, if it is small."""
+        if upload.is_closed and upload.size <= CHEAP_BYTES:
+            held = (self._held[each.first : each.first + each.size] for each in parts)
+            self._own[upload.file] = b"".join(held)
+        while len(self._own) > 2 * EXTENTS_MAX or sum(map(len, self._own.values())) > OWN_BYTES:
+            del self._own[next(iter(self._own))]
 
     async def _end_upload(self) -> None:
         """Wait until the extent that is on its way is on the disks."""
@@ -457,6 +471,9 @@ class FileEditor:
                 continue
             place = start
             extent = self._extents.get(part.extent)
+            if extent is not None and (own := self._own.get(extent.id)) is not None:
+                await self._hold_more(place, own[part.first : part.first + part.size])
+                continue
             if extent is not None and part.size < NEAR_BYTES:
                 data = await small.read(extent, part.first, part.first + part.size)
                 await self._hold_more(place, data)
