@@ -70,6 +70,18 @@ def test_the_package_has_no_binary_files() -> None:
     package = Path(quorate.__file__).parent
     files = [path for path in package.rglob("*") if path.is_file()]
     kinds = {path.suffix for path in files if "__pycache__" not in path.parts}
-    texts = {".css", ".html", ".js", ".json", ".py", ".pyi", ".svg", ".txt", ".typed", ".yml"}
+    texts = {
+        ".css",
+        ".sql",
+        ".html",
+        ".js",
+        ".json",
+        ".py",
+        ".pyi",
+        ".svg",
+        ".txt",
+        ".typed",
+        ".yml",
+    }
     # A release has machine code, too.
     assert kinds <= texts | {".so"}

@@ -109,7 +109,7 @@ def test_a_commit_that_writes_a_key_twice_is_refused(
 ) -> None:
     async def body() -> None:
         store = EtcdStore(servers.addresses)
-        with pytest.raises(InvalidRequest, match="duplicate key"):
+        with pytest.raises(InvalidRequest, match="twice"):
             await store.commit(then=[Put(b"k", b"1"), Put(b"k", b"2")])
         await store.close()
 

@@ -11,8 +11,8 @@ import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from itertools import count
 from typing import Final, NamedTuple
+from uuid import uuid4
 
 import msgspec
 import pytest
@@ -428,8 +428,8 @@ def empty_store(request, shared_servers, tmp_path) -> Iterator[Callable[[], str]
     """Returns the URL of a store that is empty, and that no other test uses."""
     with ExitStack() as stack:
         if request.param == "zookeeper":
-            numbers = count()
-            yield lambda: f"{shared_servers.zookeeper()}-like-memory-{next(numbers)}"
+            shared = shared_servers.zookeeper()
+            yield lambda: f"{shared}-{uuid4().hex}"
             return
         if request.param == "etcd":
             url = stack.enter_context(EtcdServers(tmp_path, count=1)).url
