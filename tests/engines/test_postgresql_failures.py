@@ -28,7 +28,7 @@ from quorate.errors import (
 from quorate.store import Get, Put, WatchRequest
 from quorate.testing.contract.base import following
 
-from .postgresql_servers import Link, catch_up, crash, eventually, relayed, sql, url_of
+from .postgresql_servers import Link, catch_up, crash, eventually, relayed, schema_of, sql, url_of
 
 pytestmark = pytest.mark.system
 LONG_TTL = 600
@@ -310,6 +310,17 @@ def test_the_first_answer_after_a_loss_cancels_the_bodies_of_all_locks(started) 
         async with patient(loss.url) as client:
             with pytest.raises(LockLost):
                 await hold(client)
+
+    asyncio.run(body())
+
+
+def test_a_client_pushes_the_revision_up_if_the_new_clock_is_behind(postgresql_url: str) -> None:
+    async def body() -> None:
+        async with patient(f"{postgresql_url}&failover_wait=0") as client:
+            # As if the old server's clock had been a day ahead.
+            ahead = await client.store.raise_revision(await client.kv.put("k", "") + 86_400_000_000)
+            sql(postgresql_url, f"DROP SCHEMA {schema_of(postgresql_url)} CASCADE")
+            assert await client.kv.put("k", "") > ahead
 
     asyncio.run(body())
 
