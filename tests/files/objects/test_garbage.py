@@ -304,3 +304,13 @@ async def test_a_run_of_small_appends_reads_nothing_that_it_has_just_written(wor
             await editor.publish()
     assert not reads
     assert await client.files.read("log") == bytes(range(100))
+
+
+@in_a_world
+async def test_a_client_that_has_outlived_its_store_writes_nothing(world: World) -> None:
+    await world.write("file")
+    old = await world.client()
+    await old.files.read("file")
+    await restore(old, {})
+    with pytest.raises(ConfigurationError, match="was replaced"):
+        await old.files.write("file", b"2")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import os
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, Final
 
@@ -146,7 +147,10 @@ class S3Objects(ObjectStore):
                 self._client = botocore.session.Session(
                     profile=options.get("profile")
                 ).create_client(
-                    "s3", options.get("region"), endpoint_url=options.get("endpoint"), config=config
+                    "s3",
+                    options.get("region") or os.environ.get("AWS_REGION") or None,
+                    endpoint_url=options.get("endpoint"),
+                    config=config,
                 )
                 self._client.meta.events.register("before-sign.s3.DeleteObjects", _add_md5)
             return self._client

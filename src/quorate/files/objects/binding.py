@@ -116,13 +116,19 @@ class Binding:
             )
         return msgspec.json.decode(found.value, type=Record), found.mod_revision
 
+    async def need_same_store(self) -> tuple[Record, int]:
+        """Return the record and its revision. Raises ConfigurationError if it was replaced."""
+        await self.check(writes=True)
+        record, revision = await self.read()
+        if record is None or record.id != self._id:
+            raise ConfigurationError("the store was replaced: start this program again")
+        self._need_same_place(record)
+        return record, revision
+
     async def need_ownership(self) -> tuple[Record, int]:
         """Return the record and its revision. Raises ConfigurationError if it may be a copy's."""
         for _ in range(TRIES):
-            record, revision = await self.read()
-            if record is None or record.id != self._id:
-                raise ConfigurationError("the store was replaced: start this program again")
-            self._need_same_place(record)
+            record, revision = await self.need_same_store()
             if not set(self._addresses) & set(record.addresses):
                 raise _not_the_owner(
                     f"the files belong to the store at {record.addresses[0]}, and this client "

@@ -15,9 +15,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, NoReturn
 
-from quorate.errors import ConfigurationError, QuorateError
+from quorate.errors import ConfigurationError, LockTimeout, PermissionDenied, QuorateError
 from quorate.files.client.tree import Stage, Tree
 from quorate.files.entries import permit_key
 from quorate.files.objects.binding import Binding
@@ -88,31 +89,41 @@ class Collector:
     async def work(self, election: Election) -> NoReturn:
         """Collect whenever this client is elected, until it is cancelled.
 
-        Raises ConfigurationError if the store may be a copy. It logs other errors, and goes on.
+        Raises ConfigurationError if the store may be a copy, and PermissionDenied. It logs other
+        errors, and goes on.
         """
         while True:
             try:
                 await self._binding.need_ownership()
                 async with election:
                     await self._lead()
-            except ConfigurationError:
+            except (ConfigurationError, PermissionDenied):
                 raise
             except QuorateError as error:
                 if (task := asyncio.current_task()) is not None and task.cancelling():
                     raise asyncio.CancelledError from error  # the lost election has hidden it
-                # The election is free meanwhile for a client that has more luck, or more rights.
+                # The election is free meanwhile for a client that has more luck.
                 logger.warning("the garbage of the files was not collected: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
 
-    async def collect_once(self) -> int:
-        """Delete what is garbage now, and return the number of objects."""
+    async def collect_once(self, election: Election) -> int:
+        """Delete what is garbage now, unless another client does. Return the number of objects."""
         await self._binding.need_ownership()
-        await self.tidy_names()
-        found = await self.begin_round()
-        if found is None:
+        try:
+            # Rounds that overlap end each other, so a frequent cron job would never finish one.
+            await election.acquire(timeout=POLL_SECONDS)
+        except LockTimeout:
             return 0
-        await asyncio.sleep(GRACE_SECONDS)
-        return await self.end_round(found)
+        try:
+            await self.tidy_names()
+            found = await self.begin_round()
+            if found is None:
+                return 0
+            await asyncio.sleep(GRACE_SECONDS)
+            return await self.end_round(found)
+        finally:
+            with suppress(QuorateError):
+                await election.release()
 
     async def _lead(self) -> None:
         now = asyncio.get_running_loop().time

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NoReturn
 
 from quorate.engines.objects.port import ObjectStore
@@ -26,7 +26,7 @@ from quorate.files.objects.router import ObjectRouter
 from quorate.files.objects.upload import Destination, ObjectUpload
 from quorate.recipes.claim import ClaimContext
 from quorate.recipes.election import Election
-from quorate.runtime.ports import Ports
+from quorate.runtime.ports import Ports, Randomness
 from quorate.runtime.tasks import ended
 from quorate.store.arguments import checked
 from quorate.store.types import Put
@@ -57,7 +57,7 @@ class ObjectFiles(Files):
         super().__init__(names, router, keeper, ports, scope)
         self._destination = Destination(names, self._binding, router, scope)
         self._tree = _ObjectTree(names, ports.clock, chance)
-        self._writers = _ObjectWriters(names, keeper, chance, scope)
+        self._writers = _ObjectWriters(names, context, chance, self._binding)
         holds = ObjectHolds(router, scope, context.store, keeper)
         self.access = Access(self._tree, router, self._begin_upload, self._writers.permit, holds)
         self.collector = Collector(names, self._tree, self._binding, chance)
@@ -83,8 +83,9 @@ class ObjectFiles(Files):
         """Delete the objects that no file needs: see `Files.collect_garbage`."""
         await self.stop_collecting()
         await self._binding.check(writes=True)
-        work = self.collector.collect_once() if once else self.collector.work(self._election())
-        task = self._collecting = self._scope.spawn(_outcome_of(work), "files-garbage")
+        work = self.collector.collect_once if once else self.collector.work
+        task = self._scope.spawn(_outcome_of(work, self._election()), "files-garbage")
+        self._collecting = task
         try:
             await ended(task)
         finally:
@@ -155,10 +156,12 @@ class ObjectFiles(Files):
         return ObjectUpload(new_extent_id(nonce, permit.number), permit, self._destination)
 
 
-async def _outcome_of(work: Awaitable[int]) -> int | QuorateError:
+async def _outcome_of(
+    work: Callable[[Election], Awaitable[int]], election: Election
+) -> int | QuorateError:
     """Return an error instead of raising it, since the scope would log it as a failure."""
     try:
-        return await work
+        return await work(election)
     except QuorateError as error:
         return error
 
@@ -172,7 +175,15 @@ class _ObjectTree(Tree):
 
 
 class _ObjectWriters(Writers):
+    def __init__(
+        self, store: NameStore, context: ClaimContext, chance: Randomness, binding: Binding
+    ) -> None:
+        super().__init__(store, context.keeper, chance, context.scope)
+        self._binding = binding
+
     async def _create(self, number: int, top: bytes, lease: int) -> int:
         """Write a permit, with the note that tells the collector of it after its end."""
+        # Or a client that outlives its store would write objects that nobody finds.
+        await self._binding.need_same_store()
         both = Put(permit_key(number), top, lease), Put(upload_key(number), b"")
         return (await self._store.commit(then=both)).revision
