@@ -97,7 +97,7 @@ class SharedServers:
     def hdfs(self) -> str:
         """One HDFS: the address of its name node."""
         if not Hdfs.jars.exists():
-            pytest.skip("HDFS is not installed: run `make peers`, with Maven")
+            pytest.skip("HDFS is not installed: run `make peers`")
         return self._once("hdfs", _start_database(Hdfs))
 
     def mariadb(self) -> str:

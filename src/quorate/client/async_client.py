@@ -489,7 +489,7 @@ class AsyncClient:
         if self._objects is not None:
             raise UnsupportedByEngine(
                 f"backups don't have the files in {self._objects.url}: copy them with the tools of "
-                'that place, and save the rest with a client that has files=""'
+                "that place, and save the rest without files= and QUORATE_FILES"
             )
 
         cluster = partial(

@@ -91,6 +91,8 @@ class Crowd:
             await faults
         finally:
             self._is_over = True
+            async with self._progress:
+                self._progress.notify_all()
             await tasks
 
     async def _write(self, chance: Random) -> None:

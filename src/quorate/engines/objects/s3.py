@@ -153,6 +153,7 @@ class S3Objects(ObjectStore):
                     config=config,
                 )
                 self._client.meta.events.register("before-sign.s3.DeleteObjects", _add_md5)
+                self._client.meta.events.register("before-sign.s3.PutObject", _send_at_once)
             return self._client
 
     def _error(self, error: Exception) -> QuorateError:
@@ -181,6 +182,11 @@ class S3Objects(ObjectStore):
             return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
         kind = DiskFull if status == 507 else Unavailable
         return kind(f"{self.url} has answered {operation} with {code}")
+
+
+def _send_at_once(request: Any, **_: object) -> None:
+    """Don't ask the server first whether it wants the bytes: that costs a round trip."""
+    del request.headers["Expect"]
 
 
 def _add_md5(request: Any, **_: object) -> None:

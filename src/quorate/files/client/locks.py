@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from quorate.errors import UnsupportedByEngine
 from quorate.files.client.tree import Stage, Tree
 from quorate.files.client.upload import Permit
 from quorate.files.client.writers import PERMIT_BITS
@@ -80,7 +81,13 @@ class LockLeases:
         self._tenures: dict[bytes, LockLease] = {}
 
     async def of(self, top: bytes) -> LockLease:
-        """Return a tenure that is valid now. Raises PermissionDenied without the right to write."""
+        """Return a tenure that is valid now.
+
+        Raises PermissionDenied without the right to write, and UnsupportedByEngine.
+        """
+        able = self._store.capabilities
+        if not (able.lease_changes and able.range_compare):
+            raise UnsupportedByEngine(f"{able.engine} has no locks on files")
         async with self._getting.held():
             tenure = self._tenures.get(top)
             if tenure is not None and tenure.fence.ended:

@@ -16,6 +16,8 @@ from quorate.store.types import KeyValue
 PAGE: Final = 5_000
 AT_ONCE: Final = 100
 """How many follow in one commit. Each needs a condition and two operations, and up to 10 KB."""
+AT_ONCE_ON_ETCD: Final = 30
+"""It takes only 128 operations."""
 
 
 class TopDirectoryRemoval(NamedTuple):
@@ -37,13 +39,14 @@ async def batches_of(
     """Iterate over what was removed from a top directory, if given only `before` a revision."""
     after, more = "", True
     batch: list[KeyValue] = []
+    at_once = AT_ONCE_ON_ETCD if store.capabilities.engine == "etcd" else AT_ONCE
     while more:
         page = await store.range(content_of(KEPT, after, PAGE))
         for item in page.items:
             is_older = before is None or item.create_revision < before
             if is_older and path_in(decode_entry(item.value))[0] == top:
                 batch.append(item)
-            if len(batch) == AT_ONCE:
+            if len(batch) == at_once:
                 yield batch
                 batch = []
         more = page.more

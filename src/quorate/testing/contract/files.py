@@ -185,6 +185,19 @@ class FilesContract:
 
         self.check(body)
 
+    def test_a_long_trash_follows_its_top_directory(self) -> None:
+        async def body(_: AsyncClient, files: Files, top: str) -> None:
+            paths = [f"{top}-old/{number}" for number in range(70)]
+            await files.make_directory(f"{top}-old")
+            await files.keep_removed(f"{top}-old", 3_600)
+            for path in paths:
+                await files.write(path, b"")
+                await files.remove(path)
+            await files.rename(f"{top}-old", top)
+            assert len(await files.removed(top)) == len(paths)
+
+        self.check(body)
+
     def test_a_quota_refuses_and_a_removed_directory_frees_it(self) -> None:
         async def body(_: AsyncClient, files: Files, top: str) -> None:
             await files.write(f"{top}/inner/file", bytes(60))
