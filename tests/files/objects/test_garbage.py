@@ -314,3 +314,18 @@ async def test_a_client_that_has_outlived_its_store_writes_nothing(world: World)
     await restore(old, {})
     with pytest.raises(ConfigurationError, match="was replaced"):
         await old.files.write("file", b"2")
+
+
+@in_a_world
+async def test_an_editor_goes_on_after_an_outage_of_the_place(world: World) -> None:
+    await world.write("file")
+    client, away = await world.client(), world.directory.with_name(f"{world.directory.name}-away")
+    editor = await client.files.editor("file")
+    await client.files.write("other", b"1")
+    world.directory.rename(away)
+    await editor.write(LARGE * 3)
+    with pytest.raises(ConfigurationError, match="mount it"):
+        await editor.publish()
+    away.rename(world.directory)
+    await editor.publish()
+    assert await client.files.read("file") == b"1" + LARGE * 3

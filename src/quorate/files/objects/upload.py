@@ -81,13 +81,21 @@ class ObjectUpload(Upload):
 
     async def _wait(self, left: int) -> None:
         """Wait until so many objects are left. After an error, the next call tries again."""
+        for each in self._objects:
+            each.task = each.task or self._scope.spawn(self._put(each), "file-object")
         while len(self._objects) > left:
-            first = self._objects[0]
-            first.task = first.task or self._scope.spawn(self._put(first), "file-object")
-            if (error := await self._scope.wait(first.task)) is not None:
-                first.task = None
+            if (error := await self._outcome(self._objects[0])) is not None:
+                # The same outage may have hit the others, and must not fail the next call too.
+                for each in list(self._objects)[1:]:
+                    await self._outcome(each)
                 raise error
             self._objects.popleft()
+
+    async def _outcome(self, sent: _Object) -> QuorateError | None:
+        assert sent.task is not None
+        if (error := await self._scope.wait(sent.task)) is not None:
+            sent.task = None
+        return error
 
     async def _put(self, new: _Object) -> QuorateError | None:
         try:
