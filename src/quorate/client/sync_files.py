@@ -479,7 +479,9 @@ class SyncFiles(FilesBody):
         """Delete the objects that no file needs, whenever this client is elected, without an end.
 
         With `once`, delete what is garbage now, which takes a minute, and return the number of
-        objects. Raises ConfigurationError if the store may be a copy (see `adopt`), and
+        objects; 0 if another client is elected.
+
+        Raises ConfigurationError if the store may be a copy (see `adopt`), and
         UnsupportedByEngine unless the files are in an object store.
         """
         return self._portal.call(lambda: self._wrapped.collect_garbage(once=once))
