@@ -3,6 +3,7 @@
 import sqlite3
 from urllib.error import HTTPError
 
+import asyncpg
 import httpx
 import pytest
 
@@ -26,6 +27,7 @@ ERRORS = {
     "refused": (ConnectionRefusedError(), 9),
     "httpx": (httpx.ConnectError(""), 9),
     "database": (sqlite3.OperationalError(), 9),
+    "asyncpg": (asyncpg.CannotConnectNowError(), 9),
     "503": (status(503), 9),
     "wrapped": (caused_by(TimeoutError()), 9),
     "402": (status(402), 3),

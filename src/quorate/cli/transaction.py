@@ -6,6 +6,7 @@ import argparse
 import json
 import logging
 from contextlib import suppress
+from typing import Final
 
 import msgspec
 
@@ -16,7 +17,10 @@ from quorate.cli.worker_program import load_program
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing
 from quorate.transactions import TransactionInfo
+from quorate.transactions.enlisting.engines import is_django_configured
 from quorate.transactions.takeover.recovery import AT_ONCE
+
+AT_ONCE_IN_DJANGO: Final = 20
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -54,9 +58,9 @@ def build_parser() -> argparse.ArgumentParser:
     work.add_argument(
         "--at-once",
         type=int,
-        default=AT_ONCE,
         metavar="N",
-        help=f"run up to N plans at a time, and end up to N other transactions ({AT_ONCE})",
+        help=f"run up to N plans at a time, and end up to N other transactions "
+        f"({AT_ONCE}; {AT_ONCE_IN_DJANGO} with Django, where each step has a database connection)",
     )
     add_connection(work)
     check = add_command(
@@ -104,7 +108,8 @@ def run(arguments: list[str]) -> int:
         if parsed.command == "list":
             await _list(client, parsed)
         elif parsed.command == "work":
-            await _work(client, parsed.at_once)
+            usual = AT_ONCE_IN_DJANGO if is_django_configured() else AT_ONCE
+            await _work(client, usual if parsed.at_once is None else parsed.at_once)
         else:
             found = await _find(client, parsed.id)
             if parsed.command == "show":

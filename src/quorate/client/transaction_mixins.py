@@ -76,14 +76,15 @@ class DistributedTransactionBody:
         the database until the end of the body. If the transaction is undone, so are they. Until
         then, other transactions of this kind can't change the same rows.
         """
-        if isinstance(engine, str):
-            django_support().check_not_atomic(engine)
+        own = django_support().own_connection(engine) if isinstance(engine, str) else None
         database = getattr(engine, "_wrapped", engine)
         if hasattr(engine, "session_factory"):  # a scoped_session has one for each thread
             from quorate.transactions.databases.sessions import session_of
 
             database, _ = session_of(engine) or (database, False)
         connection = self._portal.call(lambda: self._wrapped.enlist(database, undo=undo))
+        if own is not None:
+            django_support().inherit(connection, own)
         if isinstance(connection, Transaction):
             return SyncTransaction(self._portal, connection)
         return connection

@@ -9,6 +9,7 @@ from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import Duty, PartProgress, PartState, Phase, duties
 
 PROCESS_ENDED: Final = "its process has ended"
+STAGES: Final = {PartKind.TWO_PHASE: 0, PartKind.MESSAGE: 2}
 
 
 def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
@@ -21,10 +22,11 @@ def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
     }
     groups = duties(phase, progress)
     if phase is Phase.COMMITTING and groups:
-        # Nobody waits for messages, which may take long.
-        sent = [duty for duty in groups[0] if ledger.parts[duty.part].kind is PartKind.MESSAGE]
-        acted = [duty for duty in groups[0] if ledger.parts[duty.part].kind is not PartKind.MESSAGE]
-        return [group for group in (acted, sent) if group]
+        # Databases come first, since a confirm may look for their rows. Nobody waits for messages.
+        stages: tuple[list[Duty], ...] = ([], [], [])
+        for duty in groups[0]:
+            stages[STAGES.get(ledger.parts[duty.part].kind, 1)].append(duty)
+        return [stage for stage in stages if stage]
     return groups
 
 

@@ -24,7 +24,11 @@ def redacted(text: str, *urls: str) -> str:
 
 def described(error: BaseException, *urls: str) -> str:
     """Return an error's type and text, redacted."""
-    return redacted(f"{type(error).__name__}: {error}".removesuffix(": "), *urls)
+    try:
+        text = str(error)
+    except Exception:  # noqa: BLE001  a user's `__str__` must not keep a transaction from its end
+        text = ""
+    return redacted(f"{type(error).__name__}: {text}".removesuffix(": "), *urls)
 
 
 def shown_url(url: str) -> str:

@@ -15,7 +15,7 @@ import re
 import time
 import typing
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Final, TypeAlias, TypeVar
@@ -28,6 +28,7 @@ from sqlalchemy.util import await_only
 from quorate.errors import InvalidRequest, ServiceRefused
 from quorate.transactions.call import Operation
 from quorate.transactions.databases.barrier import Barrier
+from quorate.transactions.databases.roles import as_role
 from quorate.transactions.encoding.imports import module_name
 from quorate.transactions.encoding.json_values import from_json, to_json
 from quorate.transactions.enlisting.engines import django_support
@@ -132,7 +133,7 @@ class _Participant:
         if attempt is None:
             assert function is not None
             return invoke(function, arguments, named)
-        call, run = attempt.call, self._run(attempt, arguments, named)
+        call, run, own_role = attempt.call, self._run(attempt, arguments, named), _role(connection)
         operation = _operation_of(attempt)
         rows = BARRIER.lock(connection, call.transaction, call.part)
         with _refusing(attempt):
@@ -149,15 +150,19 @@ class _Participant:
             for kept in ending.arguments if function is not None else ():
                 assert function is not None
                 result = invoke(function, *_restored(kept, arguments, named))
-            BARRIER.note(connection, call.transaction, call.part, ending.rows, self._keep - KEPT)
+            with own_role:
+                BARRIER.note(
+                    connection, call.transaction, call.part, ending.rows, self._keep - KEPT
+                )
             return result
         assert function is not None
         result = invoke(function, arguments, named)
         text = None if result is None else to_json(result, f"the result of {self._name}")
-        if text is not None and not rows:
-            BARRIER.keep(connection, call.transaction, call.part, text)
         new = deduplication.action_rows(run, text, is_first=not rows)
-        BARRIER.note(connection, call.transaction, call.part, new, self._keep - KEPT)
+        with own_role:
+            if text is not None and not rows:
+                BARRIER.keep(connection, call.transaction, call.part, text)
+            BARRIER.note(connection, call.transaction, call.part, new, self._keep - KEPT)
         return result
 
     def _run(self, attempt: Attempt, arguments: tuple[Any, ...], named: Any) -> Run:
@@ -195,6 +200,19 @@ class _Participant:
                 f"{self._name} can't tell whether it has acted: the transaction is older than "
                 f"the {self._keep} for which calls are kept"
             )
+
+
+def _role(connection: Connection) -> AbstractContextManager[None]:
+    """Return what brings back a connection's first role. A function may take a tenant's."""
+    if connection.dialect.name != "postgresql":
+        return nullcontext()
+
+    def value_of(query: str) -> Any:
+        return connection.exec_driver_sql(query).scalar()
+
+    if "quorate_role" not in connection.info:
+        connection.info["quorate_role"] = value_of("SELECT current_user::text")
+    return as_role(connection.info["quorate_role"], value_of)
 
 
 def _operation_of(attempt: Attempt | None) -> Operation:

@@ -51,7 +51,7 @@ from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
-from quorate.transactions.enlisting.enlistments import Enlistments
+from quorate.transactions.enlisting.enlistments import CUT_SECONDS, Enlistments
 from quorate.transactions.enlisting.undoable import UndoableBranches
 from quorate.transactions.messages.consumed import Consumed
 from quorate.transactions.messages.messages import Messages, message_to
@@ -507,6 +507,12 @@ class DistributedTransaction:
         ending = self._end(decided, cause, self._unfinished_work() if cause is None else None)
         task = self._coordinator.in_background(ending, f"transaction-{self.id}")
         task.add_done_callback(lambda _: decided.done() or decided.cancel())
+        if self._limit is not None and self._has_connections:
+            # A store that does not answer must not keep rows locked beyond the timeout.
+            cutting = partial(self._context.branches.cut_unprepared, self.id)
+            late = max(self._limit.seconds_left, 0) + CUT_SECONDS
+            timer = asyncio.get_running_loop().call_later(late, cutting)
+            task.add_done_callback(lambda _: timer.cancel())
         error = await asyncio.shield(decided)
         if not task.done():
             try:
@@ -516,6 +522,26 @@ class DistributedTransaction:
                 logger.warning("the transaction %s ends in the background", self._ledger.shown)
         if error is not None:
             raise error
+        if cause is None and self._enlistments.has_commit_hooks:
+            await self._wait_for_databases(task)
+
+    async def _wait_for_databases(self, ending: asyncio.Task[None]) -> None:
+        """Wait until the rows can be seen, since hooks hand their ids to other processes."""
+
+        def is_any_open() -> bool:
+            branches = (x for x in self._ledger.parts.values() if x.kind is PartKind.TWO_PHASE)
+            return any(each.state is not PartState.ENDED for each in branches)
+
+        while is_any_open() and not ending.done():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await ended(ending)
+        if is_any_open():
+            self._enlistments.has_commit_hooks = False
+            logger.error(
+                "the commit hooks of the transaction %s are not run: a database has not committed",
+                self._ledger.shown,
+            )
 
     async def _end(
         self,

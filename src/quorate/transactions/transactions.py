@@ -230,7 +230,7 @@ class Transactions:
             except QuorateError:  # the engine has no databases, or the user can't see them
                 return
         for each in found:
-            await self._context.branches.sweep_one(each.name, self._database(each.name))
+            await self._context.branches.end_orphans(each.name, self._database(each.name))
 
     async def unfinished(self) -> list[TransactionInfo]:
         """Return all transactions that have not ended."""

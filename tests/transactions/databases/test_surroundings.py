@@ -2,27 +2,31 @@
 
 import asyncio
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import psycopg
 import pytest
-from sqlalchemy import NullPool, create_engine, event, make_url, text
+from sqlalchemy import Column, MetaData, NullPool, Table, Text, create_engine, event, make_url, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 from tests.transactions.databases.accounts import RAISE, balances, execute, use
 from tests.transactions.databases.relay import Relay
-from tests.transactions.databases.servers import PgBouncer
+from tests.transactions.databases.servers import PgBouncer, PostgreSql
 from tests.waiting import until
 
 from quorate import AsyncClient, Client
+from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import BranchLost, BranchRefused, InvalidRequest, OutcomeUnknown
-from quorate.transactions import Retry
+from quorate.transactions import Retry, transaction
 from quorate.transactions.coordination import coordinator
 from quorate.transactions.databases import postgresql, two_phase
 from quorate.transactions.databases.connections import connect, release, sync_engine
 from quorate.transactions.databases.two_phase import branches_in_doubt, commit_branch, open_branch
 from quorate.transactions.enlisting import branches
+from quorate.transactions.participant import participant
 
 POSTGRESQL, MARIADB = "postgresql+psycopg", "mysql+pymysql"
 DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
@@ -437,3 +441,163 @@ def test_a_worker_ends_the_branch_of_a_transaction_that_an_outage_has_parked(
 
     asyncio.run(body())
     assert sql(server, "SELECT balance FROM account") == [(1,)]
+
+
+# What follows a commit
+
+
+def reserve(_url: str) -> None:
+    pass
+
+
+def capture(url: str) -> None:
+    sql(url, "UPDATE account SET balance = balance * 10")
+
+
+def test_a_confirm_runs_after_the_databases_have_committed(client, server, relayed) -> None:
+    _, engine = relayed
+    for _ in range(5):
+        with client.transaction() as tx:
+            tx.enlist(engine).execute(
+                text("INSERT INTO account SELECT max(id) + 1, 1 FROM account")
+            )
+            tx.run(reserve, server.render_as_string(), confirm=capture)
+        assert sql(server, "SELECT count(*) FROM account WHERE balance = 1") == [(0,)]
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_a_commit_hook_never_runs_before_its_rows_can_be_seen(
+    client, server, relayed, monkeypatch, comes_back
+) -> None:
+    relay, engine = relayed
+    session, seen = Session(engine), []
+    balance = "SELECT balance FROM account"
+    event.listen(session, "after_commit", lambda _: seen.append(sql(server, balance)))
+    monkeypatch.setattr(transaction, "COMPLETION_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(coordinator, "COMPLETION_RETRY", Retry(tries=1))
+    relay.at(words(server, "commit"), lambda: comes_back or setattr(relay, "to", None))
+    with client.transaction() as tx:
+        tx.enlist(session).execute(text(RAISE))
+        tx.put("last", tx.id)
+    assert seen == [[(1,)]] * comes_back
+    for name in asyncio.run(branches_in_doubt(unpooled(server), "q-")):
+        asyncio.run(commit_branch(unpooled(server), name, ""))
+
+
+@pytest.mark.slow
+def test_a_commit_waits_for_the_synchronous_standby_whatever_the_statement_timeout() -> None:
+    with ExitStack() as stack:
+        primary = PostgreSql()
+        stack.callback(primary.remove)
+        primary.start("-c", "statement_timeout=1s")
+        url = make_url(f"{POSTGRESQL}://{primary.address}")
+        sql(url, "CREATE TABLE account AS SELECT 1 AS id, 0 AS balance")
+
+        def wait_for(names: str) -> None:
+            sql(
+                url,
+                f"ALTER SYSTEM SET synchronous_standby_names = '{names}'",
+                "SELECT pg_reload_conf()",
+            )
+
+        async def body() -> None:
+            branch = await open_branch(unpooled(url), "replicated")
+            await execute(branch.connection, RAISE)
+            await branch.prepare(20)
+            wait_for("absent")
+            until(lambda: sql(url, "SHOW synchronous_standby_names") == [("absent",)])
+            committing = asyncio.ensure_future(branch.commit())
+            query = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query ~ 'emit'"
+            await asyncio.to_thread(until, lambda: committing.done() or sql(url, query))
+            assert not committing.done()
+            wait_for("")
+            await committing
+
+        asyncio.run(body())
+
+
+def test_sessions_with_different_options_do_not_share_a_connection(client, bank) -> None:
+    for tenant in "ab":
+        sql(bank, f"CREATE SCHEMA {tenant}", f"CREATE TABLE {tenant}.entry (owner TEXT)")
+    engine, entry = unpooled(bank), Table("entry", MetaData(), Column("owner", Text))
+    sessions = {
+        tenant: Session(engine, execution_options={"schema_translate_map": {None: tenant}})
+        for tenant in "ab"
+    }
+    with client.transaction() as tx:
+        connections = {tenant: tx.enlist(each).connection() for tenant, each in sessions.items()}
+        for tenant, connection in connections.items():
+            connection.execute(entry.insert().values(owner=tenant))
+    assert [sql(bank, f"TABLE {tenant}.entry") for tenant in "ab"] == [[("a",)], [("b",)]]
+
+
+def test_a_tenants_role_needs_no_right_on_the_tables_of_undo_and_of_participants(
+    client, bank
+) -> None:
+    sql(bank, "CREATE TABLE memo (id INT PRIMARY KEY)", f"GRANT ALL ON memo TO {TENANT}, {APP}")
+    engine = unpooled(bank.set(username=APP))
+
+    def save(connection, number: int) -> None:
+        connection.exec_driver_sql(f"SET LOCAL ROLE {TENANT}")
+        connection.exec_driver_sql(f"INSERT INTO memo VALUES ({number})")
+
+    with client.transaction() as tx:
+        save(tx.enlist(engine, undo=True), 1)
+        tx.run(participant(engine)(save), 2)
+    assert sql(bank, "SELECT * FROM memo ORDER BY id") == [(1,), (2,)]
+
+
+# Frozen servers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_a_timeout_ends_a_statement_although_the_pooler_is_frozen(client, bank, driver) -> None:
+    pooler = PgBouncer(bank.port)
+    pooler.start()
+    engine = engine_for(bank.set(port=pooler.port), driver, poolclass=NullPool)
+    with client.transaction() as tx:
+        tx.enlist(engine)
+    try:
+        with pytest.raises(TimeoutError), client.transaction(timeout=2) as tx:
+            connection = tx.enlist(engine)
+            pooler.process.send_signal(signal.SIGSTOP)
+            connection.execute(text("SELECT 1"))
+    finally:
+        pooler.remove()
+
+
+@pytest.mark.slow
+def test_a_silent_store_keeps_no_row_locked_beyond_the_timeout(server, relayed, tmp_path) -> None:
+    cluster, (_, engine) = LocalCluster(tmp_path, 1, 0), relayed
+    cluster.start()
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        client = stack.enter_context(Client(cluster.url, timeout=100))
+        deposit(client, engine)
+        (node,) = cluster.nodes
+
+        def thaw_once_unlocked() -> None:
+            try:
+                until(lambda: is_unlocked(server))
+            finally:
+                os.kill(node.pid, signal.SIGCONT)
+
+        others = stack.enter_context(ThreadPoolExecutor())
+        with pytest.raises(TimeoutError), client.transaction("order", timeout=3) as tx:
+            tx.enlist(engine).execute(text(RAISE))
+            os.kill(node.pid, signal.SIGSTOP)
+            thawing = others.submit(thaw_once_unlocked)
+        thawing.result()
+
+
+def test_a_worker_refuses_two_databases_of_one_name(bank, databases) -> None:
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            for url in (bank, databases(POSTGRESQL)):
+                client.transactions.add(unpooled(url), "orders")
+            for each in (client.transactions.work, client.transactions.check):
+                with pytest.raises(InvalidRequest, match="two databases have the name orders"):
+                    await each()
+
+    asyncio.run(body())

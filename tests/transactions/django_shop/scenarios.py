@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import threading
 from contextlib import suppress
 from decimal import Decimal
 
@@ -13,6 +14,8 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connection, connections, transaction
 from django.db.models import F
+from django.test.utils import CaptureQueriesContext
+from tests.waiting import until
 
 from quorate import AsyncClient, Client
 from quorate.errors import BranchRefused, InvalidRequest, TransactionConflict
@@ -175,6 +178,55 @@ def an_inner_transaction_and_an_open_iterator_change_nothing() -> None:
     assert names() == ["a", "b"]
 
 
+def what_middleware_has_put_on_the_connection_sees_the_branch() -> None:
+    seen = []
+
+    def note(execute, sql, parameters, *rest):
+        seen.extend(parameters or ())
+        return execute(sql, parameters, *rest)
+
+    own = connections["default"]
+    with own.execute_wrapper(note), CaptureQueriesContext(own) as queries:
+        with client.transaction() as tx:
+            tx.enlist("default", undo=UNDO)
+            Customer.objects.create(name="kim")
+        assert seen.count("kim") == 1
+    assert any("kim" in each["sql"] for each in queries)
+
+
+def the_hooks_of_a_block_that_could_not_commit_are_dropped() -> None:
+    if not UNDO:
+        return
+    receipts = []
+    Customer.objects.create(name="kim")
+    with client.transaction() as first:
+        first.enlist("pooled", undo=True)
+        Customer.objects.using("pooled").update(credit=1)
+        with client.transaction(join=False) as second:
+            second.enlist("default", undo=True)
+            with pytest.raises(TransactionConflict), transaction.atomic():
+                Customer.objects.update(credit=2)
+                transaction.on_commit(lambda: receipts.append("kim"))
+    assert receipts == []
+
+
+def steps_keep_no_connection_and_async_ones_have_their_own_threads() -> None:
+    used = []
+
+    def query() -> None:
+        Customer.objects.using("pooled").count()
+        used.append((threading.current_thread(), connections["pooled"]))
+
+    async def awaiting() -> None:
+        await sync_to_async(query)()
+
+    with client.transaction() as tx:
+        for step in (query, awaiting, awaiting):
+            tx.run(step)
+    assert len({thread for thread, _ in used}) == 3
+    until(lambda: all(each.connection is None for _, each in used))
+
+
 def a_view_is_a_participant() -> None:
     def leave(_: object, name: str) -> None:
         Customer.objects.filter(name=name).delete()
@@ -203,6 +255,9 @@ SCENARIOS = [
     tasks_of_the_async_orm_do_not_mix,
     tasks_that_want_one_row_take_turns,
     an_inner_transaction_and_an_open_iterator_change_nothing,
+    what_middleware_has_put_on_the_connection_sees_the_branch,
+    the_hooks_of_a_block_that_could_not_commit_are_dropped,
+    steps_keep_no_connection_and_async_ones_have_their_own_threads,
     a_view_is_a_participant,
 ]
 

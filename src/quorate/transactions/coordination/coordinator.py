@@ -517,7 +517,7 @@ class Coordinator:
                 await self._enders[part.kind](call, part, *unrecorded)
             except Exception as error:  # noqa: BLE001  users' functions raise what they like
                 target = (part.undo if undo else part.confirm) or part.action
-                reason = f"part {number} ({target}): {type(error).__name__}: {error}"
+                reason = f"part {number} ({target}): {described(error, *part.targets)}"
                 reason = redacted(reason, *part.targets)
                 pause = None if isinstance(error, NON_RETRYABLE) else next(pauses, None)
                 if pause is None:

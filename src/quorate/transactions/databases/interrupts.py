@@ -16,6 +16,7 @@ from quorate.transactions.databases.connections import (
     run,
     sync_connection,
 )
+from quorate.transactions.databases.postgresql_drivers import driver_of
 
 CANCEL_SECONDS: Final = 3.0
 BLOCKED: Final = text(
@@ -48,8 +49,7 @@ async def _cancel(connection: AnyConnection) -> None:
     elif dialect.name == "postgresql" and dialect.is_async:
         await _query_beside(connection, text(f"SELECT pg_cancel_backend({_pid(driver)})"))
     elif dialect.name == "postgresql":
-        # The plain `cancel` of psycopg 3 keeps all threads from running while it waits.
-        await asyncio.wrap_future(in_background(getattr(driver, "cancel_safe", driver.cancel)))
+        await asyncio.wrap_future(in_background(driver_of(sync_connection(connection)).cancel))
     elif not dialect.is_async:
         driver.interrupt()
 

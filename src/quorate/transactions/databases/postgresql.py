@@ -13,6 +13,7 @@ import hashlib
 import logging
 import math
 import struct
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -40,7 +41,7 @@ FIND_TABLE: Final = (
     "ON n.oid = c.relnamespace WHERE c.relname = 'quorate_branches' AND c.relkind = 'r' "
     "AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') "
     "AND has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'DELETE') "
-    "ORDER BY c.oid LIMIT 1"
+    "AND NOT pg_is_in_recovery() ORDER BY c.oid LIMIT 1"
 )
 STARTED: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint::text"
 POOLED_LOCK_SECONDS: Final = 30
@@ -51,6 +52,8 @@ its own, it can end only after one of them has given up.
 """
 POOLED_SECONDS: Final = 150.0
 """Longer than PgBouncer lets a client wait for a session, by default."""
+SLOW_SECONDS: Final = 0.05
+"""A commit that was quicker has not waited for a standby until `statement_timeout`."""
 NO_PRIVILEGE: Final = "42501"
 NOT_CREATED: Final = (NO_PRIVILEGE, "25006", "3F000", "23505", "42P07", "42710")
 """No privilege, a read-only server, no schema, or another process creates the table right now."""
@@ -70,6 +73,7 @@ class PostgresSetup(Setup):
     role: str = "none"
     user: str = ""
     is_pooled: bool = False
+    is_standby: bool = False
     has_lock_timeout: bool = False
     table: int = 0
     """The oid of `quorate_branches`, or 0."""
@@ -124,6 +128,7 @@ class PostgresParticipant(Participant):
             f"pg_try_advisory_xact_lock{_lock_key(self.name)}",
             seconds,
         )
+        setup.is_outdated |= setup.is_standby and not is_standby
         if is_standby:  # it can't prepare, and has nothing that a writer would wait for
             self._commit_alone(connection, seconds)
             return Vote(prepared=False, mark="")
@@ -174,7 +179,12 @@ class PostgresParticipant(Participant):
             ) from error
 
     def _commit(self, connection: Connection) -> None:
+        began = time.monotonic()
         self._end_prepared("COMMIT")
+        if time.monotonic() - began > SLOW_SECONDS:
+            self._driver.stop_beginning()
+            _wait_for_standbys(self._driver)
+            self._driver.restore()
 
     def _roll_back(self, connection: Connection, *, is_prepared: bool) -> None:
         if is_prepared:
@@ -218,7 +228,7 @@ def check_server(connection: Connection) -> Setup:
             user,
         )
     table, schema = found or (0, "")
-    setup = PostgresSetup(role=role, user=user, table=table, schema=schema)
+    setup = PostgresSetup(role=role, user=user, is_standby=is_standby, table=table, schema=schema)
     setup.has_lock_timeout = lock_timeout != "0"
     if _is_pooled(driver):
         setup.is_pooled, setup.begin_seconds = True, POOLED_SECONDS
@@ -233,6 +243,7 @@ def commit_prepared(connection: Connection, name: str, mark: str) -> None:
             f"PostgreSQL does not have the prepared transaction {name}, which had to be "
             f"committed: {doubt}"
         )
+    _wait_for_standbys(driver)
 
 
 def roll_back_prepared(connection: Connection, name: str) -> None:
@@ -251,7 +262,10 @@ def roll_back_prepared(connection: Connection, name: str) -> None:
 
 def prepared_names(connection: Connection) -> list[str]:
     """Return the names of all prepared transactions in this database."""
-    query = "SELECT array_agg(gid) FROM pg_prepared_xacts WHERE database = current_database()"
+    query = (
+        "SELECT array_agg(gid) FROM pg_prepared_xacts "
+        "WHERE database = current_database() AND NOT pg_is_in_recovery()"
+    )
     return driver_of(connection).row(query)[0] or []
 
 
@@ -314,6 +328,20 @@ def _end_prepared(driver: Driver, verb: str, name: str) -> None:
             driver.execute(statement)
         finally:
             driver.execute(f"SET role = {_literal(own)}")
+
+
+def _wait_for_standbys(driver: Driver) -> None:
+    """Return once the synchronous standbys have all that was committed here.
+
+    If the wait of COMMIT PREPARED is cancelled, it reports success without them. A later commit
+    that has written to the log waits for the same, and `statement_timeout` does not apply to it.
+    """
+    if driver.row("SELECT current_setting('synchronous_standby_names')")[0]:
+        try:
+            driver.execute("SELECT pg_logical_emit_message(true, 'quorate', '')")
+        except Exception as error:
+            if not is_state(error, NO_PRIVILEGE):  # all have it, unless it was revoked
+                raise
 
 
 def _doubt(driver: Driver, name: str, mark: str) -> str:

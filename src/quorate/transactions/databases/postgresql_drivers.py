@@ -85,6 +85,11 @@ class Driver(ABC):
         """Whether a backslash in a string takes the next character with it."""
         return bool(self._raw.info.parameter_status("standard_conforming_strings") == "off")
 
+    def cancel(self) -> None:
+        """Cancel the running statement of a blocking driver, from another thread."""
+        # The plain `cancel` keeps all threads from running while it waits for the server.
+        getattr(self._raw, "cancel_safe", self._raw.cancel)()
+
     def stop_beginning(self) -> None:
         """Keep the driver from beginning transactions by itself, until `restore`."""
         if not self._blocking.autocommit:
@@ -164,7 +169,15 @@ class _Psycopg2(Driver):
 
     @property
     def can_commit_and_execute(self) -> bool:
-        return _libpq() is not None
+        return hasattr(_libpq(), "PQenterPipelineMode")
+
+    def cancel(self) -> None:
+        if (libpq := _libpq()) is None:
+            super().cancel()
+            return
+        request = ctypes.c_void_p(libpq.PQgetCancel(ctypes.c_void_p(self._raw.pgconn_ptr)))
+        libpq.PQcancel(request, ctypes.create_string_buffer(256), 256)
+        libpq.PQfreeCancel(request)
 
     def _characteristics(self) -> tuple[str | None, bool | None, bool | None]:
         level = PSYCOPG2_LEVELS.get(self._raw.isolation_level)
@@ -173,11 +186,11 @@ class _Psycopg2(Driver):
 
 @cache
 def _libpq() -> Any:
-    """Return the libpq that psycopg2 has loaded, or None if it has no pipelines."""
+    """Return the libpq that psycopg2 has loaded, or None if it can't be reached."""
     with suppress(OSError, AttributeError):
         libpq = ctypes.CDLL(sys.modules["psycopg2._psycopg"].__file__)
-        libpq.PQgetResult.restype = ctypes.c_void_p
-        return libpq if hasattr(libpq, "PQenterPipelineMode") else None
+        libpq.PQgetResult.restype = libpq.PQgetCancel.restype = ctypes.c_void_p
+        return libpq
     return None
 
 

@@ -7,7 +7,7 @@ connection nothing before its first flush.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
@@ -43,6 +43,14 @@ class _MutedEvent:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.listeners, name)
+
+
+def _mute(session: Session) -> Callable[[], None]:
+    """Keep the listeners of `after_commit` from being called. Return what ends that."""
+    dispatch: Any = session.dispatch
+    listeners = dispatch.after_commit.for_modify(dispatch)
+    dispatch.after_commit = _MutedEvent(listeners)
+    return partial(setattr, dispatch, "after_commit", listeners)
 
 
 class Sessions:
@@ -97,10 +105,7 @@ class Sessions:
             event.listen(session, name, self._note_write)
             self._cleanups.append(partial(event.remove, session, name, self._note_write))
         if session in self._restores:  # only the whole transaction's commit counts
-            dispatch: Any = session.dispatch
-            listeners = dispatch.after_commit.for_modify(dispatch)
-            dispatch.after_commit = _MutedEvent(listeners)
-            self._cleanups.append(partial(setattr, dispatch, "after_commit", listeners))
+            self._cleanups.append(_mute(session))
 
     def before_close(self, session: Session) -> None:
         """Keep what a session holds: the program was told not to commit."""
@@ -152,11 +157,19 @@ class Sessions:
                 transaction = transaction.parent
             restore()
 
-    def conclude(self, *, is_committed: bool) -> None:
+    @property
+    def has_commit_hooks(self) -> bool:
+        """Whether an enlisted session has listeners of `after_commit`."""
+        return any(len(session.dispatch.after_commit) for session in self._restores)
+
+    def conclude(self, *, is_committed: bool, with_hooks: bool) -> None:
         """Tell the enlisted sessions the outcome, for their objects and their listeners."""
         for session in self._restores:
             if is_committed:
-                session.commit()
+                with ExitStack() as stack:
+                    if not with_hooks:
+                        stack.callback(_mute(session))
+                    session.commit()
             else:
                 session.rollback()
         for session in self._made:

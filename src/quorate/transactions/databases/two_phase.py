@@ -31,6 +31,7 @@ from quorate.transactions.databases.connections import (
     AnyEngine,
     apart,
     connect,
+    cut,
     discard,
     is_quorate,
     release,
@@ -124,6 +125,11 @@ class Branch:
                 await release(self.connection)
         if self._work.may_be_prepared and self._work.state is not State.ENDED:
             await rollback_branch(self._engine, self._work.name)
+
+    def cut_if_open(self) -> None:
+        """Cut the connection, unless the branch is being prepared or was."""
+        if self._work.state is State.ACTIVE:
+            cut(self.connection)
 
     async def abandon(self) -> None:
         """Close the connection. The server keeps a prepared branch, and rolls back any other."""

@@ -102,6 +102,12 @@ class Branches:
         name = await self._engines.part_name(call.transaction, call.part)
         await _end_by_name(engine, name, None if undo else part.mark)
 
+    def cut_unprepared(self, transaction: str) -> None:
+        """Let the databases roll back what is still open, without waiting for anything."""
+        for branch in self._open.get(transaction, {}).values():
+            if not isinstance(branch, DatabaseBranch):
+                branch.cut_if_open()
+
     async def abandon(self, transaction: str) -> None:
         """Close the connections of a transaction that another process has undone."""
         for branch in self._open.pop(transaction, {}).values():
@@ -131,20 +137,19 @@ class Branches:
 
         await forget_old_branches(cast("AnyEngine", self._engines.of(database)))
 
-    async def sweep(self) -> None:
+    async def sweep(self, database: str, engine: AnyEngine | Database) -> None:
         """End the prepared branches that nobody else would, and delete old proofs of commits.
 
         A process leaves such a branch if it was stopped for so long that its transaction was
         undone, then prepared it, and died. A standby has one if it took over without the branch's
         end. And a transaction may be parked since its database was away for long.
         """
-        for database, engine in self._engines:
-            await self.sweep_one(database, engine)
-            if not isinstance(engine, Database) and engine.dialect.name not in WITHOUT:
-                await self._proofs.sweep(database)
+        await self.end_orphans(database, engine)
+        if not isinstance(engine, Database) and engine.dialect.name not in WITHOUT:
+            await self._proofs.sweep(database)
 
-    async def sweep_one(self, database: str, engine: AnyEngine | Database) -> None:
-        """End the branches that `sweep` ends, in one database. Errors are logged."""
+    async def end_orphans(self, database: str, engine: AnyEngine | Database) -> None:
+        """End the branches that `sweep` ends. Errors are logged."""
         try:
             names = await self._prepared(engine)
             decisions = {name: await self._engines.decision_about(name) for name in names}

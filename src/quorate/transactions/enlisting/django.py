@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar, Token
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final
 
-from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.db.backends.sqlite3.base import register_functions
 from sqlalchemy import URL, Connection, Engine, NullPool, QueuePool, create_engine, event
@@ -25,6 +26,7 @@ from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
 from quorate.transactions.current import open_transaction
 from quorate.transactions.databases.participant import find_participant
 from quorate.transactions.enlisting import NAME_OPTION
+from quorate.transactions.steps.django_threads import own_thread
 
 NAME_SETTING: Final = "QUORATE_NAME"
 """The key in a database's settings that names it in the records of transactions."""
@@ -67,7 +69,8 @@ class LentConnection:
         wrapper.connect = self._refuse_use
         self._hooks: list[Any] = []
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._thread: tuple[ThreadSensitiveContext, Token[Any]] | None = None
+        self._thread = ExitStack()
+        wrapper.execute_wrappers += connected["execute_wrappers"]  # of connection_created
         if undo:
             from quorate.transactions.databases.undo.driver import driver_proxy
 
@@ -80,6 +83,7 @@ class LentConnection:
             wrapper._set_autocommit = lambda _: None  # noqa: SLF001  the driver must never commit
             wrapper.run_and_clear_commit_hooks = self._keep_hooks
             wrapper.on_commit = self._on_commit
+            wrapper.commit = self._commit
             wrapper.execute_wrappers.append(self._autocommit)
         else:
             wrapper.connection = connection.connection.dbapi_connection
@@ -93,8 +97,7 @@ class LentConnection:
 
         In a shared one, a query that waits for this branch's lock would keep it from going on.
         """
-        context = ThreadSensitiveContext()
-        self._thread = context, SyncToAsync.thread_sensitive_context.set(context)
+        self._thread.enter_context(own_thread())
 
     def check(self) -> None:
         """Raise BranchRefused if Django would roll its transaction back."""
@@ -109,15 +112,14 @@ class LentConnection:
         """Refuse all further queries."""
         self._keep_hooks()
         self._close_cursors()
-        if self._thread is not None:
-            (context, token), self._thread = self._thread, None
-            with suppress(ValueError):  # another task has enlisted it
-                SyncToAsync.thread_sensitive_context.reset(token)
-            if thread := SyncToAsync.context_to_thread_executor.pop(context, None):
-                thread.submit(connections.close_all)
-                thread.shutdown(wait=False)
+        self._thread.close()
         self.wrapper.connection = None
         self.wrapper.execute_wrappers.append(self._refuse_use)
+
+    @property
+    def has_commit_hooks(self) -> bool:
+        """Whether the body has called `on_commit`."""
+        return bool(self._hooks)
 
     def run_commit_hooks(self) -> None:
         """Call what the body has given to `on_commit`. Raises their errors, as Django does."""
@@ -129,16 +131,23 @@ class LentConnection:
         self._hooks += self.wrapper.run_on_commit
         self.wrapper.run_on_commit = []
 
+    def _commit(self) -> None:
+        try:
+            type(self.wrapper).commit(self.wrapper)
+        except Exception:
+            self.wrapper.run_on_commit = []  # Django drops them only after an error of the database
+            raise
+
     def _on_commit(self, func: Callable[[], object], robust: bool = False) -> None:  # noqa: FBT001, FBT002  Django's arguments
         if self.wrapper.in_atomic_block or not callable(func):
             type(self.wrapper).on_commit(self.wrapper, func, robust)
         else:
             self._hooks.append((set(), func, robust))
 
-    def _autocommit(self, execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+    def _autocommit(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
         """Commit a statement outside of atomic blocks at once, together with its undo record."""
         wrapper = self.wrapper
-        if not wrapper.autocommit or sql.startswith("BEGIN"):
+        if not wrapper.autocommit or (isinstance(sql, str) and sql.startswith("BEGIN")):
             return execute(sql, *arguments)
         try:
             result = execute(sql, *arguments)
@@ -189,10 +198,10 @@ def aliases() -> list[str]:
     return [alias for alias in connections.settings if _wrapper(alias).vendor in VENDORS]
 
 
-def check_not_atomic(alias: str) -> None:
-    """Raise InvalidRequest if this thread's own connection is in a transaction."""
+def own_connection(alias: str) -> Any:
+    """Return this thread's own connection. Raises InvalidRequest if it is in a transaction."""
     if alias not in connections.settings:
-        return
+        return None
     own = connections[alias]
     is_lent = "connect" in vars(own)
     if own.in_atomic_block and not is_lent:
@@ -201,15 +210,35 @@ def check_not_atomic(alias: str) -> None:
             "changes would be committed apart. Put atomic() after enlist(), mark the view with "
             "non_atomic_requests if ATOMIC_REQUESTS is set, and test with TransactionTestCase"
         )
+    return None if is_lent else own
 
 
-check_not_atomic_async: Final = sync_to_async(check_not_atomic)
+own_connection_async: Final = sync_to_async(own_connection)
+
+
+def inherit(lent: Any, own: Any) -> None:
+    """Give a branch's connection what middleware and tests have put on the thread's own one."""
+    if own is None:
+        return
+
+    def kind(wrapper: object) -> object:
+        return getattr(wrapper, "__code__", type(wrapper))
+
+    # A receiver of connection_created may have put its wrapper on both.
+    kinds = list(map(kind, own.execute_wrappers))
+    rest = [each for each in lent.execute_wrappers if kind(each) not in kinds]
+    lent.execute_wrappers[:] = [*own.execute_wrappers, *rest]
+    lent.force_debug_cursor, lent.queries_log = own.force_debug_cursor, own.queries_log
+    if hasattr(own, "set_tenant"):  # django-tenants
+        lent.set_tenant(own.tenant, own.include_public_schema)
 
 
 @contextmanager
 def serving(alias: str, connection: Connection) -> Iterator[LentConnection]:
     """Let Django's queries in the body run in the local transaction of a connection."""
     lent = LentConnection(alias, connection, undo=False)
+    own = connections[alias]
+    inherit(lent.wrapper, None if "connect" in vars(own) else own)
     token = _served.set(lent.wrapper)
     try:
         yield lent
@@ -223,7 +252,10 @@ def _observer(
     observe: Callable[[Connection, str], None], connection: Connection
 ) -> Callable[..., Any]:
     def observed(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
-        observe(connection, str(sql))
+        as_text = getattr(sql, "as_string", None)  # of psycopg's composed SQL
+        observe(
+            connection, as_text(connection.connection.driver_connection) if as_text else str(sql)
+        )
         return execute(sql, *arguments)
 
     return observed
@@ -248,9 +280,15 @@ def _create_engine(alias: str) -> Engine:
     settings = connections.settings[alias]
     age = settings["CONN_MAX_AGE"]
     pool: dict[str, Any] = {"poolclass": NullPool}
-    if age != 0 or settings["OPTIONS"].get("pool"):
+    wanted = settings["OPTIONS"].get("pool")
+    # Django's tests, which have this outbox, can't drop their database while we are connected.
+    if (age != 0 or wanted) and not hasattr(sys.modules.get("django.core.mail"), "outbox"):
         pool = {"poolclass": QueuePool, "max_overflow": -1, "pool_recycle": age or -1}
         pool["pool_pre_ping"] = settings["CONN_HEALTH_CHECKS"]
+        if wanted:
+            sizes = {"min_size": 4, "timeout": 30} | ({} if wanted is True else wanted)  # psycopg's
+            size = sizes.get("max_size") or sizes["min_size"]
+            pool |= {"pool_size": size, "max_overflow": 0, "pool_timeout": sizes["timeout"]}
     named = {NAME_OPTION: settings[NAME_SETTING]} if settings.get(NAME_SETTING) else {}
     engine = create_engine(_url(alias), creator=connect, execution_options=named, **pool)
     if engine.dialect.driver == "pysqlite":  # SQLAlchemy replaces some functions of Django

@@ -57,6 +57,7 @@ class _Registration:
     own: str = ""
     """Its name among the databases of the transactions' own store, if it is one."""
     asking: asyncio.Task[None] | None = None
+    refusal: InvalidRequest | None = None
 
     @property
     def name(self) -> str:
@@ -100,7 +101,10 @@ class Engines:
         return known.name if undo else known.own or known.name
 
     async def identify_all(self) -> None:
-        """Ask the databases that were added, as far as they answer soon. Errors are logged."""
+        """Ask the databases that were added, as far as they answer soon.
+
+        Raises InvalidRequest if two have one name. The errors of drivers are logged.
+        """
         unknown = (each for each in self._known.values() if not each.identified)
         waiting = [each for each in unknown if each.asking is None or each.asking.done()]
         for known in waiting:
@@ -109,6 +113,9 @@ class Engines:
             async with asyncio.timeout(IDENTIFY_SECONDS):
                 for task in filter(None, (each.asking for each in waiting)):
                     await ended(task)
+        for each in self._known.values():
+            if each.refusal is not None and not each.identified:
+                raise each.refusal
 
     def __contains__(self, database: str) -> bool:
         return is_own(database) or self._find(database) is not None
@@ -177,6 +184,8 @@ class Engines:
     async def _try(self, known: _Registration) -> None:
         try:
             await self._identify(known)
+        except InvalidRequest as refusal:
+            known.refusal = refusal
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't use the database %s: %s", known.name, error)
 
@@ -197,7 +206,7 @@ class Engines:
         ):
             raise InvalidRequest(
                 f"two databases have the name {name}: give each its own, by the engine's "
-                f"execution option {NAME_OPTION}"
+                f"execution option {NAME_OPTION}, or QUORATE_NAME in Django"
             )
         known.identified = identity.name
         self._forget_equals(name)

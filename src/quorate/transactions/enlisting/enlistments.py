@@ -40,6 +40,8 @@ class _Enlisted:
     """The task or thread that has enlisted it. Others may run at the same time."""
     connection: Any
     sessions: Sessions | None = None
+    options: object = None
+    """The execution options that its sessions set on the connection."""
     by_target: dict[object, object] = field(default_factory=dict)
     """The sessions that were returned for sessions and for their factories."""
     django: Any = None
@@ -59,10 +61,16 @@ class _Enlisted:
         if self.django is not None:
             self.django.detach()
 
-    def conclude(self, *, is_committed: bool) -> None:
+    @property
+    def has_commit_hooks(self) -> bool:
+        """Whether the ORMs have something to call after the commit. Ask after `detach`."""
+        in_django = self.django is not None and self.django.has_commit_hooks
+        return in_django or bool(self.sessions and self.sessions.has_commit_hooks)
+
+    def conclude(self, *, is_committed: bool, with_hooks: bool) -> None:
         """Tell the sessions the outcome."""
         if self.sessions:
-            self.sessions.conclude(is_committed=is_committed)
+            self.sessions.conclude(is_committed=is_committed, with_hooks=with_hooks)
 
     def without_orms(self) -> _Enlisted:
         """Forget the ORMs, and return a copy that has them."""
@@ -87,6 +95,8 @@ class Enlistments:
         """Django's databases, by their alias and the step that has enlisted them, if any."""
         self._watchers: dict[str, asyncio.Task[None]] = {}
         self._is_left = False
+        self.has_commit_hooks = False
+        """Whether hooks of the ORMs are to be called. The end of the transaction may clear it."""
 
     async def enlist(self, target: Any, *, undo: bool) -> Any:
         """Return what the program works with: a connection, a session, or Django's connection."""
@@ -109,7 +119,10 @@ class Enlistments:
         session, is_new = found
         if session is not target and not is_new:  # that of a scoped_session
             return await self.enlist(session, undo=undo)
-        enlisted = await self._connect(engine_of(session), undo=undo, is_shared=not undo)
+        options = getattr(getattr(session, "sync_session", session), "execution_options", None)
+        enlisted = await self._connect(
+            engine_of(session), undo=undo, is_shared=not undo, options=options or None
+        )
         assert enlisted.sessions is not None
         enlisted.sessions.bind(session, is_made_here=is_new)
         enlisted.by_target.update({target: session, session: session})
@@ -141,14 +154,15 @@ class Enlistments:
         try:
             for each in reversed(self._all):
                 each.detach()
+            self.has_commit_hooks |= any(each.has_commit_hooks for each in self._all)
             await end(None if error is None else type(error), error, None)
             is_committed = error is None
         finally:
             for each in self._all:
-                each.conclude(is_committed=is_committed)
+                each.conclude(is_committed=is_committed, with_hooks=self.has_commit_hooks)
         if failure is not None:
             raise failure
-        for each in self._all if is_committed else ():
+        for each in self._all if is_committed and self.has_commit_hooks else ():
             if each.django is not None:
                 await django_support().sync_to_async(each.django.run_commit_hooks)()
 
@@ -164,14 +178,15 @@ class Enlistments:
         try:
             for each in orms:
                 each.detach()
+            self.has_commit_hooks = any(each.has_commit_hooks for each in orms)
             end(None if error is None else type(error), error, None)
             is_committed = error is None
         finally:
             for each in orms:
-                each.conclude(is_committed=is_committed)
+                each.conclude(is_committed=is_committed, with_hooks=self.has_commit_hooks)
         if failure is not None:
             raise failure
-        for each in orms if is_committed else ():
+        for each in orms if is_committed and self.has_commit_hooks else ():
             if each.django is not None:
                 each.django.run_commit_hooks()
 
@@ -215,12 +230,13 @@ class Enlistments:
         enlisted = self._aliases.get((alias, find_call()))
         if enlisted is None:
             django = django_support()
-            if isinstance(current_owner(), asyncio.Task):
-                await django.check_not_atomic_async(alias)
+            is_async = isinstance(current_owner(), asyncio.Task)
+            own = await django.own_connection_async(alias) if is_async else None
             enlisted = await self._connect(django.engine_of(alias), undo=undo, is_shared=False)
             enlisted.django = django.LentConnection(alias, enlisted.connection, undo=undo)
             self._aliases[alias, find_call()] = enlisted
-            if isinstance(current_owner(), asyncio.Task):
+            if is_async:
+                django.inherit(enlisted.django.wrapper, own)
                 enlisted.django.use_own_thread()
         elif enlisted.undo != undo:
             raise InvalidRequest(
@@ -228,10 +244,13 @@ class Enlistments:
             )
         return self.django_connection(alias)
 
-    async def _connect(self, engine: Any, *, undo: bool, is_shared: bool = True) -> _Enlisted:
+    async def _connect(
+        self, engine: Any, *, undo: bool, is_shared: bool = True, options: object = None
+    ) -> _Enlisted:
         database, owner = await self._engines.identify(engine, undo=undo), current_owner()
         for each in self._all if is_shared else ():
             is_same = each.engine is engine and each.owner is owner and each.undo == undo
+            is_same &= each.options == options
             # With undo the program ends local transactions itself, so these can't be shared.
             if is_same and not (undo and (each.sessions or not self._share(each.connection))):
                 return each
@@ -239,7 +258,7 @@ class Enlistments:
         from quorate.transactions.databases.sessions import Sessions
 
         sessions = Sessions(connection, is_two_phase=not undo)
-        enlisted = _Enlisted(database, engine, undo, owner, connection, sessions)
+        enlisted = _Enlisted(database, engine, undo, owner, connection, sessions, options)
         self._all.append(enlisted)
         server = database.partition("?")[0]
         is_watched = server in self._watchers or engine.dialect.name != "postgresql"

@@ -46,7 +46,7 @@ async def lock_rows(
             ledger.note(number, replace(part, kind=kind, rows=()))
             if pause is None:
                 raise TransactionConflict(
-                    f"the transaction {ledger.shown} was undone: another one has changed the same "
-                    "rows, and has not ended"
+                    f"a local commit of the transaction {ledger.shown} was rolled back: another "
+                    "one has changed the same rows, and has not ended"
                 )
             await asyncio.sleep(pause)

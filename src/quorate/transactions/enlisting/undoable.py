@@ -137,11 +137,10 @@ class UndoableBranches:
         # The engines of a client that closes may be disposed of already.
         await forget_undo(self._engine(database), names, keep=not is_closing)
 
-    async def sweep(self) -> None:
+    async def sweep(self, database: str, engine: AnyEngine | Database) -> None:
         """Delete the records of transactions that have ended long ago."""
-        for database, engine in self._engines:
-            if not isinstance(engine, Database):
-                await self._records.sweep(database)
+        if not isinstance(engine, Database):
+            await self._records.sweep(database)
 
     async def _sweep(self, database: str) -> None:
         from quorate.transactions.databases.undo.branch import forget_undo, undo_records

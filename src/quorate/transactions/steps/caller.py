@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import copy_context
@@ -23,6 +22,7 @@ from quorate.store.credentials import without_password
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.steps import threads
 from quorate.transactions.steps.attempt import attempting, find_attempt
+from quorate.transactions.steps.django_threads import close_connections, own_thread
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -275,7 +275,8 @@ async def _run(
 ) -> object:
     with entered(call), span(call, shown(function)):
         if inspect.iscoroutinefunction(function):
-            return await function(*arguments, **named)
+            with own_thread():
+                return await function(*arguments, **named)
         result, error = await _in_thread(lambda: function(*arguments, **named), action)
         if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
             raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
@@ -297,10 +298,7 @@ async def _in_thread(
             result = context.run(function)
         except BaseException as raised:  # noqa: BLE001  the caller raises it
             error = raised
-        if "django.db" in sys.modules:
-            # As after a request: an idle thread must not keep a connection that has broken.
-            with suppress(Exception):
-                sys.modules["django.db"].close_old_connections()
+        close_connections()
 
         def report() -> None:
             with suppress(RuntimeError):  # the loop was closed

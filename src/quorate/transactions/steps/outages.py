@@ -13,6 +13,8 @@ OF_LIBRARIES: Final = frozenset(
 )
 """Classes of PEP 249, httpx, aiohttp, requests, redis-py and urllib, which need no import."""
 STATUSES: Final = frozenset({408, 425, 429, *range(500, 600)})
+SQLSTATES: Final = ("08", "57P", "53300")
+"""How they begin for a lost connection, a server that stops or starts, and too many clients."""
 CAUSES_MAX: Final = 10
 
 
@@ -23,6 +25,8 @@ def is_outage(error: BaseException | None) -> bool:
             break
         if (status := _status_of(error)) is not None:
             return status in STATUSES
+        if str(getattr(error, "sqlstate", "")).startswith(SQLSTATES):
+            return True
         names = (each.__name__ for each in type(error).__mro__)
         if isinstance(error, ERRORS) or not OF_LIBRARIES.isdisjoint(names):
             return True

@@ -74,7 +74,7 @@ class Recovery:
         self._waiting: dict[asyncio.Task[Any], Search] = {}
         """The tasks that wait before they take their transactions."""
         self._owned: dict[Ledger, None] = {}
-        self._sweeping: asyncio.Task[None] | None = None
+        self._sweeping: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
 
     async def work(self, at_once: int) -> None:
@@ -113,14 +113,16 @@ class Recovery:
         await search.wait_for_survey()
         await self._engines.identify_all()
         await search.survey()
-        # Beside this loop: a database may accept connections, and never answer.
-        if self._sweeping is None or self._sweeping.done():
-            self._sweeping = self._scope.spawn(self._sweep(), name="transaction-sweep")
+        # Beside this loop and each other: a database may accept connections, and never answer.
+        for database, engine in self._engines:
+            if database not in self._sweeping or self._sweeping[database].done():
+                sweeping = self._sweep(database, engine)
+                self._sweeping[database] = self._scope.spawn(sweeping, name="transaction-sweep")
         self._coordinator.clean_soon()
 
-    async def _sweep(self) -> None:
-        await self._branches.sweep()
-        await self._undoable.sweep()
+    async def _sweep(self, database: str, engine: Any) -> None:
+        await self._branches.sweep(database, engine)
+        await self._undoable.sweep(database, engine)
 
     async def _take_next(
         self, search: Search, next_found: Callable[[], Awaitable[Found]], slots: asyncio.Semaphore
@@ -253,7 +255,7 @@ def _ordered_messages(ledger: Ledger, *, stage: int) -> dict[int, Part]:
     """Return the messages with an order that are sent next (0), or after the confirms (1)."""
     if ledger.transaction.phase is not Phase.COMMITTING:
         return {}
-    groups = left(Phase.COMMITTING, ledger)[stage : stage + 1]
+    groups = left(Phase.COMMITTING, ledger)[slice(1, None) if stage else slice(1)]
     parts = ((duty.part, ledger.parts[duty.part]) for group in groups for duty in group)
     return {number: part for number, part in parts if part.order}
 

@@ -29,6 +29,7 @@ from quorate.transactions.databases.connections import (
     is_autocommit,
     release,
     run,
+    run_within,
     sync_connection,
     sync_engine,
 )
@@ -252,11 +253,10 @@ async def _with_queries(
 
     if is_apart and engine.dialect.name != "sqlite":
         async with apart(engine, "undo", WORK_SECONDS) as connection:
-            return await run(connection, on)
+            return await run_within(WORK_SECONDS, connection, on)
     connection = await connect(engine)
     try:
-        with cut_after(WORK_SECONDS, connection):
-            result = await run(connection, on)
+        result = await run_within(WORK_SECONDS, connection, on)
     except BaseException:
         await discard(connection)
         raise

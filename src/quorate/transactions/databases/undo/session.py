@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorate.errors import InvalidRequest, TransactionConflict
+from quorate.transactions.databases.roles import as_role
 from quorate.transactions.databases.undo import (
     given_keys,
     inserts,
@@ -67,6 +68,8 @@ class Session:
         self.is_closed = False
         self._transaction = transaction
         self._claim = claim
+        self._has_set = False
+        """Whether the program has changed a setting, which may be its role."""
         self._has_followed = False
         """Whether statements of our own have followed the program's last change."""
         self.reset()
@@ -195,9 +198,16 @@ class Session:
         )
         try:
             if record:
-                records.write(self.queries, self._transaction, self.number, record)
+                with self._as_own_role():
+                    records.write(self.queries, self._transaction, self.number, record)
         finally:
             wait()
+
+    def _as_own_role(self) -> AbstractContextManager[None]:
+        queries = self.queries
+        if queries.dialect != "postgresql" or not self._has_set:
+            return nullcontext()
+        return as_role(queries.catalog.defaults["role"], lambda text: queries.run(text)[0][0])
 
     def _begin(self) -> None:
         queries = self.queries
@@ -240,6 +250,7 @@ class Session:
             or "set_config" in statement.names
             or "SET" in statement.words
         ):
+            self._has_set = True
             # Locks on tables may be gone, or names may mean other tables.
             self._tables.clear()
             self._references.clear()

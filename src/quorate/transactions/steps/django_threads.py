@@ -1,0 +1,38 @@
+"""Gives steps and async bodies connections of Django of their own, and closes these afterwards.
+
+Django has one connection for each thread, and its async ORM runs all queries in one shared thread.
+There, a query that waits for a lock would stop all others, and nobody would close a broken one.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+
+def close_connections() -> None:
+    """Close this thread's connections. Hundreds of idle threads must not keep one each."""
+    if "django.db" in sys.modules:
+        with suppress(Exception):  # Django may not be set up
+            sys.modules["django.db"].connections.close_all()
+
+
+@contextmanager
+def own_thread() -> Iterator[None]:
+    """Let the async ORM run this task's queries in a thread that starts when it is needed."""
+    if "django.db" not in sys.modules:
+        yield
+        return
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+
+    context = ThreadSensitiveContext()
+    token = SyncToAsync.thread_sensitive_context.set(context)
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # another task has begun it
+            SyncToAsync.thread_sensitive_context.reset(token)
+        if thread := SyncToAsync.context_to_thread_executor.pop(context, None):
+            thread.submit(close_connections)
+            thread.shutdown(wait=False)
