@@ -105,6 +105,33 @@ SCRIPTS = [
         needs=("curl",),
     ),
     Script(
+        "docs/how-to/django-to-postgresql.md",
+        """
+        cp -r "$TREE/tests/documents/bookshop" .
+        export DJANGO_SETTINGS_MODULE=bookshop.settings
+        echo 'import django.core.management as m; m.execute_from_command_line()' > manage.py
+        run() { python manage.py shell -v 0 -c "from bookshop.models import *; $1"; }
+        python manage.py makemigrations bookshop && python manage.py migrate
+        run 'add_book("Emma"); add_book("Persuasion"); print("before:", habits())'
+        @ --output before.json
+        psql "postgresql://$POSTGRESQL" -c 'CREATE ROLE bookshop LOGIN' \\
+            -c 'CREATE DATABASE bookshop OWNER bookshop' \\
+            -c "ALTER DATABASE bookshop SET timezone = 'Asia/Tokyo'"
+        server=${POSTGRESQL#*@}
+        export DATABASE_URL=postgresql://bookshop@${server%/*}/bookshop
+        @ sqlflush
+        @ DurationField
+        @ shop.load
+        @ sqlsequencereset
+        @ --output after.json
+        run 'print("after:", habits(), "next id:", add_book("Sanditon").pk)'
+        """,
+        {"pgloader --quiet": 'pgloader --root-dir "$PWD/pgloader" --quiet'},
+        shows=("before: (1, 'Persuasion')", "after: (0, 'Emma') next id: 3"),
+        nodes=1,
+        needs=("pgloader", "psql"),
+    ),
+    Script(
         "docs/how-to/engines.md",
         """
         ln -s "$TREE/examples"
@@ -224,6 +251,29 @@ SCRIPTS = [
     Script(
         "docs/how-to/patroni.md",
         "@ *\nquorate role get patroni | has /service/",
+    ),
+    Script(
+        "docs/how-to/postgresql.md",
+        """
+        server=${POSTGRESQL#*@} && server=${server%/*}
+        psql "postgresql://$POSTGRESQL" -c 'CREATE DATABASE guide' \\
+            -c 'CREATE ROLE app LOGIN' -c 'CREATE ROLE reports LOGIN'
+        @ CREATE SCHEMA > schema.sql
+        psql "postgresql://postgres@$server/guide" -v ON_ERROR_STOP=1 -f schema.sql
+        @ quorate lock
+        @ GRANT USAGE > rights.sql
+        psql "$QUORATE_URL" -v ON_ERROR_STOP=1 -f rights.sql
+        quorate queue put mails ben --url "postgresql://reports@$server/guide"
+        @ pg_dump
+        quorate queue size mails | has 2
+        """,
+        {
+            "db.example.com/shop": "$server/guide",
+            # The role has no right to create the schema again.
+            '--dbname="$QUORATE_URL"': '--dbname="postgresql://postgres@$server/guide"',
+        },
+        shows=("only one at a time\n",),
+        needs=("psql",),
     ),
     Script(
         "docs/how-to/production.md",

@@ -16,11 +16,13 @@ from quorate.embedded import FileStore
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.etcd import EtcdStore
 from quorate.engines.memory import MemoryStore
+from quorate.engines.postgresql import PostgreSqlStore
 from quorate.engines.zookeeper import ZooKeeperStore
 from quorate.store import Store
 from quorate.testing.contract import StoreContract
 
 from .etcd_servers import NO_OLDEST, OLDEST, EtcdServers, newest, program
+from .postgresql_servers import NewestPostgreSql, OldestPostgreSql, url_of
 from .zookeeper_servers import HOW_TO_GET, TICK_MILLISECONDS, ZooKeeperServers, installed
 
 
@@ -61,6 +63,52 @@ class TestCluster(StoreContract):
         store = ClusterStore(self.addresses)
         yield store
         await store.close()
+
+
+@pytest.mark.system
+class TestPostgreSql(StoreContract):
+    url: ClassVar[str]
+    pooled: ClassVar = False
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def _url(cls, shared_servers: SharedServers) -> None:
+        cls.url = shared_servers.postgresql_store(pooled=cls.pooled)
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Store]:
+        store = PostgreSqlStore(self.url)
+        try:
+            yield store
+        finally:
+            await store.close()
+
+
+@pytest.mark.slow
+class TestPgBouncer(TestPostgreSql):
+    pooled = True
+
+
+@pytest.mark.soak
+class TestPostgreSql14(TestPostgreSql):
+    kind: ClassVar = OldestPostgreSql
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def _url(cls) -> Iterator[None]:
+        if not cls.kind.programs.exists():
+            pytest.skip("this version of PostgreSQL is not installed: make peers")
+        server = cls.kind()
+        try:
+            server.start()
+            cls.url = url_of(server)
+            yield
+        finally:
+            server.remove()
+
+
+class TestPostgreSql18(TestPostgreSql14):
+    kind = NewestPostgreSql
 
 
 @pytest.mark.system
