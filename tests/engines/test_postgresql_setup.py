@@ -243,5 +243,5 @@ def test_a_missing_driver_names_the_extra() -> None:
     command = [sys.executable, "-c", script, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     (line,) = done.stderr.splitlines()
-    assert line.endswith("pip install 'quorate[postgresql]'")
+    assert line.endswith("pip install 'psycopg[binary]'")
     assert "s3cr" not in line

@@ -121,17 +121,17 @@ def test_an_exception_of_a_signal_handler_leaves_nothing() -> None:
     before = signal.signal(signal.SIGALRM, interrupt)
     try:
         with quorate.Client("memory:") as client:
-            queue = client.queue("jobs", ttl=1, tries=0)
+            queue = client.queue("jobs", ttl=10, tries=0)
             queue.put("element")
             for _ in range(30):
-                for claim in (client.lock("a", ttl=1), queue.take()):
+                for claim in (client.lock("a", ttl=10), queue.take()):
                     with pytest.raises(SoftTimeLimitError):
                         work_until_interrupted(claim)
                     signal.setitimer(signal.ITIMER_REAL, 0)
                 # A signal may come within contextlib, after `take` has yielded and before the body
                 # begins. Then its end is the end of the object, as in `with queue.take():`.
                 del claim
-                with client.lock("a", ttl=1), queue.take(timeout=30) as element:
+                with client.lock("a", ttl=10), queue.take(timeout=30) as element:
                     queue.put(element.value)
             assert queue.size() == 1
     finally:

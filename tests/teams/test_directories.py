@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from tests.gateways.s3.test_objects import code_of
 from tests.teams.teams import ROOT, Team, run_as
+from tests.waiting import until
 
 import quorate
 from quorate import Access, AsyncClient, Permission, PermissionDenied
@@ -55,7 +56,7 @@ def test_a_team_does_everything_in_its_directory(red: Team, root: quorate.Client
     files.restore(f"{top}/new")
     assert files.read(f"{top}/new/place/b/large") == LARGE
     assert files.read(f"{top}/copy") == LARGE + b"end"
-    assert files.check().problems == []
+    until(lambda: not files.check().problems)  # a late node gets its copy by repair
     assert len(files.disks()) == 3
     quota = files.quota(top)
     assert quota is not None

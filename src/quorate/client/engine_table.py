@@ -53,7 +53,7 @@ def _open_postgresql(url: str, options: EngineOptions) -> Store:
         # Without libpq, psycopg's message has several lines.
         reason = str(error).partition("\n")[0]
         raise ConfigurationError(
-            f"postgresql:// needs psycopg 3 ({reason}): pip install 'quorate[postgresql]'"
+            f"postgresql:// needs psycopg 3 ({reason}): pip install 'psycopg[binary]'"
         ) from error
     user = user_of(options.credentials)
     return PostgreSqlStore(url, tls=options.tls, user=user, timeout=options.timeout)
