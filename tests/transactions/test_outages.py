@@ -6,6 +6,7 @@ from urllib.error import HTTPError
 import asyncpg
 import httpx
 import pytest
+import sqlalchemy.exc
 
 from quorate import Client
 from quorate.transactions import Plan, Retry
@@ -28,6 +29,7 @@ ERRORS = {
     "httpx": (httpx.ConnectError(""), 9),
     "database": (sqlite3.OperationalError(), 9),
     "asyncpg": (asyncpg.CannotConnectNowError(), 9),
+    "full pool": (sqlalchemy.exc.TimeoutError(), 9),
     "503": (status(503), 9),
     "wrapped": (caused_by(TimeoutError()), 9),
     "402": (status(402), 3),

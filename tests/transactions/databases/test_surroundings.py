@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 from tests.transactions.databases.accounts import RAISE, balances, execute, use
 from tests.transactions.databases.relay import Relay
-from tests.transactions.databases.servers import PgBouncer, PostgreSql
+from tests.transactions.databases.servers import MariaDb, PgBouncer, PostgreSql
 from tests.waiting import until
 
 from quorate import AsyncClient, Client
@@ -601,3 +601,41 @@ def test_a_worker_refuses_two_databases_of_one_name(bank, databases) -> None:
                     await each()
 
     asyncio.run(body())
+
+
+@pytest.mark.slow
+def test_a_read_only_mariadb_refuses_a_branch_that_wrote_and_gets_no_write_of_ours(client) -> None:
+    mariadb = MariaDb()
+    try:
+        mariadb.start()
+        url = make_url(f"{MARIADB}://{mariadb.address}")
+        sql(url, "CREATE TABLE account AS SELECT 1 AS id, 0 AS balance")
+        sql(url, "GRANT ALL ON test.* TO app@'127.0.0.1' IDENTIFIED BY 'word'")
+        app = unpooled(url.set(username="app", password="word"))
+        with pytest.raises(BranchRefused, match="read-only"), client.transaction() as tx:
+            tx.enlist(app).execute(text(RAISE))
+            tx.put("last", tx.id)
+            sql(url, "SET GLOBAL read_only = 1")
+        for engine in (app, unpooled(url)):
+            with client.transaction() as tx:
+                tx.put("last", str(tx.enlist(engine).scalar(text("SELECT balance FROM account"))))
+        assert client.kv.get("last").value == b"0"
+        assert sql(url, "SELECT * FROM quorate_branches") == sql(url, "XA RECOVER") == []
+    finally:
+        mariadb.remove()
+
+
+@pytest.mark.parametrize("driver", ["aiomysql", "asyncmy"])
+def test_the_async_drivers_of_mariadb_delete_proofs_too(own_databases, driver) -> None:
+    url = make_url(own_databases(MARIADB))
+    engine = create_async_engine(url.set(drivername=f"mysql+{driver}"))
+
+    async def body() -> None:
+        branch = await open_branch(engine, driver)
+        mark = (await branch.prepare(20)).mark
+        await branch.commit()
+        await two_phase.forget_branches(engine, [(driver, mark)])
+        with pytest.raises(BranchLost):
+            await commit_branch(engine, driver, mark)
+
+    use(engine, body)

@@ -32,7 +32,7 @@ CREATE_TABLE: Final = (
 )
 """Earlier versions have one row for each connection, and count its branches in `committed`."""
 FORGET: Final = (
-    "DELETE quorate_branches FROM quorate_branches FORCE INDEX (PRIMARY) WHERE connection IN %s"
+    "DELETE quorate_branches FROM quorate_branches FORCE INDEX (PRIMARY) WHERE connection IN ({})"
 )
 """By their keys: a search would wait for the rows of all open branches."""
 FORGOTTEN_AT_ONCE: Final = 1_000
@@ -52,7 +52,9 @@ STORAGE: Final = (
 )
 BACKSLASHES: Final = "SELECT INSTR(@@sql_mode, 'NO_BACKSLASH_ESCAPES') = 0"
 NO_SUCH_TABLE: Final = 1146
-MAY_NOT_WRITE: Final = frozenset({1044, 1142, 1290, 1792, 1836, NO_SUCH_TABLE})
+IS_READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"
+SERVER_IS_READ_ONLY: Final = frozenset({1290, 1836})
+MAY_NOT_WRITE: Final = frozenset({1044, 1142, 1792, NO_SUCH_TABLE, *SERVER_IS_READ_ONLY})
 """The user lacks the privilege, or the server or the session is read-only."""
 INCOMPLETE_ROLLBACK: Final = 1196
 UNKNOWN_XID: Final = 1397
@@ -98,18 +100,28 @@ class MySqlParticipant(Participant):
         key = _digest(self.name)
         table = "`" + self._setup.database.replace("`", "``") + "`.quorate_branches"
         mark = f"{key}:1"
+        asked = f"SELECT GET_LOCK('{self.name}', 0), {IS_READ_ONLY}"
+        if _control(connection, asked)[0][1] and not _has_written(connection):
+            return self._end_on_replica(connection, seconds)
         try:
             _control(connection, f"INSERT INTO {table} (connection, committed) VALUES ('{key}', 1)")
         except Exception as error:
+            if _code(error) in SERVER_IS_READ_ONLY:
+                return self._end_on_replica(connection, seconds)
             if _code(error) not in MAY_NOT_WRITE:
                 raise
             self._setup.is_outdated |= _code(error) == NO_SUCH_TABLE
-            mark = UNPROVEN if any(int(count) for _, count in _control(connection, WRITES)) else ""
-        _control(connection, f"DO GET_LOCK('{self.name}', 0)")
+            mark = UNPROVEN if _has_written(connection) else ""
         _control(connection, f"XA END {self._xid}")
         self.may_be_prepared = True
         _control(connection, f"XA PREPARE {self._xid}")
         return Vote(prepared=True, mark=mark)
+
+    def _end_on_replica(self, connection: Connection, seconds: float) -> Vote:
+        """A read-only server would prepare a branch that has written, but refuses to commit one."""
+        self._commit_alone(connection, seconds)
+        _control(connection, f"DO RELEASE_LOCK('{self.name}')")
+        return Vote(prepared=False, mark="")
 
     def _commit_alone(self, connection: Connection, seconds: float) -> None:
         _control(connection, f"XA END {self._xid}")
@@ -133,6 +145,11 @@ class MySqlParticipant(Participant):
             )
         if is_prepared:
             _control(connection, f"DO RELEASE_LOCK('{self.name}')")
+
+
+def _has_written(connection: Connection) -> bool:
+    """Return whether the session may have changed a row, in this transaction or an earlier one."""
+    return any(int(count) for _, count in _control(connection, WRITES))
 
 
 def _check_storage(connection: Connection, table: tuple[str, str]) -> None:
@@ -170,7 +187,7 @@ def check_server(connection: Connection) -> Setup:
             "the database user may not see prepared transactions: GRANT XA_RECOVER_ADMIN to it"
         ) from error
     # CREATE TABLE IF NOT EXISTS would need the right to create tables each time.
-    if _if_allowed(connection, READ_TABLE) is None:
+    if _if_allowed(connection, READ_TABLE) is None and not _is_replica(connection):
         _if_allowed(connection, CREATE_TABLE)
     return MySqlSetup(database=database)
 
@@ -203,7 +220,9 @@ def roll_back_prepared(connection: Connection, name: str) -> None:
 
 
 def prepared_names(connection: Connection) -> list[str]:
-    """Return the names of all prepared branches in this database."""
+    """Return the names of all prepared branches in this database. A replica's are its primary's."""
+    if _is_replica(connection):
+        return []
     database = _digest(_database(connection)).encode()
     found = []
     for _, length, _, data in _control(connection, "XA RECOVER"):
@@ -216,7 +235,7 @@ def prepared_names(connection: Connection) -> list[str]:
 def forget(connection: Connection, branches: Sequence[tuple[str, str]]) -> None:
     """Delete the rows of committed branches, by their names and marks."""
     if keys := [_digest(name) for name, mark in branches if ":" in mark]:
-        _if_allowed(connection, FORGET, (keys,))
+        _delete(connection, keys)
 
 
 def forget_old(connection: Connection, days: int) -> None:
@@ -225,12 +244,27 @@ def forget_old(connection: Connection, days: int) -> None:
         "SELECT connection FROM quorate_branches WHERE changed < NOW() - INTERVAL %s DAY LIMIT %s"
     )
     while old := _if_allowed(connection, query, (days, FORGOTTEN_AT_ONCE)):
-        if _if_allowed(connection, FORGET, ([key for (key,) in old],)) is None:
+        if not _delete(connection, [key for (key,) in old]):
             return
+
+
+def _delete(connection: Connection, keys: Sequence[str]) -> bool:
+    """Delete rows, and return whether that is allowed."""
+    statement = FORGET.format(", ".join(["%s"] * len(keys)))
+    return not _is_replica(connection) and _if_allowed(connection, statement, (*keys,)) is not None
+
+
+def _is_replica(connection: Connection) -> bool:
+    """Return whether the server is read-only. Some users could write, and stop its replication."""
+    return bool(_control(connection, f"SELECT {IS_READ_ONLY}")[0][0])
 
 
 def _end_if_there(connection: Connection, verb: str, name: str) -> bool:
     """End a prepared branch, and return whether there was one. Raises BranchInUse."""
+    if _is_replica(connection):
+        raise BranchInUse(
+            f"the server is read-only, and only the primary may end the branch {name}"
+        )
     try:
         _control(connection, f"XA {verb} {_xid(name, _database(connection))}")
     except Exception as error:

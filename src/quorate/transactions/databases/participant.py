@@ -112,7 +112,8 @@ class Participant(ABC):
             raise
         except Exception as error:
             is_lost: Callable[..., bool] = connection.dialect.is_disconnect
-            if is_lost(error, driver, None):
+            # A driver that gives up waiting, as after asyncpg's command_timeout, knows nothing.
+            if isinstance(error, OSError) or is_lost(error, driver, None):
                 raise OutcomeUnknown(
                     f"the connection was lost during the commit of {self.name}: look whether its "
                     "changes are there"

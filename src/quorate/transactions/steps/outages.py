@@ -10,8 +10,9 @@ from quorate.errors import ServiceFailed, Unavailable
 ERRORS: Final = (ServiceFailed, Unavailable, ConnectionError, TimeoutError, socket.gaierror)
 OF_LIBRARIES: Final = frozenset(
     {"OperationalError", "TransportError", "ClientConnectionError", "ConnectionError", "URLError"}
+    | {"TimeoutError", "ClientPayloadError", "ChunkedEncodingError", "IncompleteRead"}
 )
-"""Classes of PEP 249, httpx, aiohttp, requests, redis-py and urllib, which need no import."""
+"""Classes of PEP 249, SQLAlchemy, httpx, aiohttp, requests, redis-py and urllib, by name."""
 STATUSES: Final = frozenset({408, 425, 429, *range(500, 600)})
 SQLSTATES: Final = ("08", "57P", "53300")
 """How they begin for a lost connection, a server that stops or starts, and too many clients."""

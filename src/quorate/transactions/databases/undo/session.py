@@ -135,17 +135,21 @@ class Session:
         """Run a statement once for each set of parameters."""
         # The drivers of MySQL make one INSERT of all sets, which fails as a whole.
         is_one = self.queries.dialect == "mysql" and statement.kind is Kind.INSERT
+        first: int | None = None
         last, count, logged = Outcome(), 0, len(self.changes.log)
         try:
             with self.queries.atomically("quorate_many") if is_one else nullcontext():
                 for each in sets:
                     plain = partial(cursor.execute, statement.text, each)
                     last = self.execute(statement, cursor, each, plain) or last
-                    count += last.rowcount
+                    count, first = count + last.rowcount, first or last.lastrowid
         except Exception:
             if is_one:
                 del self.changes.log[logged:]
             raise
+        if is_one and first and first != last.lastrowid:  # one INSERT reports its first key
+            self.queries.run(f"SELECT LAST_INSERT_ID({int(first)})")
+            return Outcome(rowcount=count, lastrowid=first)
         return Outcome(rowcount=count, lastrowid=last.lastrowid)
 
     @contextmanager
