@@ -95,7 +95,7 @@ class Enlistments:
         """Django's databases, by their alias and the step that has enlisted them, if any."""
         self._watchers: dict[str, asyncio.Task[None]] = {}
         self._is_left = False
-        self.has_commit_hooks = False
+        self.has_commit_hooks: bool = False
         """Whether hooks of the ORMs are to be called. The end of the transaction may clear it."""
 
     async def enlist(self, target: Any, *, undo: bool) -> Any:
