@@ -174,3 +174,48 @@ class WithFee(msgspec.Struct):
 
 def test_a_struct_is_not_changed_again_when_it_is_read() -> None:
     assert values.decode(values.encode(WithFee(100), "a fee")).amount == 105
+
+
+Kind = enum.Enum("Kind", "CHARGE REFUND")
+Right = enum.Flag("Right", "READ WRITE")
+
+
+def test_a_numbered_member_keeps_its_meaning_or_is_refused(monkeypatch) -> None:
+    refund, both = (values.encode(each, "it") for each in (Kind.REFUND, Right.READ | Right.WRITE))
+    assert values.decode(both) == Right.READ | Right.WRITE
+    for members in ("CHARGE PAYOUT REFUND", {"CHARGE": 1, "RETURN": 2, "REFUND": 2}):
+        monkeypatch.setitem(globals(), "Kind", enum.Enum("Kind", members))
+        assert values.decode(refund) is Kind.REFUND
+    monkeypatch.setitem(globals(), "Kind", enum.Enum("Kind", "CHARGE PAYOUT"))
+    monkeypatch.setitem(globals(), "Right", enum.Flag("Right", "ADMIN READ WRITE"))
+    for stored in (refund, both):
+        with pytest.raises(InvalidRequest, match="is gone"):
+            values.decode(stored)
+
+
+@dataclasses.dataclass
+class Basket:
+    amount: int
+
+    def __post_init__(self) -> None:
+        self.doubled = 2 * self.amount
+
+
+class Parcel(pydantic.BaseModel):
+    weight: int
+
+
+def test_what_init_does_not_take_gets_its_default_too(monkeypatch) -> None:
+    stored = values.encode([Basket(2), Parcel(weight=1)], "it")
+
+    @dataclasses.dataclass
+    class LaterBasket(Basket):
+        notes: list[str] = dataclasses.field(init=False, default_factory=list)
+
+    class LaterParcel(Parcel):
+        _scans: int = 3
+
+    monkeypatch.setitem(globals(), "Basket", LaterBasket)
+    monkeypatch.setitem(globals(), "Parcel", LaterParcel)
+    basket, parcel = values.decode(stored)
+    assert (basket.doubled, basket.notes, parcel._scans) == (4, [], 3)

@@ -160,6 +160,22 @@ def _of_pydantic(*names: str) -> Callable[[Any], bool]:
     return has
 
 
+def _member_state(member: enum.Enum) -> Any:
+    """Return a member's value, and with a number its name: `auto()` gives others after a change."""
+    is_numbered = type(member.value) is int and member.name
+    return {"$name": member.name, "$value": member.value} if is_numbered else member.value
+
+
+def _member(cls: Any, state: Any) -> Any:
+    if type(state) is not dict or state.keys() != {"$name", "$value"}:
+        return cls(state)
+    name = state["$name"]
+    member = cls[name] if name in cls.__members__ else cls(state["$value"])
+    if name not in cls.__members__ and member.name != name:  # combined flags are no members
+        raise TypeError(f"the member {name} is gone: after a rename, keep it as an alias")
+    return member
+
+
 def _clock_state(value: datetime | time) -> list[Any]:
     zone: tzinfo | None = value.tzinfo
     if zone is not None and type(zone) not in {timezone, ZoneInfo}:
@@ -204,27 +220,36 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     value, stored = object.__new__(cls), len(state)
     for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
         # A later release may have added it.
-        if field.name in state or not field.init:
+        if field.name in state:
             continue
         if field.default_factory is not dataclasses.MISSING:
             state[field.name] = field.default_factory()
         elif field.default is not dataclasses.MISSING:
             state[field.name] = field.default
-        else:
+        elif field.init:
             raise TypeError(f"the field {field.name} has no default")
     for attribute in getattr(cls, "__attrs_attrs__", ()):
-        if attribute.name not in state and attribute.init:
+        if attribute.name not in state and (attribute.init or _has_default(attribute)):
             state[attribute.name] = _default_of(attribute)
-    # What such a method sets is stored too, and is no field.
-    if not hasattr(cls, "__post_init__") and not hasattr(cls, "__attrs_post_init__"):
-        _check_not_renamed(cls, _field_names(cls), state, stored)
+    if len(state) > stored:
+        _check_not_renamed(cls, {*_field_names(cls), *_set_after_init(cls)}, state, stored)
     for name, each in state.items():
         object.__setattr__(value, name, each)
     return value
 
 
+def _set_after_init(cls: Any) -> set[object]:
+    """Return the names that `__post_init__` or a method that it calls may set beside the fields."""
+    if not hasattr(cls, "__post_init__") and not hasattr(cls, "__attrs_post_init__"):
+        return set()
+    codes = (
+        getattr(each, "__code__", None) for base in cls.__mro__ for each in vars(base).values()
+    )
+    return {name for code in filter(None, codes) for name in (*code.co_names, *code.co_consts)}
+
+
 def _check_not_renamed(
-    cls: Any, fields: Collection[str], state: dict[str, Any], stored: int
+    cls: Any, fields: Collection[object], state: dict[str, Any], stored: int
 ) -> None:
     """Raise TypeError if one field has gone and another has come: its default would be wrong.
 
@@ -236,11 +261,16 @@ def _check_not_renamed(
                 raise TypeError(f"the field {name} is gone, and {new} may be its new name")
 
 
+def _has_default(attribute: Any) -> bool:
+    default = attribute.default
+    return type(default).__name__ != "_Nothing" and not getattr(default, "takes_self", False)
+
+
 def _default_of(attribute: Any) -> object:
     """Return the default of an attribute of attrs. Raises TypeError if it has none."""
-    default = attribute.default
-    if type(default).__name__ == "_Nothing" or getattr(default, "takes_self", False):
+    if not _has_default(attribute):
         raise TypeError(f"the field {attribute.name} has no default")
+    default = attribute.default
     return default.factory() if hasattr(default, "takes_self") else default
 
 
@@ -253,6 +283,15 @@ def _model(cls: Any, state: dict[str, Any]) -> Any:
                 raise TypeError(f"the field {name} has no default")
             state["__dict__"][name] = field.get_default(call_default_factory=True)
     _check_not_renamed(cls, cls.model_fields, state["__dict__"], stored)
+    private = state.get("__pydantic_private__") or {}
+    for name, attribute in cls.__private_attributes__.items():
+        if name not in private:
+            default = (
+                attribute.default_factory() if attribute.default_factory else attribute.default
+            )
+            if type(default).__name__ != "PydanticUndefinedType":
+                private[name] = copy.deepcopy(default)
+        state["__pydantic_private__"] = private
     value = cls.__new__(cls)
     value.__setstate__(state)
     return value
@@ -267,7 +306,7 @@ def _factory(value: defaultdict[Any, Any]) -> Any:
 
 
 _KINDS: Final = (
-    _Kind(lambda cls: issubclass(cls, enum.Enum), lambda value: value.value),
+    _Kind(lambda cls: issubclass(cls, enum.Enum), _member_state, _member),
     _Kind(_one_of(tuple, set, frozenset), list),
     _Kind(_one_of(dict, OrderedDict, Counter), _pairs, lambda cls, state: cls(dict(state))),
     _Kind(
