@@ -639,3 +639,32 @@ def test_the_async_drivers_of_mariadb_delete_proofs_too(own_databases, driver) -
             await commit_branch(engine, driver, mark)
 
     use(engine, body)
+
+
+@pytest.mark.parametrize("driver", ["aiomysql", "asyncmy"])
+def test_a_timeout_frees_the_rows_of_an_async_driver_of_mariadb(own_databases, driver) -> None:
+    url = make_url(own_databases(MARIADB))
+    engine = create_async_engine(url.set(drivername=f"mysql+{driver}"))
+    second = "SELECT * FROM account WHERE id = 2 FOR UPDATE"
+
+    def is_free() -> bool:
+        with suppress(DBAPIError):
+            return bool(sql(url, f"{second} NOWAIT"))
+        return False
+
+    async def wait_with_a_lock(client: AsyncClient) -> None:
+        async with client.transaction(timeout=1) as tx:
+            connection = await tx.enlist(engine)
+            await connection.execute(text("SET innodb_lock_wait_timeout = 3600"))
+            await connection.execute(text(second))
+            await connection.execute(text(RAISE))
+
+    async def body() -> None:
+        with unpooled(url).connect() as holder:
+            holder.execute(text(RAISE))
+            async with AsyncClient("memory:") as client:
+                with pytest.raises(TimeoutError):
+                    await wait_with_a_lock(client)
+            await asyncio.to_thread(until, is_free)
+
+    use(engine, body)

@@ -8,11 +8,10 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager, suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
-from quorate.transactions.steps import threads
+from quorate.transactions.steps.threads import in_background
 
 try:
     from sqlalchemy import Connection, Engine
@@ -219,19 +218,3 @@ async def in_thread(
             with suppress(asyncio.CancelledError, Exception):
                 await asyncio.shield(work)
         raise
-
-
-def in_background(function: Callable[[], Result]) -> Future[Result]:
-    """Start a function in a thread at once: in a queue, a commit could wait for its own waiters."""
-    future: Future[Result] = Future()
-    future.set_running_or_notify_cancel()
-    context = copy_context()
-
-    def job() -> Callable[[], None]:
-        try:
-            return partial(future.set_result, context.run(function))
-        except BaseException as error:  # noqa: BLE001  the caller raises it
-            return partial(future.set_exception, error)
-
-    threads.start(job)
-    return future

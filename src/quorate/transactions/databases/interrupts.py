@@ -3,49 +3,59 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, Final
 
 from sqlalchemy import Connection, text
+from sqlalchemy.exc import DBAPIError
 
 from quorate.transactions.databases.connections import (
     AnyConnection,
     apart,
     cut,
-    in_background,
     run,
     sync_connection,
 )
 from quorate.transactions.databases.postgresql_drivers import driver_of
+from quorate.transactions.steps.threads import in_background
 
 CANCEL_SECONDS: Final = 3.0
+UNKNOWN_THREAD: Final = 1094
 BLOCKED: Final = text(
     "SELECT waiter, blocker FROM unnest(CAST(:pids AS int[])) AS waiter, "
     "unnest(pg_blocking_pids(waiter)) AS blocker WHERE blocker = ANY(CAST(:pids AS int[]))"
 )
 
 
-async def cancel_statement(connection: AnyConnection) -> None:
-    """Let the statement that runs on a connection fail. Without one, nothing happens.
+def cancel_statement(connection: AnyConnection) -> Awaitable[None]:
+    """Let the statement that runs on a connection now fail. Without one, nothing happens.
 
     If the server does not take the request in time, the connection is cut, and the error raised.
     """
+    # At once: a task that is cancelled drops its connection, which a waiting MariaDB never notices.
+    return _cancel_in_time(connection, _driver(connection))
+
+
+async def _cancel_in_time(connection: AnyConnection, driver: Any) -> None:
     try:
         async with asyncio.timeout(CANCEL_SECONDS):
-            await _cancel(connection)
+            await _cancel(connection, driver)
     except Exception:
         cut(connection)  # or else a late request could meet the connection's next user
         raise
 
 
-async def _cancel(connection: AnyConnection) -> None:
-    driver = _driver(connection)
+async def _cancel(connection: AnyConnection, driver: Any) -> None:
     if driver is None:
         return
     dialect = connection.dialect
     if dialect.name in {"mysql", "mariadb"}:
         number = driver.thread_id() if hasattr(driver, "thread_id") else driver.connection_id
-        await _query_beside(connection, text(f"KILL QUERY {int(number)}"))
+        try:
+            await _query_beside(connection, text(f"KILL QUERY {int(number)}"))
+        except DBAPIError as error:
+            if error.orig is None or error.orig.args[:1] != (UNKNOWN_THREAD,):
+                raise
     elif dialect.name == "postgresql" and dialect.is_async:
         await _query_beside(connection, text(f"SELECT pg_cancel_backend({_pid(driver)})"))
     elif dialect.name == "postgresql":

@@ -5,12 +5,16 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
+from contextvars import copy_context
+from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 IDLE_SECONDS: Final = 30.0
 """How long a thread waits for another call. Programs keep connections for each thread."""
 
+Result = TypeVar("Result")
 Job: TypeAlias = Callable[[], Callable[[], None]]
 """Does the work, and returns what reports its end."""
 
@@ -28,6 +32,22 @@ def start(job: Job) -> None:
         # A call that hangs must not keep the process from ending.
         threading.Thread(target=_serve, args=(inbox,), name="quorate-step", daemon=True).start()
     inbox.put(job)
+
+
+def in_background(function: Callable[[], Result]) -> Future[Result]:
+    """Start a function in a thread at once: in a queue, it could wait for its own waiters."""
+    future: Future[Result] = Future()
+    future.set_running_or_notify_cancel()
+    context = copy_context()
+
+    def job() -> Callable[[], None]:
+        try:
+            return partial(future.set_result, context.run(function))
+        except BaseException as error:  # noqa: BLE001  the caller raises it
+            return partial(future.set_exception, error)
+
+    start(job)
+    return future
 
 
 def _serve(inbox: SimpleQueue[Job]) -> None:
