@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -13,7 +14,7 @@ import pytest
 from tests.transactions.working import eventually, parked, worker
 
 from quorate import AsyncClient
-from quorate.transactions import Plan, Service
+from quorate.transactions import Plan, Retry, Service
 
 BASE = """
 import asyncio, enum
@@ -53,6 +54,7 @@ UNFIT = {
     "del refund": "no function 'shop:refund'",
     "@dataclass\nclass Order:\n amount: int\n tax: int": "tax has no default",
     "@dataclass\nclass Order:\n total: int = 0": "amount is gone, and total may be its new name",
+    "@dataclass\nclass Order:\n total: int = 0\n def __post_init__(self): ...": "is gone",
     "class Address(BaseModel):\n town: str = ''": "city is gone",
 }
 FIT = [
@@ -184,3 +186,25 @@ def test_a_plan_needs_the_headers_that_its_starter_had(tmp_path: Path) -> None:
             assert await client.transactions.check() == []
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("call", ["undo", "confirm", "message"])
+def test_an_end_needs_the_headers_that_its_process_had(tmp_path, monkeypatch, call: str) -> None:
+    monkeypatch.setattr("quorate.transactions.coordination.coordinator.COMPLETION_RETRY", Retry())
+
+    async def main() -> None:
+        seats, url = Service("http://127.0.0.1:1", headers={"Token": "1"}), f"memory:{tmp_path}"
+        async with AsyncClient(url) as web, AsyncClient(url) as deployed:
+            web.transactions.add(seats)
+            async with web.transaction() as tx:
+                if call == "message":
+                    tx.send(seats / call)
+                    await tx.run(print, undo=print)  # it records the message too
+                else:
+                    await tx.run(print, **{call: seats / call})
+                (misfit,) = await deployed.transactions.check()
+                assert f"no Service for http://127.0.0.1:1/{call}" in misfit.reason
+                raise LookupError
+
+    with suppress(LookupError):
+        asyncio.run(main())

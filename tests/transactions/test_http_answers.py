@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import threading
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal
@@ -190,3 +191,48 @@ def test_an_undo_waits_as_long_as_the_service_asks(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(asyncio, "sleep", noted)
     asyncio.run(main())
     assert 77 in waited
+
+
+@pytest.mark.usefixtures("pauses")
+def test_409_refuses_unless_an_earlier_try_may_still_run() -> None:
+    conflict = 409, TEXT, b"a request with this key is being processed"
+    assert result_of((504, TEXT, b""), conflict, conflict, DONE) == 7
+    for before in ([], [(503, TEXT, b"")]):
+        with pytest.raises(ServiceRefused):
+            result_of(*before, conflict, DONE)
+
+
+@pytest.mark.usefixtures("pauses")
+def test_a_try_that_has_timed_out_may_still_run() -> None:
+    async def main() -> None:
+        answers = iter([None, 409, 200])
+
+        async def answer(_: web.BaseRequest) -> web.Response:
+            if (status := next(answers)) is None:
+                await asyncio.Event().wait()
+            return web.json_response(7, status=status)
+
+        runner = web.ServerRunner(web.Server(answer, handler_cancellation=True))
+        await runner.setup()
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        async with AsyncClient("memory:") as client, client.transaction() as tx:
+            assert await tx.run(f"http://127.0.0.1:{runner.addresses[0][1]}", timeout=1) == 7
+        await runner.cleanup()
+
+    asyncio.run(main())
+
+
+def test_a_token_that_hangs_holds_up_no_other_service() -> None:
+    async def main() -> None:
+        released = threading.Event()
+        slow = Service("http://a", headers=lambda: released.wait() and {})
+        waiting = asyncio.gather(*(slow.headers() for _ in range(40)))
+        await asyncio.sleep(0)
+        try:
+            async with asyncio.timeout(60):
+                assert await Service("http://b", headers=dict).headers() == {}
+        finally:
+            released.set()
+        await waiting
+
+    asyncio.run(main())

@@ -28,7 +28,7 @@ ERRORS = {
     "refused": (ConnectionRefusedError(), 9),
     "httpx": (httpx.ConnectError(""), 9),
     "database": (sqlite3.OperationalError(), 9),
-    "asyncpg": (asyncpg.CannotConnectNowError(), 9),
+    "asyncpg": (asyncpg.CannotConnectNowError("the database system is starting up"), 9),
     "full pool": (sqlalchemy.exc.TimeoutError(), 9),
     "503": (status(503), 9),
     "wrapped": (caused_by(TimeoutError()), 9),

@@ -11,12 +11,14 @@ from typing import Any
 from quorate.errors import InvalidRequest
 from quorate.transactions import Service
 from quorate.transactions.enlisting.engines import django_support
+from quorate.transactions.steps.flask_apps import use_app
 
 
 def load_program(modules: Sequence[str]) -> list[object]:
     """Import modules, and return what `client.transactions.add` needs of their variables.
 
     With DJANGO_SETTINGS_MODULE, Django is set up first, and its databases are returned too.
+    Steps will run in contexts of a Flask application that is among the variables.
     Raises InvalidRequest if something can't be imported.
     """
     # As with `python -m`, the modules of the current directory count.
@@ -45,6 +47,12 @@ def _resources(values: Sequence[Any], *, is_nested: bool = False) -> Iterator[ob
             yield from _resources([value.session_factory])
         elif names & {"sessionmaker", "async_sessionmaker"}:
             yield from _resources([value.kw.get("bind")])
+        elif any(each.__module__ == "flask.app" for each in kind.__mro__):
+            use_app(value)
+            if (database := value.extensions.get("sqlalchemy")) is not None:
+                with value.app_context():
+                    engines = list(database.engines.values())
+                yield from engines
         elif kind in {dict, list, tuple} and not is_nested:
             inner = value.values() if isinstance(value, Mapping) else value
             yield from _resources(list(inner), is_nested=True)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 
 class Action:
@@ -20,6 +21,8 @@ class Action:
         """What it has returned, if that came too late for the record or can't be stored."""
         self.is_stopped: bool = False
         """Whether no further try may begin."""
+        self.may_run_elsewhere: bool = False
+        """Whether a service may still work on a try whose answer nobody has got."""
         self._running = 0
         self._ended: asyncio.Event | None = None
 
@@ -37,6 +40,15 @@ class Action:
         self._running -= 1
         if not self._running and self._ended is not None:
             self._ended.set()
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        """Let it run while the body does."""
+        self.begin()
+        try:
+            yield
+        finally:
+            self.end()
 
     async def stop(self) -> None:
         """Let no further try begin, and wait for those that run."""

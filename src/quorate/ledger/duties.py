@@ -30,6 +30,14 @@ def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
     return groups
 
 
+def holds_locks(ledger: Ledger) -> bool:
+    """Return whether others may wait for rows that a transaction has changed."""
+    return any(
+        part.state is not PartState.ENDED and (part.kind is PartKind.TWO_PHASE or part.rows)
+        for part in ledger.parts.values()
+    )
+
+
 def _acts(part: Part, *, undo: bool) -> bool:
     if part.kind is PartKind.MESSAGE:
         return not undo

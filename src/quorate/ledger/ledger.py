@@ -35,9 +35,9 @@ from quorate.ledger.records import (
     row_keys,
     transaction_key,
 )
-from quorate.protocol.commit import PartProgress, PartState, Phase
+from quorate.protocol.commit import PartState, Phase
 from quorate.recipes.changes import read_key, wait_for_change
-from quorate.store.compare import mod_revision, version
+from quorate.store.compare import mod_revision, value, version
 from quorate.store.port import Store
 from quorate.store.transaction_keys import HOLD, OPEN
 from quorate.store.types import (
@@ -148,11 +148,6 @@ class Ledger:
         possible = (self.transaction, *self._unsettled.values())
         return {transaction.owner for transaction in possible} - {""}
 
-    @property
-    def progress(self) -> dict[int, PartProgress]:
-        """How far the parts are."""
-        return {number: part.progress for number, part in self.parts.items()}
-
     def note(self, number: int, part: Part) -> None:
         """Change a part. The store gets it with the next write."""
         self.parts[number] = part
@@ -230,6 +225,8 @@ class Ledger:
         async with self._writing:
             if not self.begun:
                 return await self._commit(None, when, then, ends=True)
+            if not self.ends_at_once:
+                await self._free_rows()
             keys = self._keys()
             while len(keys) > AT_ONCE:
                 assert self.transaction.phase is not Phase.OPEN
@@ -243,6 +240,36 @@ class Ledger:
             if self.transaction.parked:
                 deletions.append(Delete(parked_key(self.id)))
             return await self._commit(None, when, (*deletions, *then), ends=True)
+
+    async def free_rows(self) -> None:
+        """Let other transactions lock the rows of this one. Raises TransactionLost."""
+        async with self._writing:
+            await self._free_rows()
+
+    async def _free_rows(self) -> None:
+        batch: list[int] = []
+        operations = 0
+        for number in [number for number, part in self.parts.items() if part.rows]:
+            needed = len(self.parts[number].rows) + 1
+            if operations + needed > AT_ONCE:
+                await self._free_rows_of(batch)
+                batch, operations = [], 0
+            batch.append(number)
+            operations += needed
+        if batch:
+            await self._free_rows_of(batch)
+
+    async def _free_rows_of(self, numbers: Sequence[int]) -> None:
+        """Delete locks together with their record, and never those that another one has by now."""
+        freed = {each: msgspec.structs.replace(self.parts[each], rows=()) for each in numbers}
+        locks = [row_keys(self.parts[each].rows) for each in numbers]
+        still_own = [value(keys[-1]) == self.id.encode() for keys in locks]
+        records = [Put(part_key(self.id, number), encode(part)) for number, part in freed.items()]
+        deletions = [Delete(key) for keys in locks for key in keys]
+        if not await self._commit(None, still_own, (*records, *deletions)) and len(numbers) > 1:
+            for number in numbers:
+                await self._free_rows_of([number])
+        self.parts.update(freed)
 
     @property
     def ends_at_once(self) -> bool:

@@ -95,7 +95,7 @@ class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     never_for: tuple[str, ...] = ()
     """The import paths of errors that are not worth another try."""
     needs_service: bool = False
-    """Whether the process that started it had a `Service` with headers for the action."""
+    """What `Part.with_headers` says of the action, in the records of earlier releases."""
     tries_in_outage: int = 0
 
 
@@ -149,6 +149,8 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For each of the targets, the parameters that took the arguments. Empty if unknown."""
     suspicion: Suspicion | None = None
     """In the summary, once a process has died or stopped while it ran the transaction."""
+    with_headers: tuple[int, ...] = ()
+    """The places of the targets for which the process that recorded it had a `Service`."""
 
     @property
     def targets(self) -> tuple[str, str, str]:

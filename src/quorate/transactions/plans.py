@@ -37,6 +37,7 @@ from quorate.transactions.coordination.results import Step
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import DEFAULT_RETRY, Caller, Retry, check_timeout, target_of
+from quorate.transactions.steps.flask_apps import outlive_request
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -46,7 +47,7 @@ from quorate.transactions.steps.functions import (
     path_of,
     with_results,
 )
-from quorate.transactions.steps.services import Services, as_sent
+from quorate.transactions.steps.services import as_sent
 
 STEPS_MAX: Final = 1_000
 
@@ -148,15 +149,9 @@ class PlannedTransactions:
     """Runs the plans of one client, and those that other processes have left."""
 
     def __init__(
-        self,
-        store: Store,
-        coordinator: Coordinator,
-        caller: Caller,
-        services: Services,
-        scope: TaskScope,
+        self, store: Store, coordinator: Coordinator, caller: Caller, scope: TaskScope
     ) -> None:
         self._store = store
-        self._services = services
         self._coordinator = coordinator
         self._caller = caller
         self._scope = scope
@@ -174,7 +169,7 @@ class PlannedTransactions:
         all were undone.
         """
         ledger = self._new(plan, name, keep)
-        task = await self._start(ledger)
+        task = await self._start(ledger, is_awaited=True)
         await ended(task)
         if task.cancelled():
             raise Unavailable(f"the client was closed: a worker ends the plan {ledger.shown}")
@@ -194,7 +189,7 @@ class PlannedTransactions:
         history.keep_ms(keep, may_be_zero=False)
         ledger = self._new(plan, name, keep)
         if here:
-            await self._start(ledger)
+            await self._start(ledger, is_awaited=False)
         else:
             news = [wake(ledger.id, ledger.transaction)]
             await self._coordinator.begin(ledger, then=news, owned=False)
@@ -219,29 +214,28 @@ class PlannedTransactions:
         return error
 
     async def close(self) -> None:
-        """Stop the plans that run, and wait for their threads. A worker goes on with them."""
+        """Stop the plans that run, and give each to the workers once its threads have ended."""
         runs = dict(self._runs)
         for run, task in runs.items():
-            for each in filter(None, (task, *run.steps)):
-                each.cancel()
-        for run in runs:
-            await run.stop()
+            run.interrupt()
+            if task is not None:
+                task.cancel()
+        await asyncio.gather(*(run.hand_over() for run in runs))
 
     def _new(self, plan: Plan, name: str, keep: float | None) -> Ledger:
         ledger = self._coordinator.new(name, planned=True, keep=keep)
         for number, part in plan.parts.items():
-            call = part.planned
-            if call is not None and is_url(part.action) and self._services.covers(part.action):
-                call = msgspec.structs.replace(call, needs_service=True)
-            ledger.note(number, ledger.checked(msgspec.structs.replace(part, planned=call)))
+            ledger.note(number, ledger.checked(self._caller.services.marked(part)))
         return ledger
 
-    async def _start(self, ledger: Ledger) -> asyncio.Task[Exception | None]:
+    async def _start(self, ledger: Ledger, *, is_awaited: bool) -> asyncio.Task[Exception | None]:
         """Return the task that runs a plan, once that is on record."""
         recorded: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
 
         async def record_and_run() -> Exception | None:
             enter(None)  # its steps must not join a transaction around it
+            if not is_awaited:
+                outlive_request()
             try:
                 await self._coordinator.begin(ledger)
             except Exception as error:  # noqa: BLE001  the caller raises it
@@ -267,68 +261,88 @@ class _Run:
         self._coordinator = coordinator
         self._caller = caller
         self._scope = scope
-        self.steps: dict[asyncio.Task[None], None] = {}
+        self._steps: dict[asyncio.Task[None], None] = {}
         self._one_ran = asyncio.Event()
         self._failure: Exception | None = None
+        self._is_interrupted = False
+        self._returned: list[int] = []
+        """The steps that have returned since the last ones were begun."""
 
     async def all_steps(self) -> None:
         """Run all steps that are left. Raises the error of the first one that fails."""
         parts = self.ledger.parts
         # Nobody knows whether these have acted. They run again, with the same keys.
         ready = [each for each, part in parts.items() if part.state is PartState.BEGUN]
+        ready += to_begin(parts)
+        followers: dict[int, list[int]] = {number: [] for number in parts}
         for number, part in parts.items():
+            for before in part.after:
+                followers[before].append(number)
             if part.state is PartState.FAILED:  # its process died before it wrote the decision
                 self._failure = TransactionUndone(f"step {number} failed: {part.error}")
         while True:
             try:
-                await self._begin(
-                    [] if self._failure else [*ready, *to_begin(self.ledger.progress)]
-                )
+                await self._begin([] if self._failure else ready)
             except Exception as error:  # noqa: BLE001  raised once the other steps have ended
                 self._fail(error)
-            if not self.steps and not self._one_ran.is_set():
+            if not self._steps and not self._one_ran.is_set():
                 break
             await self._one_ran.wait()
             self._one_ran.clear()
-            ready = []
+            ready = to_begin(parts, {each for done in self._returned for each in followers[done]})
+            self._returned.clear()
         if self._failure is not None:
             raise self._failure
         if lost := [each for each, part in parts.items() if part.state is PartState.BEGUN]:
             raise RuntimeError(f"step {lost[0]} was interrupted before it returned")
 
-    async def stop(self) -> None:
-        """Wait until no action runs any more, and record the results that have come."""
+    def interrupt(self) -> None:
+        """Cancel the steps. Whatever they raise from now on is no failure of the plan."""
+        self._is_interrupted = True
+        self._stop_retries()
+        for task in self._steps:
+            task.cancel()
+
+    async def hand_over(self) -> None:
+        """Wait until no action runs any more, record their results, and tell the workers."""
         ledger = self.ledger
-        for task in list(self.steps):
+        for task in list(self._steps):
             await ended(task)
         for number, action in list(ledger.actions.items()):
             await action.stop()
             if action.unrecorded and ledger.parts[number].state is PartState.BEGUN:
                 with suppress(InvalidRequest):
                     self._note_done(number, action.unrecorded[0])
-        with suppress(QuorateError):  # then the steps run again
-            await self._coordinator.record(ledger)
+        queued = msgspec.structs.replace(ledger.transaction, owner="")
+        with suppress(QuorateError):  # then the steps run again, once this process has left
+            await ledger.write(queued, then=[wake(ledger.id, queued)])
+            ledger.leave()
         if ledger.was_lost_open:
             await self._coordinator.end(ledger)
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error
+        self._stop_retries()
+
+    def _stop_retries(self) -> None:
         for action in self.ledger.actions.values():
             action.is_stopped = True
 
     async def _begin(self, numbers: list[int]) -> None:
         """Record the results so far, and begin these steps."""
         ledger = self.ledger
+        again = {each for each in numbers if ledger.parts[each].state is PartState.BEGUN}
         begun = {number: self._begun(ledger.parts[number]) for number in numbers}
         for number, part in begun.items():
             ledger.note(number, part)
         await _outlast(lambda: self._coordinator.record(ledger), Unavailable, OutcomeUnknown)
         for number in numbers:
             action = ledger.actions[number] = Action(keeps_result=True, check=ledger.check_owned)
+            action.may_run_elsewhere = number in again
             task = self._scope.spawn(
                 self._step(number, action), f"transaction-{ledger.id}-{number}"
             )
-            self.steps[task] = None
+            self._steps[task] = None
             task.add_done_callback(self._ran)
 
     def _begun(self, part: Part) -> Part:
@@ -352,7 +366,7 @@ class _Run:
         self.ledger.note(number, self.ledger.checked(done))
 
     def _ran(self, task: asyncio.Task[None]) -> None:
-        del self.steps[task]
+        del self._steps[task]
         self._one_ran.set()
 
     async def _step(self, number: int, action: Action) -> None:
@@ -362,7 +376,10 @@ class _Run:
             result = await self._caller.act_as_planned(call, part, action)
             action.unrecorded[:] = [result]
             self._note_done(number, result)
+            self._returned.append(number)
         except Exception as error:  # noqa: BLE001  users' functions raise what they like
+            if self._is_interrupted:
+                return
             self._fail(error)
             reason = described(error, *part.targets)
             failed = msgspec.structs.replace(part, state=PartState.FAILED, error=reason)

@@ -65,6 +65,7 @@ from quorate.transactions.steps.caller import (
     find_call,
     target_of,
 )
+from quorate.transactions.steps.flask_apps import outlive_request
 from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
@@ -225,15 +226,12 @@ class DistributedTransaction:
         def act() -> Awaitable[object]:
             return self._context.caller.act(action, arguments, call, timeout, retry, running)
 
-        running.begin()
-        try:
+        with running.counted():
             async with self._in_time():
                 if ends:
                     return await self._recorded(call.part, part, running, act)
                 await self._ledger.check_owned()  # nothing could take this step back
                 return await act()
-        finally:
-            running.end()
 
     @asynccontextmanager
     async def _in_time(self) -> AsyncIterator[None]:
@@ -252,7 +250,7 @@ class DistributedTransaction:
         self, number: int, part: Part, running: Action, act: Callable[[], Awaitable[object]]
     ) -> object:
         """Run an action that has to be undone or confirmed, and keep its record."""
-        self._ledger.checked(part)
+        part = self._ledger.checked(self._context.caller.services.marked(part))
         self._ledger.actions[number] = running
         await self._record(number, part)
         try:
@@ -370,7 +368,7 @@ class DistributedTransaction:
             raise InvalidRequest("only a message for a topic has a key and headers")
         message = self._ledger.checked(message_to(target, arguments, order, timeout))
         self._outbox.note_receiver(order)
-        self._note_message(self._next_number(), message)
+        self._note_message(self._next_number(), self._context.caller.services.marked(message))
 
     def _note_message(self, number: int, message: Part) -> None:
         self._ledger.note(number, message)
@@ -571,6 +569,7 @@ class DistributedTransaction:
         if cause is None:
             self._context.undoable.forget(ledger)
             if not ledger.is_over:  # only messages are left
+                outlive_request()
                 self._coordinator.in_background(self._coordinator.end(ledger), "messages")
 
     def _ran(self, number: int, part: Part) -> None:

@@ -96,9 +96,7 @@ class Transactions:
             context.scope,
             context.clock,
         )
-        self._planned = PlannedTransactions(
-            context.store, coordinator, caller, self._services, context.scope
-        )
+        self._planned = PlannedTransactions(context.store, coordinator, caller, context.scope)
         self._fit = Fit(context.store, engines, messages.topics, self._services)
         self._recovery = Recovery(self._context, self._planned, owner, self._fit)
         self._inspection = Inspection(context.store, context.clock)
@@ -194,7 +192,7 @@ class Transactions:
     async def work(self, *, at_once: int = AT_ONCE) -> None:
         """Run queued plans, and end what dead processes have left, until this is cancelled.
 
-        It runs up to `at_once` plans at a time, and ends as many other transactions beside them.
+        It runs up to `at_once` plans at a time, and ends other transactions beside them.
         Functions are imported by their names, so this process needs the modules of the program, and
         databases are reached by the engines that it was given with `add`. What it can't do, it
         leaves to other workers, and parks if none takes it. It logs as `quorate.transactions`.
@@ -289,6 +287,7 @@ class Transactions:
         await self._planned.close()
         await self._coordinator.close()
         await self._context.caller.close()
+        await self._coordinator.give_up()
         await self._services.close()
 
 

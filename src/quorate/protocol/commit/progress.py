@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 
 class Phase(enum.IntEnum):
@@ -31,6 +31,18 @@ class PartState(enum.IntEnum):
     """It failed, and may have acted in part. It is undone, however the transaction ends."""
     ENDED = 4
     """It was committed or undone."""
+
+
+class HasProgress(Protocol):
+    """A `PartProgress`, or a record with the same fields."""
+
+    @property
+    def state(self) -> PartState:
+        """How far the part is."""
+
+    @property
+    def after(self) -> tuple[int, ...]:
+        """The parts that ran before it."""
 
 
 class PartProgress(NamedTuple):
@@ -60,13 +72,13 @@ def latest(before: Sequence[int], part: int, after: Sequence[int]) -> tuple[int,
     return (*(number for number in before if number not in after), part)
 
 
-def to_begin(parts: Mapping[int, PartProgress]) -> list[int]:
+def to_begin(parts: Mapping[int, HasProgress], among: Iterable[int] | None = None) -> list[int]:
     """Return the planned parts that may begin: all parts before them are done."""
     return sorted(
         number
-        for number, part in parts.items()
-        if part.state is PartState.PLANNED
-        and all(parts[before].state is PartState.DONE for before in part.after)
+        for number in (parts if among is None else among)
+        if parts[number].state is PartState.PLANNED
+        and all(parts[before].state is PartState.DONE for before in parts[number].after)
     )
 
 

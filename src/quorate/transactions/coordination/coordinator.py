@@ -92,6 +92,9 @@ class Coordinator:
         self._cleaned_ms = 0
         self._cleaning: asyncio.Task[None] | None = None
         self._ending: dict[asyncio.Task[Any], None] = {}
+        self._unfinished: dict[Ledger, None] = {}
+        """The transactions whose parts are being committed or undone."""
+        self._has_given_up = False
         self._awaited: dict[Action, None] = {}
         """The actions for whose end an undo or a confirm waits."""
         self._appending: dict[str, asyncio.Event] = {}
@@ -143,6 +146,14 @@ class Coordinator:
                     await asyncio.sleep(0)  # its callbacks run
             if not any(action.is_running for action in self._awaited):
                 return
+
+    async def give_up(self) -> None:
+        """Record which parts have ended, since the tasks that end the rest are cancelled next."""
+        self._has_given_up = True
+        flushes = (each.flush() for each in self._unfinished if each.begun and not each.is_over)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await asyncio.gather(*flushes, return_exceptions=True)
 
     async def record(self, ledger: Ledger) -> None:
         """Write what was noted in the records, so that other processes know it.
@@ -309,10 +320,13 @@ class Coordinator:
         before it sends `messages` if these are not wanted yet.
         """
         if not ledger.is_over:
+            self._unfinished[ledger] = None
             try:
                 await self._end_all(ledger, messages=messages)
             except TransactionLost as error:
                 logger.warning("%s", error)
+            finally:
+                self._unfinished.pop(ledger, None)
         if ledger.was_lost_open:
             ledger.was_lost_open = False
             await self._after_loss(ledger)
@@ -358,6 +372,9 @@ class Coordinator:
 
     async def _end_all(self, ledger: Ledger, *, messages: bool) -> None:
         groups = left(ledger.transaction.phase, ledger)
+        if groups and ledger.transaction.phase is Phase.COMMITTING:
+            # Nothing can undo them any more, and a confirm or a message may take minutes.
+            await self._stubbornly(ledger.free_rows)
         for place, group in enumerate(groups, 1):
             if not messages and ledger.parts[group[0].part].kind is PartKind.MESSAGE:
                 return
@@ -505,6 +522,8 @@ class Coordinator:
         number, undo = duty
         action = ledger.actions.get(number)
         if action is not None:
+            if action.is_running and (failure := ledger.parts[number].error):
+                await self._show_failure(ledger, number, f"{failure}, and its thread still runs")
             await self._await_action(ledger, number, action)
         part = ledger.parts[number]
         if part.state is PartState.ENDED:  # it never began
@@ -515,7 +534,9 @@ class Coordinator:
         while True:
             try:
                 await self._enders[part.kind](call, part, *unrecorded)
-            except Exception as error:  # noqa: BLE001  users' functions raise what they like
+            except Exception as error:
+                if self._has_given_up:  # it may have raised this because it was cancelled
+                    raise asyncio.CancelledError from error
                 target = (part.undo if undo else part.confirm) or part.action
                 reason = f"part {number} ({target}): {described(error, *part.targets)}"
                 reason = redacted(reason, *part.targets)

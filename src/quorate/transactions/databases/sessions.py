@@ -12,6 +12,7 @@ from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 from sqlalchemy import Connection, Engine, event
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import (
     AsyncConnection,
     AsyncEngine,
@@ -23,7 +24,12 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
 from quorate.errors import BranchRefused, InvalidRequest
-from quorate.transactions.databases.connections import AnyConnection, AnyEngine, sync_connection
+from quorate.transactions.databases.connections import (
+    AnyConnection,
+    AnyEngine,
+    sync_connection,
+    sync_engine,
+)
 
 OPTION: Final = "quorate_sessions"
 """The execution option by which a session finds the `Sessions` of its connection."""
@@ -56,7 +62,8 @@ def _mute(session: Session) -> Callable[[], None]:
 class Sessions:
     """The sessions on one enlisted connection. All methods block."""
 
-    def __init__(self, connection: AnyConnection, *, is_two_phase: bool) -> None:
+    def __init__(self, engine: AnyEngine, connection: AnyConnection, *, is_two_phase: bool) -> None:
+        self._engine = sync_engine(engine)
         self._connection = connection
         self._is_two_phase = is_two_phase
         self._found: dict[Session, None] = {}
@@ -106,6 +113,17 @@ class Sessions:
             self._cleanups.append(partial(event.remove, session, name, self._note_write))
         if session in self._restores:  # only the whole transaction's commit counts
             self._cleanups.append(_mute(session))
+
+    def bind_for(self, session: Session, chosen: Engine | Connection) -> Engine | Connection:
+        """Return the connection in place of the engine that a session's own `get_bind` chose."""
+        if session not in self._restores or isinstance(chosen, Connection):
+            return chosen
+        if chosen is not self._engine:
+            raise InvalidRequest(
+                f"the session is enlisted for one database, and has chosen {chosen.url!r}: enlist "
+                "that engine too, and bind a plain Session to its connection"
+            )
+        return sync_connection(self._connection)
 
     def before_close(self, session: Session) -> None:
         """Keep what a session holds: the program was told not to commit."""
@@ -196,8 +214,11 @@ def _watched(kind: Any) -> Any:
             await session.run_sync(vars(session.sync_session)[OWNER].block_failed, raised[1])
         await kind.__aexit__(session, *raised)
 
-    is_async = issubclass(kind, AsyncSession)
-    methods = {"__aexit__": leave_async} if is_async else {"__exit__": leave, "close": close}
+    def get_bind(session: Session, *arguments: Any, **named: Any) -> Any:
+        return vars(session)[OWNER].bind_for(session, kind.get_bind(session, *arguments, **named))
+
+    blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
+    methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
 
 
@@ -227,12 +248,16 @@ def session_of(target: object) -> tuple[AnySession, bool] | None:
 def engine_of(session: AnySession) -> AnyEngine:
     """Return the engine of a session. Raises InvalidRequest if the session can't take part."""
     blocking = _blocking(session)
-    if _binds(blocking) or type(blocking).get_bind is not Session.get_bind:
+    if _binds(blocking):
         raise InvalidRequest(
             "a session that chooses among engines can't be enlisted: enlist the engines, and bind "
             "a session to their connections"
         )
-    if not isinstance(session.bind, Engine | AsyncEngine):
+    engine: object = session.bind
+    if engine is None and session is blocking:
+        with suppress(UnboundExecutionError, TypeError):  # it can't choose without a model
+            engine = blocking.get_bind()  # as that of Flask-SQLAlchemy does
+    if not isinstance(engine, Engine | AsyncEngine):
         raise InvalidRequest(
             "only a session that is bound to an engine can be enlisted, in one transaction at a "
             "time"
@@ -243,7 +268,7 @@ def engine_of(session: AnySession) -> AnyEngine:
             "the session is in a database transaction of its own: commit it or roll it back before "
             "you enlist it"
         )
-    return session.bind
+    return engine
 
 
 def _blocking(session: AnySession) -> Session:
@@ -260,3 +285,17 @@ def _on_begin(session: Session, _: SessionTransaction) -> None:
         if isinstance(bind, Connection | AsyncConnection):
             with suppress(KeyError):
                 sync_connection(bind).get_execution_options()[OPTION].add(session)
+
+
+@event.listens_for(Session, "after_begin")
+def _on_connection(session: Session, _: SessionTransaction, used: Connection) -> None:
+    """Refuse a session whose own `get_bind` ignores the enlisted connection that it is bound to."""
+    bind = session.bind
+    if not isinstance(bind, Connection) or OPTION not in bind.get_execution_options():
+        return
+    is_same_database = used.dialect is bind.dialect  # copies of an engine share it
+    if is_same_database and OPTION not in used.get_execution_options() and not _binds(session):
+        raise InvalidRequest(
+            "this session ignores the connection that it is bound to, so its changes would not be "
+            "part of the transaction: enlist the session itself"
+        )

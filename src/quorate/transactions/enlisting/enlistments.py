@@ -196,19 +196,21 @@ class Enlistments:
             watcher.cancel()
 
     async def interrupt(self) -> None:
-        """Cancel the statements that the body's threads wait for. Errors are logged.
+        """Cancel the statements that the body waits for. Errors are logged.
 
         If the body does not end then, its connections are cut: their answers may never come.
         """
         asyncio.get_running_loop().call_later(CUT_SECONDS, self._cut)
-        for each in list(self._all):
-            if not isinstance(each.engine, Database) and not each.connection.dialect.is_async:
-                try:
-                    from quorate.transactions.databases.interrupts import cancel_statement
+        cancellations = []
+        for each in self._all:
+            if not isinstance(each.engine, Database) and _needs_cancelling(each.connection.dialect):
+                from quorate.transactions.databases.interrupts import cancel_statement
 
-                    await cancel_statement(each.connection)
-                except Exception as error:  # noqa: BLE001  drivers have errors of their own
-                    logger.warning("can't cancel a statement in %s: %s", each.database, error)
+                cancellations.append((each.database, cancel_statement(each.connection)))
+        errors = await asyncio.gather(*(each for _, each in cancellations), return_exceptions=True)
+        for (database, _), error in zip(cancellations, errors, strict=True):
+            if error is not None:
+                logger.warning("can't cancel a statement in %s: %s", database, error)
 
     def _cut(self) -> None:
         for each in () if self._is_left else self._all:
@@ -257,7 +259,7 @@ class Enlistments:
         connection = await self._open_branch(engine, database, undo)
         from quorate.transactions.databases.sessions import Sessions
 
-        sessions = Sessions(connection, is_two_phase=not undo)
+        sessions = Sessions(engine, connection, is_two_phase=not undo)
         enlisted = _Enlisted(database, engine, undo, owner, connection, sessions, options)
         self._all.append(enlisted)
         server = database.partition("?")[0]
@@ -292,3 +294,8 @@ class Enlistments:
                         await cancel_statement(waiter.connection)
             except Exception as error:  # noqa: BLE001  drivers have errors of their own
                 logger.warning("can't look for deadlocks in %s: %s", database, error)
+
+
+def _needs_cancelling(dialect: Any) -> bool:
+    """The async drivers of PostgreSQL cancel a statement with its task. Those of MySQL don't."""
+    return not dialect.is_async or dialect.name in {"mysql", "mariadb"}

@@ -39,8 +39,14 @@ def failure(message: str, retry_after: float | None) -> ServiceFailed:
     return error
 
 
-async def result_in(response: ClientResponse, url: str, operation: Operation) -> Any:
-    """Return an action's result, and None for other calls. Raises ServiceRefused, ServiceFailed."""
+async def result_in(
+    response: ClientResponse, url: str, operation: Operation, *, may_overlap: bool
+) -> Any:
+    """Return an action's result, and None for other calls. Raises ServiceRefused, ServiceFailed.
+
+    If the request `may_overlap` with an earlier try, 409 is no refusal: that is what a service
+    answers while it works on a request with the same `Idempotency-Key`.
+    """
     shown, status = shown_url(url), response.status
     is_success = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
     if is_success and operation is Operation.ACT:
@@ -56,7 +62,8 @@ async def result_in(response: ClientResponse, url: str, operation: Operation) ->
         why = f"{shown} answered {status}, a redirect to {moved!r} that would drop the POST"
         raise ServiceRefused(why) if status == HTTPStatus.MOVED_PERMANENTLY else failure(why, None)
     why = f"{shown} answered {status}: {text}"
-    if status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in TRY_LATER:
+    is_busy = status in TRY_LATER or (may_overlap and status == HTTPStatus.CONFLICT)
+    if status < HTTPStatus.INTERNAL_SERVER_ERROR and not is_busy:
         raise ServiceRefused(why)
     raise failure(why, asked_pause(response))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from quorate.transactions.call import Call, Operation
 from quorate.transactions.steps import threads
 from quorate.transactions.steps.attempt import attempting, find_attempt
 from quorate.transactions.steps.django_threads import close_connections, own_thread
+from quorate.transactions.steps.flask_apps import app_context
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -122,6 +123,11 @@ def target_of(function: Function | str) -> str:
     return function
 
 
+def is_blocking(target: Function | str) -> bool:
+    """Return whether a function or a service's URL is called in a thread."""
+    return not isinstance(target, str) and not inspect.iscoroutinefunction(target)
+
+
 def check_timeout(seconds: float | None) -> None:
     """Raise InvalidRequest unless this is a timeout, or None."""
     if seconds is not None and not seconds > 0:
@@ -132,10 +138,12 @@ class Caller:
     """Calls the functions and services of one client's transactions."""
 
     def __init__(self, services: Services, randomness: Randomness) -> None:
-        self._services = services
+        self.services: Services = services
         self._randomness = randomness
         self._late: dict[str, Action] = {}
         """The calls with a try that has timed out, by their keys."""
+        self._blocking = Action(keeps_result=False)
+        """Counts the undos, confirms and messages that run in threads."""
 
     async def act(
         self,
@@ -193,8 +201,10 @@ class Caller:
         # A try that has timed out may still run. The next one should not overlap with it.
         tries = self._late.get(call.key) or Action(keeps_result=True)
         await _wait_briefly(tries)
+        if self._blocking.is_stopped:
+            await asyncio.Event().wait()  # until the client cancels its tasks
         if not tries.unrecorded:
-            with _only_errors():
+            with _only_errors(), self._blocking.counted() if is_blocking(target) else nullcontext():
                 await self._try(target, arguments_for(target, part), named, call, timeout, tries)
         if part.order:
             await tries.wait()  # or it could take effect after the next message
@@ -202,7 +212,11 @@ class Caller:
             self._late.pop(call.key, None)
 
     async def close(self) -> None:
-        """Give the threads of calls that have timed out a moment to end."""
+        """Begin no further undo, confirm or message, and wait for those that run in threads.
+
+        The threads of calls that have timed out only get a moment.
+        """
+        await self._blocking.stop()
         await asyncio.gather(*map(_wait_briefly, self._late.values()))
 
     def _note_late(self, call: Call, action: Action) -> None:
@@ -220,7 +234,7 @@ class Caller:
         action: Action,
     ) -> object:
         if isinstance(target, str):
-            calling = self._services.post(target, arguments, call, has_timeout=bool(timeout))
+            calling = self.services.post(target, arguments, call, action, has_timeout=bool(timeout))
         else:
             calling = _run(target, arguments, named, call, action)
         if timeout is None:
@@ -273,11 +287,15 @@ async def _run(
     call: Call,
     action: Action | None,
 ) -> object:
+    def blocking() -> object:
+        with app_context():
+            return function(*arguments, **named)
+
     with entered(call), span(call, shown(function)):
         if inspect.iscoroutinefunction(function):
-            with own_thread():
+            with own_thread(), app_context():
                 return await function(*arguments, **named)
-        result, error = await _in_thread(lambda: function(*arguments, **named), action)
+        result, error = await _in_thread(blocking, action)
         if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
             raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
         if error is not None:

@@ -15,11 +15,16 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from urllib.parse import unquote, urljoin, urlsplit
 
+from msgspec.structs import replace
+
 from quorate.errors import InvalidRequest, ServiceRefused
+from quorate.ledger.action import Action
+from quorate.ledger.records import Part
 from quorate.ledger.redaction import is_url, shown_url
 from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call
 from quorate.transactions.encoding.json_values import to_json
 from quorate.transactions.steps import answers
+from quorate.transactions.steps.threads import in_background
 from quorate.transactions.steps.tracing import span, trace_headers
 
 if TYPE_CHECKING:  # most transactions call no service
@@ -28,6 +33,8 @@ if TYPE_CHECKING:  # most transactions call no service
 Headers: TypeAlias = Mapping[str, str]
 SAME_REQUEST: Final = frozenset({HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT})
 """The redirects that keep the method and the body. Others turn a POST into a GET."""
+OF_PROXIES: Final = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT})
+"""A proxy has given up, and the service behind it may still work on the request."""
 TIMEOUT_SECONDS: Final = 300.0
 REDIRECTS_MAX: Final = 10
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
@@ -67,7 +74,10 @@ class Service:
         """Return the headers for a request."""
         if not callable(self._headers):
             return self._headers
-        found = await asyncio.to_thread(self._headers)
+        is_async = inspect.iscoroutinefunction(self._headers)
+        found = (
+            self._headers() if is_async else await asyncio.wrap_future(in_background(self._headers))
+        )
         return await found if inspect.isawaitable(found) else found
 
 
@@ -86,8 +96,13 @@ class Services:
         """Return whether requests to a URL get the headers of a service."""
         return any(each.covers(url) for each in self._services.values())
 
+    def marked(self, part: Part) -> Part:
+        """Return a part that says which of its targets get headers, so that workers know it."""
+        places = [at for at, each in enumerate(part.targets) if is_url(each) and self.covers(each)]
+        return replace(part, with_headers=tuple(places)) if places else part
+
     async def post(
-        self, url: str, arguments: Sequence[object], call: Call, *, has_timeout: bool = False
+        self, url: str, arguments: Sequence[object], call: Call, tries: Action, *, has_timeout: bool
     ) -> Any:
         """Send the argument to a service, and return what it answers.
 
@@ -108,15 +123,21 @@ class Services:
         with span(call, shown):
             for _ in range(REDIRECTS_MAX):
                 headers = await self._headers(url, call)
+                may_overlap, tries.may_run_elsewhere = tries.may_run_elsewhere, True
                 try:
                     address = URL(url, encoded=bool(ENCODED.fullmatch(url)))
                     async with self._session.post(
                         address, data=body, headers=headers, allow_redirects=False, timeout=limit
                     ) as response:
+                        tries.may_run_elsewhere = may_overlap or response.status in OF_PROXIES
                         if response.status not in SAME_REQUEST:
-                            return await answers.result_in(response, url, call.operation)
+                            return await answers.result_in(
+                                response, url, call.operation, may_overlap=may_overlap
+                            )
                         url = answers.redirected(url, response.headers.get("Location", ""))
                 except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+                    if isinstance(error, aiohttp.ClientConnectorError):  # nothing was sent
+                        tries.may_run_elsewhere = may_overlap
                     # Not the error itself: its representation has the request's headers.
                     cause = f"{type(error).__name__}: {_without_urls(str(error), url)}"
                     is_malformed = isinstance(error, ValueError) and not isinstance(error, OSError)

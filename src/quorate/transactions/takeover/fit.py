@@ -56,6 +56,12 @@ def is_function(part: Part, place: int) -> bool:
     return is_call and bool(target) and not is_url(target) and not target.startswith(QUEUE)
 
 
+def functions_left(ledger: Ledger) -> set[str]:
+    """Return the paths of the program's functions that a transaction may still call."""
+    calls = ((ledger.parts[n], at) for n, places in calls_left(ledger).items() for at in places)
+    return {part.targets[place] for part, place in calls if is_function(part, place)}
+
+
 class Fit:
     """Compares records with the functions, classes, databases and services of one client."""
 
@@ -97,6 +103,11 @@ class Fit:
         record, lack = ledger.transaction, self.lack(ledger)
         return Misfit(ledger.id, record.name, record.phase.name.lower(), lack) if lack else None
 
+    def _without_service(self, part: Part, places: tuple[int, ...]) -> str:
+        marked = (ACTION,) if part.planned and part.planned.needs_service else part.with_headers
+        urls = (part.targets[place] for place in places if place in marked)
+        return next((url for url in urls if not self._services.covers(url)), "")
+
     def _lack(self, ledger: Ledger, part: Part, places: tuple[int, ...]) -> str:
         if is_batch(part):
             return self._topics.lack(part)
@@ -105,9 +116,9 @@ class Fit:
                 return ""
             return f"there is no engine for {part.action}. Start a worker that has one"
         call = part.planned if ACTION in places else None
-        # Without its token the service would refuse, and the plan would be undone for that.
-        if call is not None and call.needs_service and not self._services.covers(part.action):
-            return f"there is no Service for {shown_url(part.action)}. Start a worker that has one"
+        # Without its token the service would refuse, and a plan would be undone for that.
+        if url := self._without_service(part, places):
+            return f"there is no Service for {shown_url(url)}. Start a worker that has one"
         try:
             for path in call.never_for if call is not None else ():
                 functions.error_at(path)

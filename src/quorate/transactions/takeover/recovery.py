@@ -15,7 +15,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -27,7 +27,7 @@ from quorate.errors import (
     TransactionLost,
     Unavailable,
 )
-from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.duties import PROCESS_ENDED, holds_locks, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import Part, decode_transaction, parked_key, transaction_key
@@ -37,19 +37,30 @@ from quorate.store.types import Delete
 from quorate.transactions.coordination.coordinator import CLOSE_SECONDS, STORE_PAUSE_SECONDS
 from quorate.transactions.current import enter
 from quorate.transactions.plans import PlannedTransactions
+from quorate.transactions.steps.caller import is_blocking
+from quorate.transactions.steps.functions import function_at
 from quorate.transactions.takeover import suspects
-from quorate.transactions.takeover.fit import Fit, calls_left, is_function
+from quorate.transactions.takeover.fit import Fit, functions_left
 from quorate.transactions.takeover.search import UNKNOWN, Found, Search
+from quorate.transactions.takeover.throttle import Throttle
 from quorate.transactions.transaction import TransactionContext
 
 POLL_SECONDS: Final = 10.0
 """How often a worker looks again without a cause, unless there is much to read."""
 AT_ONCE: Final = 500
-"""How many plans a worker runs by default, and how many other transactions it ends beside them.
-
-These have slots of their own, since they may hold locks in databases while plans take hours."""
+"""How many transactions of each kind a worker takes by default: plans, those that hold locks in
+databases, and those with only calls left. A plan may take hours, and a call may fail for long."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
+
+
+class _Slots(NamedTuple):
+    """What bounds the transactions of one kind that a worker has taken."""
+
+    first: asyncio.Semaphore
+    """Held from before the records are read."""
+    without_locks: asyncio.Semaphore
+    """Taken in its place when the transaction holds no locks in databases."""
 
 
 class Recovery:
@@ -69,6 +80,7 @@ class Recovery:
         self._messages = context.messages
         self._scope = context.scope
         self._quarantine = suspects.Quarantine(context.scope)
+        self._throttle = Throttle()
         self._busy: dict[str, Callable[[], None] | None] = {}
         """The transactions that have a task, and what to do after it if they were found again."""
         self._waiting: dict[asyncio.Task[Any], Search] = {}
@@ -81,11 +93,12 @@ class Recovery:
         """Take over what is left, now and later, until this is cancelled."""
         await self._engines.identify_all()
         search = Search(self._store, POLL_SECONDS)
+        plans, locks, calls = (asyncio.Semaphore(at_once) for _ in range(3))
         duties = (
             search.follow,
             partial(self._look_around, search),
-            partial(self._take_next, search, search.next_plan, asyncio.Semaphore(at_once)),
-            partial(self._take_next, search, search.next_ending, asyncio.Semaphore(at_once)),
+            partial(self._take_next, search, search.next_plan, _Slots(plans, plans)),
+            partial(self._take_next, search, search.next_ending, _Slots(locks, calls)),
         )
         # Not in the scope, which would log the error that the caller gets.
         tasks = [asyncio.create_task(_repeat(each)) for each in duties]
@@ -125,22 +138,22 @@ class Recovery:
         await self._undoable.sweep(database, engine)
 
     async def _take_next(
-        self, search: Search, next_found: Callable[[], Awaitable[Found]], slots: asyncio.Semaphore
+        self, search: Search, next_found: Callable[[], Awaitable[Found]], slots: _Slots
     ) -> None:
         found = await next_found()
-        await slots.acquire()
+        await slots.first.acquire()
         if found.id in self._busy:
             self._busy[found.id] = partial(search.add, found)
-            slots.release()
+            slots.first.release()
         else:
             self._busy[found.id] = None
             self._scope.spawn(self._take(found, search, slots), name=f"transaction-{found.id}")
 
-    async def _take(self, found: Found, search: Search, slots: asyncio.Semaphore) -> None:
+    async def _take(self, found: Found, search: Search, slots: _Slots) -> None:
         """Finish a transaction if this process can. The caller has acquired one of the slots."""
         enter(None)
         async with AsyncExitStack() as held:
-            held.callback(slots.release)
+            held.callback(slots.first.release)
             try:
                 if (ledger := await self._read_if_fit(found, search)) is not None:
                     await self._wait_to_take(ledger, held, slots, search)
@@ -181,7 +194,7 @@ class Recovery:
         return None
 
     async def _wait_to_take(
-        self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore, search: Search
+        self, ledger: Ledger, held: AsyncExitStack, slots: _Slots, search: Search
     ) -> None:
         task = asyncio.current_task()
         assert task is not None
@@ -192,20 +205,23 @@ class Recovery:
             del self._waiting[task]
 
     async def _wait_to_run(
-        self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore, deaths: int
+        self, ledger: Ledger, held: AsyncExitStack, slots: _Slots, deaths: int
     ) -> None:
         """Wait until a transaction may run. `held` has its slot, and gets what else it needs."""
         ordered = _ordered_messages(ledger, stage=0)
-        if ordered or deaths >= suspects.SUSPECT_DEATHS:
+        slot = slots.first if holds_locks(ledger) else slots.without_locks
+        if ordered or deaths >= suspects.SUSPECT_DEATHS or slot is not slots.first:
             await held.aclose()  # what it waits for may need the slot
             await self._messages.wait_for_turns(ledger.id, ordered)
             await held.enter_async_context(self._quarantine.place_for(deaths))
-            await held.enter_async_context(slots)
-        calls = ((ledger.parts[n], at) for n, places in calls_left(ledger).items() for at in places)
-        if deaths < suspects.ALONE_DEATHS and any(is_function(*call) for call in calls):
+            await held.enter_async_context(slot)
+        functions = functions_left(ledger)
+        if not holds_locks(ledger) and any(is_blocking(function_at(each)) for each in functions):
+            await held.enter_async_context(self._throttle.place())
+        if deaths < suspects.ALONE_DEATHS and functions:
             await held.enter_async_context(self._quarantine.in_company())
 
-    async def _finish(self, ledger: Ledger, held: AsyncExitStack, slots: asyncio.Semaphore) -> None:
+    async def _finish(self, ledger: Ledger, held: AsyncExitStack, slots: _Slots) -> None:
         if self._is_closed:
             return
         is_alone = suspects.deaths_of(ledger) >= suspects.ALONE_DEATHS
@@ -214,7 +230,7 @@ class Recovery:
         try:
             async with self._quarantine.alone(ledger) if is_alone else nullcontext():
                 await self._run(ledger)
-            if not ledger.is_over and not self._is_closed:  # ordered messages are left
+            if not ledger.is_over and not self._is_closed:  # messages are left
                 await _outlast(partial(self._wait_to_run, ledger, held, slots, 0))
                 await self._coordinator.end(ledger)
         finally:
@@ -246,9 +262,14 @@ class Recovery:
         if self._is_closed:
             await suspects.excuse(ledger)
         elif ledger.transaction.phase is not Phase.OPEN:
-            await self._coordinator.end(ledger, messages=not _ordered_messages(ledger, stage=1))
-        elif await self._planned.go_on(ledger) is not None:
-            logger.warning("the plan %s has failed: %s", ledger.shown, ledger.summary.error)
+            must_wait = holds_locks(ledger) or _ordered_messages(ledger, stage=1)
+            await self._coordinator.end(ledger, messages=not must_wait)
+        elif isinstance(error := await self._planned.go_on(ledger), TransactionLost):
+            logger.warning("%s", error)
+        elif error is not None:
+            logger.warning(
+                "the plan %s has failed: %s", ledger.shown, ledger.summary.error or error
+            )
 
 
 def _ordered_messages(ledger: Ledger, *, stage: int) -> dict[int, Part]:

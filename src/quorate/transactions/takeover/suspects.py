@@ -76,7 +76,7 @@ def _running(ledger: Ledger) -> dict[int, str]:
     record, parts = ledger.transaction, ledger.parts
     if record.goes_on:
         begun = [number for number, part in parts.items() if part.state is PartState.BEGUN]
-        places = dict.fromkeys(begun or to_begin(ledger.progress), ACTION)
+        places = dict.fromkeys(begun or to_begin(parts), ACTION)
     else:
         groups = [] if record.phase is Phase.OPEN else left(record.phase, ledger)
         places = {number: UNDO if undo else CONFIRM for each in groups[:1] for number, undo in each}
