@@ -621,8 +621,54 @@ def test_a_read_only_mariadb_refuses_a_branch_that_wrote_and_gets_no_write_of_ou
                 tx.put("last", str(tx.enlist(engine).scalar(text("SELECT balance FROM account"))))
         assert client.kv.get("last").value == b"0"
         assert sql(url, "SELECT * FROM quorate_branches") == sql(url, "XA RECOVER") == []
+
+        async def prepared_as_on_a_replica() -> list[str]:
+            sql(url, "SET GLOBAL read_only = 0")
+            branch = await open_branch(unpooled(url), "replicated")
+            await execute(branch.connection, RAISE)
+            await branch.prepare(20)
+            await branch.abandon()
+            sql(url, "SET GLOBAL read_only = 1")
+            return await branches_in_doubt(unpooled(url), "")
+
+        assert asyncio.run(prepared_as_on_a_replica()) == []  # only the primary's worker ends it
+        assert sql(url, "XA RECOVER")
     finally:
         mariadb.remove()
+
+
+def test_a_commit_that_the_driver_gives_up_has_an_unknown_outcome(bank) -> None:
+    engine = engine_for(bank, "asyncpg", connect_args={"command_timeout": 2})
+
+    async def commit(client: AsyncClient) -> None:
+        async with client.transaction() as tx:
+            await execute(await tx.enlist(engine), RAISE)
+            await execute(await tx.enlist(engine), "INSERT INTO slow VALUES (1)")
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            with pytest.raises(OutcomeUnknown):
+                await commit(client)
+
+    sql(
+        bank,
+        "CREATE TABLE slow (id INT)",
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql "
+        "AS 'BEGIN PERFORM pg_sleep(60); END'",
+        "CREATE CONSTRAINT TRIGGER slow AFTER INSERT ON slow INITIALLY DEFERRED "
+        "FOR EACH ROW EXECUTE FUNCTION slow()",
+    )
+    use(engine, body)
+
+
+def test_with_undo_an_insert_of_several_rows_reports_the_first_key(client, own_databases) -> None:
+    url = make_url(own_databases(MARIADB))
+    sql(url, "CREATE TABLE line (id INT AUTO_INCREMENT PRIMARY KEY, item INT)")
+    with client.transaction() as tx:
+        connection = tx.enlist(unpooled(url), undo=True)
+        rows = [{"item": number} for number in range(3)]
+        inserted = connection.execute(text("INSERT INTO line (item) VALUES (:item)"), rows)
+        assert inserted.lastrowid == connection.scalar(text("SELECT LAST_INSERT_ID()")) == 1
 
 
 @pytest.mark.parametrize("driver", ["aiomysql", "asyncmy"])
