@@ -11,16 +11,18 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-AT_FIRST: Final = 20
-TICK_SECONDS: Final = 0.05
-"""While transactions wait, there is room for one more after each tick that was on time."""
+AT_FIRST: Final = 10
+TICK_SECONDS: Final = 0.1
+GROWTH: Final = 1.05
+"""While transactions wait, the limit grows so much after each tick that was on time."""
+LATE_SECONDS: Final = 0.05
 
 
 class Throttle:
     """Counts the transactions with blocking functions that one worker runs."""
 
     def __init__(self) -> None:
-        self._limit = AT_FIRST
+        self._limit: float = AT_FIRST
         self._running = 0
         self._waiting = 0
         self._queue = asyncio.Lock()
@@ -55,7 +57,7 @@ class Throttle:
             async with asyncio.timeout_at(self._next_tick):
                 await self._one_ended.wait()
         delay = now() - self._next_tick
-        if delay > TICK_SECONDS:
-            self._limit = max(AT_FIRST, self._limit // 2)
+        if delay > LATE_SECONDS:
+            self._limit = max(AT_FIRST, self._limit / 2)
         elif delay >= 0:
-            self._limit += 1
+            self._limit *= GROWTH
