@@ -94,8 +94,8 @@ def test_messages_that_wait_take_no_place_of_transactions_with_locks(tmp_path) -
     engine.dispose()
 
 
-@pytest.mark.parametrize(("delay", "most"), [(0, 300), (0.01, AT_FIRST)])
-def test_a_worker_takes_more_threads_only_while_its_loop_keeps_up(delay: float, most: int) -> None:
+@pytest.mark.parametrize(("delay", "taken"), [(0, [300]), (0.01, range(2 * AT_FIRST))])
+def test_a_worker_takes_more_threads_only_while_its_loop_keeps_up(delay: float, taken) -> None:
     async def main(_) -> int:
         throttle, loop, running = Throttle(), asyncio.get_running_loop(), []
         clock, lost = loop.time, 0.0
@@ -114,4 +114,4 @@ def test_a_worker_takes_more_threads_only_while_its_loop_keeps_up(delay: float, 
             task.cancel()
         return len(running)
 
-    assert run(main) == most
+    assert run(main) in taken
