@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
 import signal
 import subprocess
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 from typing import NamedTuple
 
+import psycopg
 import pytest
+import uvloop
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.transactions.databases.servers import PgBouncer, PostgreSql, Standby
-from tests.waiting import PATIENCE_SECONDS
+from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 from quorate.errors import (
@@ -459,3 +463,95 @@ def test_no_write_is_doubled_and_no_lock_is_shared_under_faults(started, seed: i
     for earlier, later in zip(turns, turns[1:], strict=False):  # noqa: RUF007
         assert earlier.ended < later.began
         assert earlier.token < later.token
+
+
+def test_on_uvloop_a_client_outlives_a_session_that_ends_with_a_request_unread(started) -> None:
+    url = url_of(started())
+    sessions = "SELECT pid FROM pg_stat_activity WHERE application_name = 'quorate'"
+
+    async def body() -> None:
+        async with patient(url) as client:
+            await client.kv.get("k")
+            ((session,),) = sql(url, sessions)
+            os.kill(session, signal.SIGSTOP)
+            reading = asyncio.ensure_future(client.kv.get("k"))
+            await eventually(lambda: client.store._reads._batch)
+            # The loop stands still, so that the server's last message and its reset come together.
+            os.kill(session, signal.SIGTERM)
+            os.kill(session, signal.SIGCONT)
+            until(lambda: not Path(f"/proc/{session}").exists())
+            assert await reading is None
+
+    uvloop.run(body())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["terminate", "cancel"])
+def test_no_write_is_acknowledged_without_its_synchronous_standby(started, end: str) -> None:
+    server = started()
+    url = url_of(server)
+    end_waits = f"SELECT pg_{end}_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+
+    async def body() -> None:
+        async with patient(url) as client:
+            await client.kv.put("k", "")
+            change_setting(url, "synchronous_standby_names", "away")
+            with psycopg.connect(url, autocommit=True) as probe:  # the checkpointer has to know it
+                waiting = asyncio.ensure_future(asyncio.to_thread(write_until_it_waits, probe))
+                await eventually(lambda: sql(url, end_waits))
+                await waiting
+            writing = asyncio.ensure_future(client.kv.put("k", ""))
+            for _ in range(3):
+                await eventually(lambda: writing.done() or sql(url, end_waits))
+                assert not writing.done()
+            change_setting(url, "synchronous_standby_names", "")
+            assert await writing == (await client.kv.get("k")).mod_revision
+
+    asyncio.run(body())
+
+
+def write_until_it_waits(connection: psycopg.Connection) -> None:
+    warnings = []
+    connection.add_notice_handler(warnings.append)
+    with suppress(psycopg.OperationalError):
+        while not warnings:
+            connection.execute("SELECT pg_logical_emit_message(true, 'probe', '')")
+
+
+def change_setting(url: str, name: str, value: str) -> None:
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(f"ALTER SYSTEM SET {name} = '{value}'")
+        connection.execute("SELECT pg_reload_conf()")
+        until(lambda: sql(url, f"SHOW {name}") == [(value,)])
+
+
+def test_reads_go_on_while_the_server_is_read_only_and_a_lease_is_overdue(started) -> None:
+    url = url_of(started())
+
+    async def body() -> None:
+        async with patient(url) as client:
+            await client.kv.put("k", "on", lease=(await client.kv.grant(LONG_TTL)).id)
+            change_setting(url, "default_transaction_read_only", "on")
+            with psycopg.connect(url) as admin:
+                admin.execute(
+                    "SET TRANSACTION READ WRITE; UPDATE quorate.leases SET deadline = '2000-01-01';"
+                    "UPDATE quorate.head SET expiry = now(), writer = pg_current_xact_id()::xid"
+                )
+            found = await asyncio.gather(client.kv.get("k"), client.kv.get("other"))
+            assert (found[0].value, found[1]) == (b"on", None)
+
+    asyncio.run(body())
+
+
+@pytest.mark.slow
+def test_the_wait_after_a_failover_does_not_count_against_the_timeout(started) -> None:
+    url = url_of(started())
+
+    async def body() -> None:
+        async with quorate.AsyncClient(f"{url}?failover_wait=8", timeout=5) as client:
+            await eventually_put(client)
+            sql(url, "UPDATE head SET failed_over = now(), writer = pg_current_xact_id()::xid")
+            async with client.lock("a"):
+                pass
+
+    asyncio.run(body())

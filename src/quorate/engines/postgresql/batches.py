@@ -236,15 +236,20 @@ class Reads(Batcher):
         return connection is not None and connection.is_open and bool(connection.channel)
 
     async def _exchange(self, connection: Connection, patience: float) -> Sequence[Answer]:
+        servers = self._servers
         # Tasks that wait for the same thing ask the same.
         requests = list(dict.fromkeys(call.request for call in self._batch))
         while True:
             await self._listen(connection, patience)
-            reply = await self._servers.read(connection, b"[%b]" % b",".join(requests), patience)
+            reply = await servers.read(connection, b"[%b]" % b",".join(requests), patience)
+            if reply.status == "upkeep":
+                reply = (
+                    await servers.read_without_upkeep(connection, requests[0], patience) or reply
+                )
             if reply.status == "done":
                 break
             if reply.status == "upkeep":
-                await self._servers.keep_up(connection, patience)
+                await servers.keep_up(connection, patience)
         found = dict(zip(requests, reply.answers, strict=False))
         self._batch.sort(key=lambda call: call.request not in found)
         return [found[call.request] for call in self._batch if call.request in found]
@@ -299,7 +304,12 @@ class Writes(Batcher):
         self._doubt(may_have_run=was_in_doubt or self._session != 0)
         try:
             reply = await self._servers.write(
-                connection, self._session, self._number, commands, patience
+                connection,
+                self._session,
+                self._number,
+                commands,
+                patience,
+                may_have_run=was_in_doubt,
             )
         except ScriptFailedError as error:
             self._doubt(may_have_run=was_in_doubt)

@@ -43,7 +43,8 @@ class Connection:
     def __init__(self, opened: psycopg.AsyncConnection[Any]) -> None:
         self._opened = opened  # it would close the connection if it were garbage
         self._libpq = opened.pgconn
-        self._libpq.notice_handler = None
+        self._libpq.notice_handler = self._noticed
+        self._is_unreplicated = False
         # libpq closes its own descriptor at an error. If a forked child has a copy of it, the event
         # loop could then never stop watching it.
         self._socket = os.dup(self._libpq.socket)
@@ -95,6 +96,8 @@ class Connection:
         try:
             self._send(script)
             await answered
+            if self._is_unreplicated:
+                raise ConnectionFailedError("the wait for a synchronous standby was cancelled")  # noqa: TRY301  it closes
             return self._value_of(self._results)
         except BaseException:
             self._answered = None
@@ -112,6 +115,7 @@ class Connection:
         self._loop.remove_reader(self._socket)
         self._loop.remove_writer(self._socket)
         os.close(self._socket)
+        self._libpq.notice_handler = None
         self._libpq.finish()
         if self._answered is not None and not self._answered.done():
             self._answered.set_exception(ConnectionFailedError(reason))
@@ -154,12 +158,17 @@ class Connection:
             if self.on_notification is not None:
                 self.on_notification(notification.extra)
 
+    def _noticed(self, notice: PGresult) -> None:
+        # A commit that is cancelled there succeeds with a warning, in the server's language.
+        place = notice.error_field(pq.DiagnosticField.SOURCE_FUNCTION)
+        self._is_unreplicated |= place == b"SyncRepWaitForLSN"
+
     def _check_silence(self, patience: float) -> None:
-        # If this process was frozen itself, the answer may be waiting.
-        heard_at = self._heard_at
+        # If this process was frozen itself, the answer may be waiting. And after a reset, uvloop
+        # calls a reader only once, which may get no further than the server's last message.
         if self.is_open and _is_readable(self._socket):
-            heard_at = self._loop.time()
-        left = heard_at + patience - self._loop.time()
+            self._read()
+        left = self._heard_at + patience - self._loop.time()
         if left > 0.001:
             self._silence = self._loop.call_later(left, self._check_silence, patience)
         else:

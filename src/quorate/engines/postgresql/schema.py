@@ -33,7 +33,7 @@ class Schema:
         # Nothing here depends on the settings of the role, or lasts beyond the transaction.
         self._begin = (
             f"BEGIN ISOLATION LEVEL READ COMMITTED;SET LOCAL statement_timeout={milliseconds};"
-            f'SET LOCAL search_path="{name}",pg_temp;'
+            f'SET LOCAL search_path="{name}",pg_temp;SET LOCAL client_min_messages=warning;'
         )
         self._select = f'{self._begin}SELECT "{name}".'.encode()
         self._namespace = f"(SELECT oid FROM pg_namespace WHERE nspname = '{name}')"  # noqa: S608
@@ -42,9 +42,9 @@ class Schema:
             f"WHERE relname = 'quorate_format' AND relnamespace = {self._namespace})"
         )
 
-    def call(self, function: bytes) -> bytes:
-        """Return the script that calls one of the schema's functions."""
-        return b"%b%b;COMMIT" % (self._select, function)
+    def call(self, function: bytes, then: bytes = b"") -> bytes:
+        """Return the script that calls one of the schema's functions, and `then` a statement."""
+        return b"%b%b;%bCOMMIT" % (self._select, function, then and then + b";")
 
     async def prepare(self, connection: Connection, patience: float) -> None:
         """Make sure that a new connection leads to a primary with the store.

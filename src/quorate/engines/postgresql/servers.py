@@ -26,6 +26,14 @@ PATIENCE_SECONDS_MAX: Final = 2.5
 """So that a lease with the default ttl outlasts a silent connection, whatever the timeout."""
 LOGIN_SECONDS: Final = 1.5
 """How long a first login is tried. A full server refuses it like one with a wrong password."""
+UPKEEP_PAUSE_SECONDS: Final = 10.0
+"""For so long after the upkeep has failed, reads go on without it."""
+READ_AS_IT_IS: Final = (
+    b"reply('done',s,read_one('%b',s)) FROM state AS s,"
+    b"set_config('enable_seqscan','off',true) AS a,set_config('jit','off',true) AS b "
+    b"WHERE s.is_same_era AND s.era=%d AND s.revision>=%d"
+)
+"""Answers one query though leases are overdue: their keys exist until a write deletes them."""
 
 
 class Servers:
@@ -39,6 +47,7 @@ class Servers:
         self._server_of: dict[Connection, int] = {}
         self._refused_since = math.inf
         self._has_logged_in = False
+        self._no_upkeep_until = 0.0
         self.shown = address.shown
         self.timeout = timeout
         self.patience = min(timeout * PATIENCE_SHARE, PATIENCE_SECONDS_MAX)
@@ -98,8 +107,26 @@ class Servers:
         call = b"read_batch(%d,%d,'%b')" % (self.eras.current, self.eras.seen, queries)
         return await self._call(connection, call, patience)
 
+    async def read_without_upkeep(
+        self, connection: Connection, query: bytes, patience: float
+    ) -> Reply | None:
+        """Answer one query if the upkeep has just failed, as on a server that is read-only."""
+        if self._loop.time() >= self._no_upkeep_until:
+            return None
+        eras, era = self.eras, self.eras.current
+        script = self._schema.call(READ_AS_IT_IS % (query, era, eras.seen))
+        found = await connection.run(script, patience)
+        return self._note(connection, decode_reply(found), era) if found else None
+
     async def write(
-        self, connection: Connection, session: int, number: int, commands: bytes, patience: float
+        self,
+        connection: Connection,
+        session: int,
+        number: int,
+        commands: bytes,
+        patience: float,
+        *,
+        may_have_run: bool = False,
     ) -> Reply:
         """Call `write_batch` with a JSON list."""
         eras = self.eras
@@ -108,14 +135,20 @@ class Servers:
             *(eras.current, eras.seen, eras.caller, b",".join(b"%d" % each for each in void)),
             *(self._address.failover_wait * 1000, session, number, commands),
         )
-        reply = await self._call(connection, call, patience)
+        # No standby may have the first run yet, and only a commit that writes waits for one.
+        touch = b"UPDATE sessions SET round=round WHERE id=%d" % session if may_have_run else b""
+        reply = await self._call(connection, call, patience, touch)
         if void and reply.status != "new era":
             eras.void_callers = tuple(each for each in eras.void_callers if each not in void)
         return reply
 
     async def keep_up(self, connection: Connection, patience: float) -> None:
         """Let the store end leases, prune its tables or begin an era, if any of that is due."""
-        await self.write(connection, 0, 0, b"[]", patience)
+        try:
+            await self.write(connection, 0, 0, b"[]", patience)
+        except (ConnectionFailedError, ScriptFailedError):
+            self._no_upkeep_until = self._loop.time() + UPKEEP_PAUSE_SECONDS
+            raise
 
     async def stored_answers(
         self, connection: Connection, session: int, number: int, patience: float
@@ -124,9 +157,16 @@ class Servers:
         call = b"stored_answers(%d,%d,%d)" % (self.eras.current, session, number)
         return await self._call(connection, call, patience)
 
-    async def _call(self, connection: Connection, call: bytes, patience: float) -> Reply:
-        eras, era = self.eras, self.eras.current
-        reply = decode_reply(await connection.run(self._schema.call(call), patience))
+    async def _call(
+        self, connection: Connection, call: bytes, patience: float, then: bytes = b""
+    ) -> Reply:
+        era = self.eras.current
+        found = await connection.run(self._schema.call(call, then), patience)
+        return self._note(connection, decode_reply(found), era)
+
+    def _note(self, connection: Connection, reply: Reply, era: int) -> Reply:
+        """Learn from the reply to a call that was made in an era. Raises ConnectionFailedError."""
+        eras = self.eras
         if reply.status == "behind":
             connection.close()
             self._preferred = (self._server_of.get(connection, 0) + 1) % len(self._address)
@@ -145,7 +185,8 @@ class Servers:
             # The other connection has found a new era meanwhile, which may lack this reply.
             return Reply("new era", reply.revision, 0, ())
         elif reply.status not in ("upkeep", "missing"):
-            self.upkeep_at = self._loop.time() + reply.upkeep_in_ms / 1000
+            due = self._loop.time() + reply.upkeep_in_ms / 1000
+            self.upkeep_at = max(due, self._no_upkeep_until)
             if reply.revision > eras.seen:
                 eras.seen = reply.revision
                 self.on_revision()

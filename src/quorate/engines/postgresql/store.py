@@ -67,7 +67,7 @@ class PostgreSqlStore:
     """A store in the PostgreSQL at `url`. Create it inside a running loop.
 
     It connects at the first call, which also creates the schema. `timeout` (seconds) limits every
-    call. Raises ConfigurationError for an invalid URL.
+    call, not counting `failover_wait`. Raises ConfigurationError for an invalid URL.
     """
 
     def __init__(
@@ -241,13 +241,9 @@ class PostgreSqlStore:
                 return answer
             if answer.reason != "wait":
                 raise error_of(answer)
-            wait, left = answer.bound / 1000, deadline - self._loop.time()
-            await asyncio.sleep(min(wait, left))
-            if wait >= left:
-                raise Unavailable(
-                    f"{self._servers.shown} has failed over, and grants no locks for another "
-                    f"{wait - left:.1f} s, until earlier holders have stopped"
-                )
+            # The user has chosen this wait, and a lock without a timeout must not fail by it.
+            await asyncio.sleep(answer.bound / 1000)
+            deadline += answer.bound / 1000
 
     async def _let_watches_begin(self, deadline: float) -> None:
         """Wait for watches that begin at the present, so that they see the caller's next write."""
