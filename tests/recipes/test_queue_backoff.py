@@ -90,3 +90,24 @@ def test_without_a_backoff_an_element_is_set_aside_without_a_wait() -> None:
         assert (clock.now, len(await queue.failed())) == (0, 1)
 
     run(body)
+
+
+def test_elements_that_wait_are_not_read_again_for_each_take() -> None:
+    async def pages(clock: VirtualClock, count: int) -> int:
+        context, read = context_on(clock), []
+        queue = Queue(context, f"jobs{count}", backoff=600)
+        for _ in range(count):
+            await queue.put("job")
+        plain = context.store.range
+        context.store.range = lambda *query, **options: read.append(1) or plain(*query, **options)
+        for _ in range(2 * count):
+            await fail(queue)
+        await queue.put("urgent", priority=0)
+        await queue.put("late")
+        for expected in (b"urgent", b"late"):
+            async with queue.take(timeout=0) as element:
+                assert element.value == expected
+        return len(read)
+
+    few, many = (run(lambda clock, count=count: pages(clock, count)) for count in (200, 2_000))
+    assert many < 15 * few

@@ -115,10 +115,12 @@ class AsyncClient:
         url = resolve_url(url)
         self.url: str = without_password(url)
         self._scheme = url.partition(":")[0]
-        self._addresses = addresses_of(url) if files else []
         simulated = ports is not None
         ports = ports or real_ports()
         credentials = credentials or Credentials.of_environment()
+        self._addresses = (
+            addresses_of(url, credentials.user if credentials else "") if files else []
+        )
         self._store = open_store(url, EngineOptions(tls, credentials, timeout, ports))
         self._store.home = home  # type: ignore[attr-defined]  # engines don't need it
         self._scope = TaskScope(_failed, closed=lambda: Unavailable(CLIENT_CLOSED))
@@ -127,7 +129,7 @@ class AsyncClient:
         who = b"" if simulated else f"{socket.gethostname()}/{os.getpid()}".encode()
         self._keeper = LeaseKeeper(self._store, ports.clock, self._scope)
         self._context = ClaimContext(
-            self._store, self._keeper, LocalTurns(), self._scope, ports.clock, who
+            self._store, self._keeper, LocalTurns(timeout), self._scope, ports.clock, who
         )
         self._holds = Holds()
         self._backup_turn = asyncio.Lock()

@@ -10,8 +10,9 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
+from getpass import getuser
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote
 
 from quorate.engines.options import EngineOptions
 from quorate.engines.urls import ETCD_PORT, ZOOKEEPER_PORT, parse_addresses, split_login, user_of
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from quorate.engines.objects.port import ObjectStore
 
 ENTRY_POINTS: Final = "quorate.engines"
+PACKAGES: Final = {"s3": "botocore", "hdfs": "hdfs-native"}
 POSTGRESQL: Final = r"postgres(ql)?(\+psycopg\w*)?://"
 """How the URLs of libpq begin, and those of SQLAlchemy for its drivers on libpq."""
 
@@ -142,17 +144,18 @@ def open_objects(address: FilesAddress, timeout: float) -> ObjectStore:
             return HdfsObjects(address, timeout)
     except ImportError as error:
         raise ConfigurationError(
-            f"{address.scheme}:// needs {error.name}: pip install 'quorate[{address.scheme}]'"
+            f"{address.scheme}:// needs a package ({error}): pip install {PACKAGES[address.scheme]}"
         ) from error
     from quorate.engines.objects.directory import DirectoryObjects
 
     return DirectoryObjects(address, timeout)
 
 
-def addresses_of(url: str) -> list[str]:
+def addresses_of(url: str, user: str = "") -> list[str]:
     """Return a name of a store for each server in its URL. They have no login and no option.
 
-    Clients of the same store mostly have one in common, and those of a copy of it have none.
+    Clients of the same store mostly have one in common, and those of a copy of it have none. `user`
+    counts unless the URL names one, since libpq's default database has the user's name.
     """
     scheme, _, rest = url.partition(":")
     if scheme == "file":
@@ -165,9 +168,13 @@ def addresses_of(url: str) -> list[str]:
         return [f"{scheme}://{host}/{path}".rstrip("/") for host in hosts.split(",")]
     given = dict(parse_qsl(url.partition("?")[2] if query else ""))
     hosts = given.get("host") or hosts or os.environ.get("PGHOST", "")
+    hosts = given.get("hostaddr") or os.environ.get("PGHOSTADDR") or hosts
     port = given.get("port") or os.environ.get("PGPORT", "5432")
     service = given.get("service") or os.environ.get("PGSERVICE", "")
     database = given.get("dbname") or path or os.environ.get("PGDATABASE", service)
+    if not database:
+        login = unquote(url.partition("://")[2].partition("/")[0].rpartition("@")[0].split(":")[0])
+        database = given.get("user") or login or user or os.environ.get("PGUSER") or getuser()
     inside = f"{database}?schema={given.get('schema', 'quorate')}"
     ports = (host if re.search(r":\d+$", host) else f"{host}:{port}" for host in hosts.split(","))
     return [f"postgresql://{host}/{inside}" for host in ports]

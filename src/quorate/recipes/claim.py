@@ -11,6 +11,7 @@ import abc
 import asyncio
 import itertools
 import logging
+import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -62,6 +63,8 @@ HOLDER: Final = b"s-"
 """How the keys of read locks, write locks and semaphores begin."""
 ANSWER_SECONDS: Final = 2.0
 """How long a store may take to tell if a lock is free, also if the caller's timeout is shorter."""
+LOSSES_MIN: Final = 100
+"""So often a conditional change is tried, however slow the store is."""
 QUEUED_MAX: Final = 32
 """So many tasks of one client wait for a shared lock in the store. Each follows all others."""
 
@@ -134,7 +137,8 @@ class BucketRead(NamedTuple):
 class LocalTurns:
     """Makes the tasks of one client take turns when they use the same key for a lock."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout: float = math.inf) -> None:
+        self._timeout = timeout
         self._waiting: dict[bytes, dict[asyncio.Future[None], None]] = {}
         """For each key that a task uses, the tasks that wait for it."""
         self._ending: set[bytes] = set()
@@ -188,13 +192,13 @@ class LocalTurns:
         """Repeat a conditional change of a key until it returns something.
 
         Tasks that have lost take turns: else each change would make all the others try again.
+        Raises Unavailable if other clients were faster each time, for as long as the timeout.
         """
         if key not in self._waiting and (result := await attempt()) is not None:
             return result
         await self.enter(key)
         try:
-            while (result := await attempt()) is None:
-                pass
+            return await self._repeat(key, attempt)
         except (Unavailable, OutcomeUnknown) as error:
             # Else each would wait for its own timeout, one after the other.
             for turn in (each for each in self._waiting[key] if not each.done()):
@@ -202,6 +206,17 @@ class LocalTurns:
             raise
         finally:
             self.exit(key)
+
+    async def _repeat(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
+        now = asyncio.get_running_loop().time
+        until, losses = now() + self._timeout, 0
+        while (result := await attempt()) is None:
+            losses += 1
+            if losses >= LOSSES_MIN and now() > until:
+                raise Unavailable(
+                    f"other clients changed {key.decode(errors='replace')!r} first, {losses} times "
+                    "in a row: it is too busy for a client that is this far from the store"
+                )
         return result
 
     @asynccontextmanager
@@ -224,6 +239,7 @@ class LocalTurns:
 
     def end(self, key: bytes) -> None:
         """Note that the current task only removes its old key."""
+        self.read_write.pop(key, None)
         self._ending.add(key)
 
     def taken(self, key: bytes) -> bool:

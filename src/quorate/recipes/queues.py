@@ -31,6 +31,7 @@ from quorate.errors import (
 from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
+from quorate.recipes.queue_backoffs import WaitingSpans
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
 from quorate.store.optional import read_page
@@ -159,6 +160,7 @@ class Queue:
         """Whether this worker can attach keys to the leases of elements."""
         self._busy = SCAN_ELEMENTS
         """How many elements the last scan has found that were not free."""
+        self._waiting = WaitingSpans()
         self._scanning = 0
         """How many tasks look for an element through this object now."""
         self._tried: dict[bytes, float] = {}
@@ -195,7 +197,9 @@ class Queue:
 
         If the body raises an exception, the element returns to its old position, and is free after
         its backoff. Raises LockLost at the end if another client may have the element: then it is
-        not finished here. Raises LockTimeout if no element was free within `timeout` seconds.
+        not finished here. Raises LockTimeout if no element was free within `timeout` seconds. If
+        the store does not answer at the end, its error is raised, and the element is finished in
+        the background, or is free again when the lease ends.
         """
         taken = await self._take(timeout)
         try:
@@ -204,7 +208,12 @@ class Queue:
             # A worker that was stopped says nothing about the element.
             await self._give_back(taken, failed=isinstance(error, Exception))
             raise
-        await self._finish(taken)
+        try:
+            await self._finish(taken)
+        except BaseException:
+            if not taken.element.released:  # its key would stay for as long as the lease is in use
+                self._scope.clean_up(self._finish_later(taken), name="queue-finish")
+            raise
 
     async def failed(self) -> list[FailedElement]:
         """Return the elements that were set aside."""
@@ -266,6 +275,8 @@ class Queue:
         # A power of two, so that tasks which scan together ask the same.
         limit = min(1 << (self._busy + self._scanning + AT_ONCE).bit_length(), SCAN_ELEMENTS)
         while start is not None and taken is None:
+            now = self._clock.monotonic() / SECOND
+            start, skipped_for = self._waiting.skip(start, now)
             everything = Range(start, prefix_end(self._elements), limit=limit)
             page = await read_page(self._store, everything)
             began = began or page.revision
@@ -274,9 +285,19 @@ class Queue:
             claims = await self._read_claims(start, end)
             await self._sweep(claims, items, page.revision)
             free, wait = await self._free(items, claims)
+            if (
+                end is not None
+                and not free
+                and not any(self._claim_of(x.key) in claims for x in items)
+            ):
+                self._waiting.add(start, end, now, wait)
             self._busy = len(page.items) - len(free) if start == self._elements else SCAN_ELEMENTS
             taken = await self._take_first(free, lease, claims, page.revision)
-            start, pause, limit = end, min(pause, wait), SCAN_ELEMENTS
+            start, pause, limit = (
+                end,
+                min(pause, wait, max(skipped_for, TICK_SECONDS)),
+                SCAN_ELEMENTS,
+            )
         return taken, began, pause
 
     async def _wait(self, revision: int, pause: float) -> None:
@@ -517,6 +538,14 @@ class Queue:
                 f"the element with token {element.token} was not finished: its lease had ended, "
                 "and another client may have it"
             )
+
+    async def _finish_later(self, taken: _Taken) -> None:
+        element = taken.element
+        while element.lease.proven and not element.released:
+            await asyncio.sleep(RETRY_SECONDS)
+            with suppress(QuorateError):
+                await self._finish(taken)
+        element.release()
 
     async def _give_back(self, taken: _Taken, *, failed: bool) -> None:
         """Return an element to the queue. If the store does not answer, repeat it later."""
