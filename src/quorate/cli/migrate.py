@@ -48,6 +48,7 @@ from quorate.store.optional import read_page
 from quorate.store.types import Range, prefix_end
 
 NODES: Final = "nodes"
+SERVER_OPTIONS: Final = ("endpoint", "profile")
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -145,7 +146,17 @@ def _stay(arguments: argparse.Namespace) -> bool:
     places = arguments.source_files, arguments.target_files
     if None in places or NODES in places:
         return False
-    return len({parse_files_address(each).url for each in places}) == 1
+    source, target = map(parse_files_address, places)
+    # Buckets of one name may be on two servers.
+    servers = (source.options.get(each) == target.options.get(each) for each in SERVER_OPTIONS)
+    return source.url == target.url and all(servers)
+
+
+async def _need_keys(source: AsyncClient) -> None:
+    """Refuse an empty store in PostgreSQL, since a mistyped schema is created by its first use."""
+    is_created = source.store.capabilities.engine == "postgresql"
+    if is_created and not (await read_page(source.store, Range(b"\0", b"", 1))).items:
+        raise InvalidRequest("the source has no keys: check its database and its schema")
 
 
 async def _check_files(
@@ -173,6 +184,7 @@ async def _move(arguments: argparse.Namespace) -> tuple[Report, FilesReport | No
         _client(arguments.source, arguments, "source-") as source,
         _client(arguments.target, arguments, "target-") as target,
     ):
+        await _need_keys(source)
         await _check_files(source, target, arguments)
         files: FilesReport | None = None
         with _shown(arguments) as progress:

@@ -329,3 +329,15 @@ async def test_an_editor_goes_on_after_an_outage_of_the_place(world: World) -> N
     away.rename(world.directory)
     await editor.publish()
     assert await client.files.read("file") == b"1" + LARGE * 3
+
+
+@in_a_world
+async def test_a_copy_of_the_place_that_missed_the_mark_can_be_adopted(world: World) -> None:
+    await world.write("file")
+    for mark in world.directory.glob("*/marks/*"):
+        mark.unlink()
+    client = await world.client()
+    with pytest.raises(ConfigurationError, match="files adopt"):
+        await client.files.read("file")
+    await client.files.adopt()
+    assert await client.files.read("file") == b"1"

@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
+from contextlib import closing, suppress
 from pathlib import Path
 
 import fsspec
@@ -62,6 +63,13 @@ def test_the_address_of_a_store_has_neither_login_nor_options() -> None:
     assert addresses_of("etcd://app:se?c/ret@a:1,b:2") == ["etcd://a:1", "etcd://b:2"]
 
 
+def test_without_a_database_the_address_has_that_of_the_user(monkeypatch) -> None:
+    monkeypatch.delenv("PGDATABASE", raising=False)
+    for url in ("postgresql://prod:a%40b@db", "postgresql://db?user=prod", "postgresql://db/"):
+        user = "other" if "prod" in url else "prod"
+        assert addresses_of(url, user) == addresses_of("postgresql://db/prod")
+
+
 def test_the_environment_names_the_files_unless_the_program_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -96,7 +104,7 @@ def test_what_is_wrong_with_the_place_is_one_line(
         (good, {"AWS_SECRET_ACCESS_KEY": f"no-{SECRET}"}, "refuses the access key or its secret"),
         (good.replace("//files/", "//missing/"), {}, "there is no bucket missing"),
         (f"s3://files?endpoint=http://{nobody}", {}, "s3://files"),
-        (good, {"before": "sys.modules['botocore'] = None"}, "pip install 'quorate[s3]'"),
+        (good, {"before": "sys.modules['botocore'] = None"}, "pip install botocore"),
         (f"hdfs://{nobody}/files", {}, f"hdfs://{nobody}/files"),
         (f"file:{tmp_path}/missing", {}, "create or mount it"),
     ):
@@ -225,3 +233,44 @@ def test_a_mount_edits_locks_and_follows_renames(
         finally:
             mount.end()
         assert client.files.read("top/b/file") == b"12"
+
+
+@pytest.mark.slow
+def test_migrate_copies_the_bytes_if_a_bucket_is_reached_by_another_endpoint(
+    shared_servers: SharedServers, tmp_path: Path
+) -> None:
+    source, target = (shared_servers.postgresql_store() for _ in range(2))
+    old = new_place("s3", shared_servers, tmp_path)
+    places = "--source-files", old, "--target-files", old.replace("127.0.0.1", "localhost")
+    assert "the source has no keys" in quorate("migrate", "--once", source, target, *places).stderr
+    with Client(source, files=old) as client:
+        client.files.write("top/file", b"123")
+    assert "moved 1 files" in quorate("migrate", "--once", source, target, *places).stdout
+
+
+@pytest.mark.slow
+def test_a_slow_link_is_no_silence(shared_servers: SharedServers, tmp_path: Path) -> None:
+    place, data = new_place("s3", shared_servers, tmp_path), bytes(2 << 20)
+    port = int(place.rpartition(":")[2])
+
+    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError):
+            while piece := await reader.read(1 << 15):
+                writer.write(piece)
+                await asyncio.sleep(len(piece) / 200_000)
+
+    async def link(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        from_server, to_server = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(pump(reader, to_server), pump(from_server, writer))
+
+    async def main() -> None:
+        async with await asyncio.start_server(link, "127.0.0.1", 0) as relay:
+            slow = place.replace(f":{port}", f":{relay.sockets[0].getsockname()[1]}")
+            async with (
+                AsyncClient("memory:slow", files=place) as near,
+                AsyncClient("memory:slow", files=slow, timeout=5) as far,
+            ):
+                await near.files.write("top/file", data)
+                assert await far.files.read("top/file") == data
+
+    asyncio.run(main())

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import io
 import os
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Any, Final
 
 import botocore.session
@@ -30,6 +31,9 @@ from quorate.errors import (
 
 DELETED_AT_ONCE: Final = 1_000
 ATTEMPTS: Final = 3
+PIECE_BYTES: Final = 128 * 1024
+STUCK_SECONDS: Final = 60.0
+"""How long one request may be silent while others move, which botocore allows by default."""
 BAD_LOGIN: Final = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken")
 NO_LOGIN: Final = (exceptions.NoCredentialsError, exceptions.PartialCredentialsError)
 BAD_SETTINGS: Final = (
@@ -40,8 +44,20 @@ BAD_SETTINGS: Final = (
 )
 
 
+class _Upload(io.BytesIO):
+    """The body of a request, which reports that it is being sent."""
+
+    def __init__(self, data: bytes, moved: Callable[[], None]) -> None:
+        super().__init__(data)
+        self._moved = moved
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        self._moved()
+        return super().read(size)
+
+
 class S3Objects(ObjectStore):
-    """The objects with a prefix in an existing bucket. `timeout` (seconds) limits each call."""
+    """The objects with a prefix in an existing bucket. `timeout` (seconds) limits a silence."""
 
     def __init__(self, address: FilesAddress, timeout: float) -> None:
         self._address = address
@@ -58,7 +74,12 @@ class S3Objects(ObjectStore):
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object."""
-        await self._threads.run(lambda: self._s3().put_object(**self._at(name), Body=data))
+
+        def write() -> None:
+            self._s3().put_object(**self._at(name), Body=_Upload(data, self._threads.moved))
+            self._threads.moved()
+
+        await self._threads.transfer(write)
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return some bytes of an object, or None if it does not exist."""
@@ -71,7 +92,7 @@ class S3Objects(ObjectStore):
                     found = self._s3().get_object(
                         **self._at(name), Range=f"bytes={start}-{end - 1}"
                     )
-                    return bytes(found["Body"].read())
+                    return b"".join(self._received(found["Body"]))
                 except exceptions.ClientError as error:
                     if _code(error) not in ("NoSuchKey", "InvalidRange"):
                         raise
@@ -81,7 +102,7 @@ class S3Objects(ObjectStore):
                     if not attempts_left:
                         raise
 
-        return await self._threads.run(read)
+        return await self._threads.transfer(read)
 
     async def size(self, name: str) -> int | None:
         """Return the number of bytes of an object, or None if it does not exist."""
@@ -122,6 +143,11 @@ class S3Objects(ObjectStore):
         if self._client is not None:
             self._client.close()
 
+    def _received(self, body: Any) -> Iterator[bytes]:
+        for piece in body.iter_chunks(PIECE_BYTES):
+            self._threads.moved()
+            yield piece
+
     def _at(self, name: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + name}
 
@@ -136,8 +162,8 @@ class S3Objects(ObjectStore):
             if self._client is None:
                 options = self._address.options
                 config = Config(
-                    connect_timeout=self._timeout / ATTEMPTS,
-                    read_timeout=self._timeout,
+                    connect_timeout=self._timeout,  # also of each piece that is sent
+                    read_timeout=max(self._timeout, STUCK_SECONDS),
                     retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
                     max_pool_connections=THREADS,
                     # The objects have checksums of their own, and many servers lack these.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -41,6 +42,7 @@ class Threads:
         self._idle.set()
         self._free = asyncio.Semaphore(THREADS)
         self._answered_at = 0.0
+        self._moved_at = 0.0
         self._is_closed = False
         self.setup = threading.Lock()
         """Held by the thread that connects for all."""
@@ -49,27 +51,52 @@ class Threads:
         """Return the result of a call. Raises Unavailable if it takes longer than the timeout."""
         try:
             await self._turn()
-            if self._is_closed:
-                self._free.release()
-                raise Unavailable(CLIENT_CLOSED)
             async with asyncio.timeout(self._timeout):
                 return await self._start(partial(call, *arguments))
         except TimeoutError:
-            raise Unavailable(f"{self._url} did not answer within {self._timeout:g} s") from None
+            raise self._silence() from None
+
+    async def transfer(self, call: Callable[[], Result]) -> Result:
+        """Like `run`, but the timeout only counts while no call has `moved` any bytes.
+
+        Calls share a link, which may be slow. Each has to end by itself if only it is stuck.
+        """
+        with suppress(TimeoutError):
+            await self._turn()
+            answer = self._start(call)
+            try:
+                left = self._timeout
+                while left > 0:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(left):
+                            return await asyncio.shield(answer)
+                    left = self._moved_at + self._timeout - time.monotonic()
+            finally:
+                answer.cancel()
+        raise self._silence()
+
+    def moved(self) -> None:
+        """Note that a call has sent or received bytes. Any thread may call this."""
+        self._moved_at = time.monotonic()
+
+    def _silence(self) -> Unavailable:
+        return Unavailable(f"{self._url} did not answer within {self._timeout:g} s")
 
     async def _turn(self) -> None:
         """Wait for a thread. That is no failure as long as earlier calls get their answers."""
-        now = asyncio.get_running_loop().time
         while True:
-            begun = now()
+            begun = time.monotonic()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._timeout):
                     await self._free.acquire()
                     return
-            if self._answered_at < begun:
+            if max(self._answered_at, self._moved_at) < begun:
                 raise TimeoutError
 
     def _start(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+        if self._is_closed:
+            self._free.release()
+            raise Unavailable(CLIENT_CLOSED)
         if self._running >= self._threads:
             self._threads += 1
             threading.Thread(target=self._work, name="quorate-objects", daemon=True).start()
@@ -99,7 +126,7 @@ class Threads:
         # Only now, and not when the caller gives up: a place that hangs must not get ever more.
         self._free.release()
         self._running -= 1
-        self._answered_at = done.get_loop().time()
+        self._answered_at = time.monotonic()
         if not self._running:
             self._idle.set()
         if done.done():

@@ -170,7 +170,11 @@ class Binding:
             record, revision = await self.read()
             if record is None:
                 raise ConfigurationError("this store has no files in an object store to adopt")
-            newest = max([record.mark, record.next_mark, *await self._need_marks(record)])
+            # A copy of the place may have missed the mark while the collector replaced it.
+            marks = [mark for _, mark in await self._marks(record)]
+            if not marks and not await anext(self.place.names(record.id), None):
+                marks = await self._need_marks(record)
+            newest = max([record.mark, record.next_mark, *marks])
             mark = self._mark_after(newest)
             await self._put_mark(record.id, mark)
             addresses = tuple(dict.fromkeys((*self._addresses, *record.addresses)))
@@ -221,7 +225,8 @@ class Binding:
                 return marks
         raise ConfigurationError(
             f"{self.place.url} lacks this store's files, which are below {record.id}/: check "
-            "that it is the right server, or that the directory is mounted"
+            "that it is the right server, or that the directory is mounted. If it is a "
+            "copy that only lacks marks/, run `quorate files adopt`"
         )
 
     async def _marks(self, record: Record) -> list[tuple[str, str]]:
