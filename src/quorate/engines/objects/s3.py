@@ -79,7 +79,7 @@ class S3Objects(ObjectStore):
             self._s3().put_object(**self._at(name), Body=_Upload(data, self._threads.moved))
             self._threads.moved()
 
-        await self._threads.transfer(write)
+        await self._threads.transfer(write, len(data))
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return some bytes of an object, or None if it does not exist."""

@@ -19,6 +19,8 @@ from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 
 THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
+SLOW_BYTES_PER_SECOND: Final = 500_000
+BUFFERED_SECONDS_MAX: Final = 50.0
 PAGE: Final = 1_000
 CLOSE_SECONDS: Final = 2.0
 
@@ -37,7 +39,7 @@ class Threads:
         self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = (
             SimpleQueue()
         )
-        self._threads = self._running = 0
+        self._threads = self._running = self._sent = 0
         self._idle = asyncio.Event()
         self._idle.set()
         self._free = asyncio.Semaphore(THREADS)
@@ -56,22 +58,26 @@ class Threads:
         except TimeoutError:
             raise self._silence() from None
 
-    async def transfer(self, call: Callable[[], Result]) -> Result:
+    async def transfer(self, call: Callable[[], Result], sent: int = 0) -> Result:
         """Like `run`, but the timeout only counts while no call has `moved` any bytes.
 
         Calls share a link, which may be slow. Each has to end by itself if only it is stuck.
+        Buffers on the way hide the progress of the bytes that are `sent`, so these add some time.
         """
         with suppress(TimeoutError):
             await self._turn()
             answer = self._start(call)
+            self._sent += sent
             try:
                 left = self._timeout
                 while left > 0:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(left):
                             return await asyncio.shield(answer)
-                    left = self._moved_at + self._timeout - time.monotonic()
+                    buffered = min(self._sent / SLOW_BYTES_PER_SECOND, BUFFERED_SECONDS_MAX)
+                    left = self._moved_at + self._timeout + buffered - time.monotonic()
             finally:
+                self._sent -= sent
                 answer.cancel()
         raise self._silence()
 
@@ -90,7 +96,7 @@ class Threads:
                 async with asyncio.timeout(self._timeout):
                     await self._free.acquire()
                     return
-            if max(self._answered_at, self._moved_at) < begun:
+            if max(self._answered_at, self._moved_at) < begun and not self._sent:
                 raise TimeoutError
 
     def _start(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
