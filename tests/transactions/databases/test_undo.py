@@ -83,6 +83,23 @@ def test_local_commits_are_undone_in_reverse(engine: AnyEngine, name: str) -> No
     ]
 
 
+def test_a_row_is_claimed_though_it_keeps_its_values(engine: AnyEngine, name: str) -> None:
+    claimed: list[str] = []
+
+    async def claim(_number: int, rows: Sequence[str]) -> None:
+        claimed.extend(row.rpartition("/")[2] for row in rows)
+
+    async def body() -> None:
+        branch = await open_undoable(engine, name, claim)
+        await execute(branch.connection, "UPDATE account SET balance = 0 WHERE id = 2")
+        await execute(branch.connection, RAISE)
+        await execute(branch.connection, "UPDATE account SET balance = 0 WHERE id = 1")
+        await branch.commit()
+
+    use(engine, body)
+    assert sorted(claimed) == ["1", "2"]
+
+
 def test_a_claim_that_fails_rolls_the_local_transaction_back(engine: AnyEngine, name: str) -> None:
     async def refuse(_number: int, _rows: Sequence[str]) -> None:
         # Whoever has the rows can go on: the local locks are gone, or this would be a deadlock.

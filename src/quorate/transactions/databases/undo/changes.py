@@ -47,9 +47,11 @@ class Changes:
             self.tables[table.label] = (table, settings)
         elif known[1] != settings:
             refuse(table.name, f"it was changed with the settings {known[1]}: commit that first")
-        self.log += [
-            Change(table.label, old, new) for old, new in pairs if _exact(old) != _exact(new)
-        ]
+        for old, new in pairs:
+            if _exact(old) != _exact(new):
+                self.log.append(Change(table.label, old, new))
+            elif new is not None:  # it may have got these values from one that is undone later
+                self.locked.append(new.name)
         self.check_size(0)
 
     def check_size(self, more: int) -> None:

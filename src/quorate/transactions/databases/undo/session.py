@@ -188,7 +188,7 @@ class Session:
         if changes.failure:
             raise InvalidRequest(f"the local transaction was rolled back, since {changes.failure}")
         changed = net(changes.log)
-        names = dict.fromkeys([*map(name_of, changed), *changes.locked])
+        names = dict.fromkeys([*map(name_of, changes.log), *changes.locked])
         if not names:
             return
         record = records.encode(self.queries, changes) if changed else b""
