@@ -61,6 +61,7 @@ def test_a_person_sees_why_it_is_parked_and_lets_it_go_on(store: str, tmp_path: 
     listed = json.loads(command(store, "list", "--parked", "--json"))
     assert (listed["name"], listed["phase"]) == ("trip/1", "undoing")
     assert "the service is down" in command(store, "show", listed["id"][:8])
+    assert f"arguments ['{tmp_path}/room']" in command(store, "show", "trip/1", "--values")
 
     (tmp_path / "room").touch()
     line = [sys.executable, "-m", "quorate", "transaction", "work", "inn", "--url", store]

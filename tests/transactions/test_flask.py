@@ -8,14 +8,15 @@ from contextvars import copy_context
 from types import SimpleNamespace
 
 import pytest
-from flask import Flask
+from flask import Flask, g
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import text
+from sqlalchemy.orm import scoped_session, sessionmaker
 from tests.waiting import until
 
 from quorate import Client, InvalidRequest
 from quorate.cli.worker_program import load_program
-from quorate.transactions import Plan
+from quorate.transactions import Plan, Retry
 
 db = SQLAlchemy()
 counted: list[int] = []
@@ -106,3 +107,43 @@ def test_a_worker_finds_the_engines_and_the_context_of_an_application(app, monke
 
     copy_context().run(work)
     assert counted == [0]
+
+
+def order_and_fail_once(number: int) -> None:
+    db.session.add(Order(id=number + len(counted)))
+    counted.append(g.user)
+    if len(counted) == 1:
+        raise ConnectionError
+    db.session.commit()
+
+
+def note_undo(number: int) -> None:
+    db.session.add(Order(id=10 * number))
+    db.session.commit()
+
+
+def test_no_call_commits_what_the_body_or_an_earlier_try_has_left(app, client) -> None:
+    with app.app_context(), suppress(LookupError), client.transaction() as tx:
+        g.user = 7
+        tx.enlist(db.session).add(Order(id=1))
+        tx.run(order_and_fail_once, 2, undo=note_undo, retry=Retry(tries=2))
+        raise LookupError
+    with app.app_context():
+        assert (sorted(each.id for each in Order.query), counted) == ([3, 20], [7, 7])
+
+
+by_thread = scoped_session(sessionmaker())
+
+
+def order_by_thread() -> None:
+    counted.append(len(by_thread.new))
+    by_thread.add(Order(id=1))
+    raise LookupError
+
+
+def test_a_session_of_a_thread_does_not_reach_the_next_call(client) -> None:
+    plan = Plan()
+    plan.step(order_by_thread, retry=Retry(tries=3, pause=0))
+    with pytest.raises(LookupError):
+        client.transactions.run(plan)
+    assert counted == [0, 0, 0]

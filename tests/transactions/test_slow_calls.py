@@ -11,9 +11,11 @@ from tests.engines.virtual_time import run
 from tests.transactions.working import all_ended, eventually, left_by_the_dead, worker
 
 from quorate import AsyncClient, Client
+from quorate.errors import TransactionUndone
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, Transaction, row_keys
 from quorate.protocol.commit import PartState, Phase
+from quorate.transactions import Plan
 from quorate.transactions.encoding import values
 from quorate.transactions.takeover.throttle import AT_FIRST, Throttle
 
@@ -115,3 +117,48 @@ def test_a_worker_takes_more_threads_only_while_its_loop_keeps_up(delay: float, 
         return len(running)
 
     assert run(main) in taken
+
+
+running: list[int] = []
+
+
+async def counts_its_company() -> None:
+    running.append(running[-1] + 1)
+    await asyncio.sleep(0.01)
+    running.append(running[-1] - 1)
+
+
+def test_a_wide_plan_runs_no_more_steps_than_the_worker_takes_plans() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, worker(client, at_once=12):
+            plan = Plan()
+            for _ in range(50):
+                plan.step(counts_its_company)
+            await client.transactions.result(await client.transactions.start(plan, here=False))
+
+    running[:] = [0]
+    asyncio.run(main())
+    assert max(running) == 12
+
+
+def test_an_undo_that_waits_gives_back_the_place_of_its_branch(databases) -> None:
+    none = values.encode([], "nothing")
+    refund = Part(PartKind.CALL, PartState.DONE, undo=f"{__name__}:webhook", arguments=none)
+    branch = Part(PartKind.TWO_PHASE, PartState.BEGUN, action="db")
+    engine = create_engine(databases("postgresql+psycopg"))
+
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            client.transactions.add(engine, "db")
+            async with worker(client, at_once=1):
+                await left_by_the_dead(client, Phase.OPEN, branch, refund)
+                await eventually(began.is_set)
+                other = await left_by_the_dead(client, Phase.OPEN, branch)
+                try:
+                    with pytest.raises(TransactionUndone):
+                        await client.transactions.result(other, timeout=60)
+                finally:
+                    may_end.set()
+
+    asyncio.run(main())
+    engine.dispose()

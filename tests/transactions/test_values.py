@@ -219,3 +219,11 @@ def test_what_init_does_not_take_gets_its_default_too(monkeypatch) -> None:
     monkeypatch.setitem(globals(), "Parcel", LaterParcel)
     basket, parcel = values.decode(stored)
     assert (basket.doubled, basket.notes, parcel._scans) == (4, [], 3)
+
+
+def test_a_value_is_shown_without_its_classes_and_its_secrets() -> None:
+    stored = values.encode([Slotted(Decimal("9.5")), pydantic.SecretStr("word")], "it")
+    assert (
+        values.shown(stored)
+        == "[{'Slotted': {'content': {'Decimal': '9.5'}}}, {'SecretStr': '***'}]"
+    )

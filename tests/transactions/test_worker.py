@@ -232,3 +232,41 @@ def test_no_password_is_shown(password: str, caplog: pytest.LogCaptureFixture) -
     shown = f"{asyncio.run(main())} {caplog.text}"
     assert "kim@127.0.0.1:1/seats" in shown
     assert "secret" not in shown
+
+
+async def thirty() -> int:
+    await asyncio.sleep(0.01)
+    sent.append("priced")
+    return 30
+
+
+def test_a_skipped_step_keeps_the_order_of_the_others() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, worker(client):
+            plan = Plan()
+            price = plan.step(thirty)
+            plan.step(note, "shipped", after=[plan.step(step("gone")(print), after=[price])])
+            plan.step(print, price, confirm=note)
+            functions._by_name.clear()
+            await client.transactions.start(plan, "plan", here=False)
+            await parked(client)
+            await client.transactions.skip("plan", 2)
+            with pytest.raises(InvalidRequest, match="needs the result of step 1"):
+                await client.transactions.skip("plan", 4)
+            step("gone")(print)
+            await client.transactions.result("plan")
+
+    asyncio.run(main())
+    assert sent == ["priced", "shipped", 30]
+
+
+def test_a_database_that_it_has_never_reached_is_left_to_others(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            client.transactions.add(create_engine(f"sqlite:///{tmp_path}/no/stock"), "stock")
+            part = Part(PartKind.UNDOABLE, PartState.DONE, action="stock", mark="1:q-0-0-1")
+            await left_by_the_dead(client, Phase.OPEN, part)
+            (misfit,) = await client.transactions.check()
+            assert "stock can't be used" in misfit.reason
+
+    asyncio.run(main())

@@ -16,7 +16,10 @@ from quorate.cli.options import add_command, add_commands, add_connection, new_p
 from quorate.cli.worker_program import load_program
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import PartKind, is_batch
 from quorate.transactions import TransactionInfo
+from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.engines import is_django_configured
 from quorate.transactions.takeover.recovery import AT_ONCE
 
@@ -77,6 +80,10 @@ def build_parser() -> argparse.ArgumentParser:
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
         command.add_argument("id", help="the transaction's name, its id, or the id's beginning")
+        if name == "show":
+            command.add_argument(
+                "--values", action="store_true", help="also the arguments and results of open steps"
+            )
         if name == "skip":
             command.add_argument("part", type=int, help="the part's number")
         add_connection(command)
@@ -177,6 +184,18 @@ async def _show(client: AsyncClient, found: TransactionInfo, arguments: argparse
             print(f"  {part.number:>3}  {part.state:<8} {part.kind:<9}  {part.action}")
             if part.error:
                 print(f"       {part.error}")
+    if arguments.values:
+        await _show_values(client, found.id, as_json=arguments.json)
+
+
+async def _show_values(client: AsyncClient, identifier: str, *, as_json: bool) -> None:
+    ledger = await Ledger.read(client.store, identifier)
+    for number, part in sorted(ledger.parts.items()) if ledger else ():
+        if part.kind in {PartKind.CALL, PartKind.MESSAGE} and not is_batch(part):
+            stored = {"arguments": part.arguments, "result": part.result}
+            found = {name: values.shown(each) for name, each in stored.items() if each}
+            words = "; ".join(f"{name} {text}" for name, text in found.items())
+            print(json.dumps({"number": number, **found}) if as_json else f"  {number:>3}  {words}")
 
 
 async def _decide(

@@ -11,7 +11,7 @@ from typing import Any
 from quorate.errors import InvalidRequest
 from quorate.transactions import Service
 from quorate.transactions.enlisting.engines import django_support
-from quorate.transactions.steps.flask_apps import use_app
+from quorate.transactions.steps.own_sessions import use_app
 
 
 def load_program(modules: Sequence[str]) -> list[object]:

@@ -288,7 +288,9 @@ class SyncQueue:
 
         If the body raises an exception, the element returns to its old position, and is free after
         its backoff. Raises LockLost at the end if another client may have the element: then it is
-        not finished here. Raises LockTimeout if no element was free within `timeout` seconds.
+        not finished here. Raises LockTimeout if no element was free within `timeout` seconds. If
+        the store does not answer at the end, its error is raised, and the element is finished in
+        the background, or is free again when the lease ends.
         """
         with entered(self._portal, self._wrapped.take(timeout=timeout)) as found:
             yield found

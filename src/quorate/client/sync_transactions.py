@@ -192,7 +192,7 @@ class SyncTransactions:
     def work(self, *, at_once: int = AT_ONCE) -> None:
         """Run queued plans, and end what dead processes have left, until this is cancelled.
 
-        It runs up to `at_once` plans at a time, and ends as many other transactions beside them.
+        It runs up to `at_once` plans at a time, and ends other transactions beside them.
         Functions are imported by their names, so this process needs the modules of the program, and
         databases are reached by the engines that it was given with `add`. What it can't do, it
         leaves to other workers, and parks if none takes it. It logs as `quorate.transactions`.

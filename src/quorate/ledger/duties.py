@@ -33,7 +33,7 @@ def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
 def holds_locks(ledger: Ledger) -> bool:
     """Return whether others may wait for rows that a transaction has changed."""
     return any(
-        part.state is not PartState.ENDED and (part.kind is PartKind.TWO_PHASE or part.rows)
+        part.rows or (part.kind is PartKind.TWO_PHASE and part.state is not PartState.ENDED)
         for part in ledger.parts.values()
     )
 

@@ -26,7 +26,7 @@ class TransactionInfo(msgspec.Struct, frozen=True):
     ended: datetime | None = None
     """When it has finished."""
     error: str = ""
-    """Why a finished one was undone, or that an operator has forgotten it."""
+    """Why it is undone, or that an operator has forgotten it. `unfinished` leaves it empty."""
 
 
 class PartInfo(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ class Misfit(msgspec.Struct, frozen=True):
     """Which part needs what, and the remedy."""
 
 
-def unfinished_info(identifier: str, transaction: Transaction) -> TransactionInfo:
+def unfinished_info(identifier: str, transaction: Transaction, error: str = "") -> TransactionInfo:
     """Describe a transaction that has not ended."""
     return TransactionInfo(
         identifier,
@@ -59,6 +59,7 @@ def unfinished_info(identifier: str, transaction: Transaction) -> TransactionInf
         _time(transaction.began_ms),
         transaction.owner,
         redacted(transaction.parked),
+        error=error,
     )
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from typing import Any, Final
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -37,7 +37,6 @@ from quorate.transactions.coordination.results import Step
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import DEFAULT_RETRY, Caller, Retry, check_timeout, target_of
-from quorate.transactions.steps.flask_apps import outlive_request
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -50,6 +49,8 @@ from quorate.transactions.steps.functions import (
 from quorate.transactions.steps.services import as_sent
 
 STEPS_MAX: Final = 1_000
+Room: TypeAlias = AbstractAsyncContextManager[object]
+UNLIMITED: Final[Room] = nullcontext()
 
 __all__ = ["Plan", "PlannedTransactions", "Step"]
 
@@ -169,7 +170,7 @@ class PlannedTransactions:
         all were undone.
         """
         ledger = self._new(plan, name, keep)
-        task = await self._start(ledger, is_awaited=True)
+        task = await self._start(ledger)
         await ended(task)
         if task.cancelled():
             raise Unavailable(f"the client was closed: a worker ends the plan {ledger.shown}")
@@ -189,15 +190,18 @@ class PlannedTransactions:
         history.keep_ms(keep, may_be_zero=False)
         ledger = self._new(plan, name, keep)
         if here:
-            await self._start(ledger, is_awaited=False)
+            await self._start(ledger)
         else:
             news = [wake(ledger.id, ledger.transaction)]
             await self._coordinator.begin(ledger, then=news, owned=False)
         return ledger.id
 
-    async def go_on(self, ledger: Ledger) -> Exception | None:
-        """Do what is left of a plan. Return the error for which it was undone."""
-        run = _Run(ledger, self._coordinator, self._caller, self._scope)
+    async def go_on(self, ledger: Ledger, room: Room = UNLIMITED) -> Exception | None:
+        """Do what is left of a plan. Return the error for which it was undone.
+
+        Each step that is a function holds `room` while it runs.
+        """
+        run = _Run(ledger, self._coordinator, self._caller, self._scope, room)
 
         async def commit() -> None:
             self._runs[run] = asyncio.current_task()
@@ -228,14 +232,12 @@ class PlannedTransactions:
             ledger.note(number, ledger.checked(self._caller.services.marked(part)))
         return ledger
 
-    async def _start(self, ledger: Ledger, *, is_awaited: bool) -> asyncio.Task[Exception | None]:
+    async def _start(self, ledger: Ledger) -> asyncio.Task[Exception | None]:
         """Return the task that runs a plan, once that is on record."""
         recorded: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
 
         async def record_and_run() -> Exception | None:
             enter(None)  # its steps must not join a transaction around it
-            if not is_awaited:
-                outlive_request()
             try:
                 await self._coordinator.begin(ledger)
             except Exception as error:  # noqa: BLE001  the caller raises it
@@ -255,9 +257,10 @@ class _Run:
     """The steps of one transaction that run now."""
 
     def __init__(
-        self, ledger: Ledger, coordinator: Coordinator, caller: Caller, scope: TaskScope
+        self, ledger: Ledger, coordinator: Coordinator, caller: Caller, scope: TaskScope, room: Room
     ) -> None:
         self.ledger = ledger
+        self._room = room
         self._coordinator = coordinator
         self._caller = caller
         self._scope = scope
@@ -373,7 +376,10 @@ class _Run:
         part = self.ledger.parts[number]
         call = Call(self.ledger.id, number, Operation.ACT)
         try:
-            result = await self._caller.act_as_planned(call, part, action)
+            async with UNLIMITED if is_url(part.action) else self._room:
+                if action.is_stopped:
+                    return
+                result = await self._caller.act_as_planned(call, part, action)
             action.unrecorded[:] = [result]
             self._note_done(number, result)
             self._returned.append(number)

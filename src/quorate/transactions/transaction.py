@@ -65,7 +65,6 @@ from quorate.transactions.steps.caller import (
     find_call,
     target_of,
 )
-from quorate.transactions.steps.flask_apps import outlive_request
 from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
@@ -569,7 +568,6 @@ class DistributedTransaction:
         if cause is None:
             self._context.undoable.forget(ledger)
             if not ledger.is_over:  # only messages are left
-                outlive_request()
                 self._coordinator.in_background(self._coordinator.end(ledger), "messages")
 
     def _ran(self, number: int, part: Part) -> None:

@@ -185,6 +185,15 @@ def test_no_half_of_a_failed_block_commits(
     assert (client.kv.get("sent") is None) == (is_flushed and not depot.undo)
 
 
+def test_nor_does_a_bulk_write_of_a_failed_block(client: Client, depot: Depot) -> None:
+    with suppress(BranchRefused), client.transaction() as tx:
+        with suppress(LookupError), WAYS["factory"](tx, depot) as session:
+            session.bulk_save_objects([Parcel(grams=1)])
+            raise LookupError
+        tx.put("sent", "yes")
+    assert depot.grams() == []
+
+
 def test_a_scoped_session_takes_part_until_the_end(client: Client, depot: Depot) -> None:
     scoped, commits = scoped_session(sessionmaker(depot.engine)), []
     event.listen(scoped(), "after_commit", commits.append)

@@ -221,10 +221,47 @@ def steps_keep_no_connection_and_async_ones_have_their_own_threads() -> None:
         await sync_to_async(query)()
 
     with client.transaction() as tx:
-        for step in (query, awaiting, awaiting):
+        for step in (query, awaiting, sync_to_async(query)):
             tx.run(step)
     assert len({thread for thread, _ in used}) == 3
     until(lambda: all(each.connection is None for _, each in used))
+
+
+calls: list[str] = []
+may_act = threading.Event()
+
+
+async def act_late() -> None:
+    await sync_to_async(lambda: may_act.wait() and calls.append("act"))()
+
+
+async def undo_it() -> None:
+    calls.append("undo")
+
+
+def an_undo_waits_for_the_query_of_a_cancelled_step() -> None:
+    threading.Timer(0.5, may_act.set).start()
+    with pytest.raises(TimeoutError), client.transaction() as tx:
+        tx.run(act_late, undo=undo_it, timeout=0.1)
+    assert calls[-1] == "undo"
+    assert may_act.is_set()
+
+
+def an_inner_transaction_gets_the_wrappers_too() -> None:
+    if connection.vendor == "sqlite" and not UNDO:
+        return  # it has one writer at a time
+    seen = []
+
+    def wrapper(execute, sql, *rest):
+        seen.append(sql)
+        return execute(sql, *rest)
+
+    with connection.execute_wrapper(wrapper), client.transaction() as outer:
+        outer.enlist("default", undo=UNDO)
+        with client.transaction(join=False) as inner:
+            inner.enlist("default", undo=UNDO)
+            Customer.objects.count()
+    assert len(seen) == 1
 
 
 def a_view_is_a_participant() -> None:
@@ -258,6 +295,8 @@ SCENARIOS = [
     what_middleware_has_put_on_the_connection_sees_the_branch,
     the_hooks_of_a_block_that_could_not_commit_are_dropped,
     steps_keep_no_connection_and_async_ones_have_their_own_threads,
+    an_undo_waits_for_the_query_of_a_cancelled_step,
+    an_inner_transaction_gets_the_wrappers_too,
     a_view_is_a_participant,
 ]
 

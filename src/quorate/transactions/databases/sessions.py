@@ -35,6 +35,13 @@ OPTION: Final = "quorate_sessions"
 """The execution option by which a session finds the `Sessions` of its connection."""
 OWNER: Final = "quorate_sessions"
 """The attribute by which a session finds them, while its body lasts."""
+WITHOUT_EVENTS: Final = (
+    "bulk_insert_mappings",
+    "bulk_save_objects",
+    "bulk_update_mappings",
+    "connection",
+)
+"""The methods of a session by which a program can write unnoticed."""
 AnySession: TypeAlias = Session | AsyncSession
 
 
@@ -141,6 +148,10 @@ class Sessions:
         else:
             session.rollback()
 
+    def may_write(self, session: Session) -> None:
+        """Note that a session writes in a way that has no event."""
+        self._written.add(session)
+
     def _note_write(self, about: Any, *_: object) -> None:
         if isinstance(about, Session):
             self._written.add(about)
@@ -217,7 +228,15 @@ def _watched(kind: Any) -> Any:
     def get_bind(session: Session, *arguments: Any, **named: Any) -> Any:
         return vars(session)[OWNER].bind_for(session, kind.get_bind(session, *arguments, **named))
 
+    def writing(name: str) -> Callable[..., Any]:
+        def method(session: Session, *arguments: Any, **named: Any) -> Any:
+            vars(session)[OWNER].may_write(session)
+            return getattr(kind, name)(session, *arguments, **named)
+
+        return method
+
     blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
+    blocking |= {name: writing(name) for name in WITHOUT_EVENTS}
     methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
 

@@ -63,6 +63,17 @@ def decode(encoded: bytes) -> Any:
     return _unpack(encoded.removeprefix(TYPED))
 
 
+def shown(encoded: bytes) -> str:
+    """Describe a value without importing its classes. pydantic's secrets are hidden."""
+
+    def described(_: int, data: memoryview) -> object:
+        path, state = msgspec.msgpack.decode(data, ext_hook=described)
+        name = str(path).rpartition(":")[2]
+        return {name: "***" if name.startswith("Secret") else state}
+
+    return repr(msgspec.msgpack.decode(encoded.removeprefix(TYPED), ext_hook=described))
+
+
 def contains(value: Any, wanted: type) -> bool:
     """Return whether an instance of a class is anywhere in what would be stored of a value."""
     if isinstance(value, wanted):

@@ -71,6 +71,7 @@ class LentConnection:
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
         self._thread = ExitStack()
         wrapper.execute_wrappers += connected["execute_wrappers"]  # of connection_created
+        foreign = len(wrapper.execute_wrappers)
         if undo:
             from quorate.transactions.databases.undo.driver import driver_proxy
 
@@ -91,6 +92,7 @@ class LentConnection:
             wrapper.atomic_blocks.append(transaction.Atomic(alias, savepoint=False, durable=False))
             if (participant := find_participant(connection)) is not None:
                 wrapper.execute_wrappers.append(_observer(participant.observe, connection))
+        wrapper.branch_wrappers = wrapper.execute_wrappers[foreign:]
 
     def use_own_thread(self) -> None:
         """Let the async ORM run this task's queries in a thread of their own.
@@ -199,7 +201,7 @@ def aliases() -> list[str]:
 
 
 def own_connection(alias: str) -> Any:
-    """Return this thread's own connection. Raises InvalidRequest if it is in a transaction."""
+    """Return the connection that the caller has now. Raises InvalidRequest if it is in atomic()."""
     if alias not in connections.settings:
         return None
     own = connections[alias]
@@ -210,7 +212,7 @@ def own_connection(alias: str) -> Any:
             "changes would be committed apart. Put atomic() after enlist(), mark the view with "
             "non_atomic_requests if ATOMIC_REQUESTS is set, and test with TransactionTestCase"
         )
-    return None if is_lent else own
+    return own
 
 
 own_connection_async: Final = sync_to_async(own_connection)
@@ -218,16 +220,17 @@ own_connection_async: Final = sync_to_async(own_connection)
 
 def inherit(lent: Any, own: Any) -> None:
     """Give a branch's connection what middleware and tests have put on the thread's own one."""
-    if own is None:
+    if own is None or own is lent:
         return
 
     def kind(wrapper: object) -> object:
         return getattr(wrapper, "__code__", type(wrapper))
 
     # A receiver of connection_created may have put its wrapper on both.
-    kinds = list(map(kind, own.execute_wrappers))
+    theirs = [x for x in own.execute_wrappers if x not in getattr(own, "branch_wrappers", ())]
+    kinds = list(map(kind, theirs))
     rest = [each for each in lent.execute_wrappers if kind(each) not in kinds]
-    lent.execute_wrappers[:] = [*own.execute_wrappers, *rest]
+    lent.execute_wrappers[:] = [*theirs, *rest]
     lent.force_debug_cursor, lent.queries_log = own.force_debug_cursor, own.queries_log
     if hasattr(own, "set_tenant"):  # django-tenants
         lent.set_tenant(own.tenant, own.include_public_schema)
@@ -237,8 +240,7 @@ def inherit(lent: Any, own: Any) -> None:
 def serving(alias: str, connection: Connection) -> Iterator[LentConnection]:
     """Let Django's queries in the body run in the local transaction of a connection."""
     lent = LentConnection(alias, connection, undo=False)
-    own = connections[alias]
-    inherit(lent.wrapper, None if "connect" in vars(own) else own)
+    inherit(lent.wrapper, connections[alias])
     token = _served.set(lent.wrapper)
     try:
         yield lent

@@ -58,6 +58,8 @@ class _Registration:
     """Its name among the databases of the transactions' own store, if it is one."""
     asking: asyncio.Task[None] | None = None
     refusal: InvalidRequest | None = None
+    failure: str = ""
+    """Why it could not be asked."""
 
     @property
     def name(self) -> str:
@@ -116,6 +118,11 @@ class Engines:
         for each in self._known.values():
             if each.refusal is not None and not each.identified:
                 raise each.refusal
+
+    def failure_of(self, database: str) -> str:
+        """Return why this process has never reached a database that it has tried, or nothing."""
+        found = self._find(database)
+        return "" if found is None or found.identified else found.failure
 
     def __contains__(self, database: str) -> bool:
         return is_own(database) or self._find(database) is not None
@@ -187,6 +194,7 @@ class Engines:
         except InvalidRequest as refusal:
             known.refusal = refusal
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
+            known.failure = str(error).partition("\n")[0]
             logger.warning("can't use the database %s: %s", known.name, error)
 
     async def _identify(self, known: _Registration) -> None:

@@ -23,7 +23,6 @@ from quorate.transactions.call import Call, Operation
 from quorate.transactions.steps import threads
 from quorate.transactions.steps.attempt import attempting, find_attempt
 from quorate.transactions.steps.django_threads import close_connections, own_thread
-from quorate.transactions.steps.flask_apps import app_context
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -35,6 +34,7 @@ from quorate.transactions.steps.functions import (
     wants_result,
 )
 from quorate.transactions.steps.outages import is_outage
+from quorate.transactions.steps.own_sessions import own_app_context, remove_thread_sessions
 from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
@@ -288,19 +288,25 @@ async def _run(
     action: Action | None,
 ) -> object:
     def blocking() -> object:
-        with app_context():
-            return function(*arguments, **named)
+        try:
+            with own_app_context():
+                return function(*arguments, **named)
+        finally:
+            remove_thread_sessions(function)
 
     with entered(call), span(call, shown(function)):
         if inspect.iscoroutinefunction(function):
-            with own_thread(), app_context():
-                return await function(*arguments, **named)
-        result, error = await _in_thread(blocking, action)
+            result, error = function(*arguments, **named), None
+        else:
+            result, error = await _in_thread(blocking, action)
         if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
             raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
         if error is not None:
             raise error
-        return await result if inspect.isawaitable(result) else result
+        if not inspect.isawaitable(result):
+            return result
+        with own_thread(action), own_app_context():
+            return await result
 
 
 async def _in_thread(

@@ -6,9 +6,12 @@ There, a query that waits for a lock would stop all others, and nobody would clo
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+
+from quorate.ledger.action import Action
 
 
 def close_connections() -> None:
@@ -19,8 +22,11 @@ def close_connections() -> None:
 
 
 @contextmanager
-def own_thread() -> Iterator[None]:
-    """Let the async ORM run this task's queries in a thread that starts when it is needed."""
+def own_thread(action: Action | None = None) -> Iterator[None]:
+    """Let the async ORM run this task's queries in a thread that starts when it is needed.
+
+    If the body fails, as by a cancellation, a query may go on. `action` runs until it has ended.
+    """
     if "django.db" not in sys.modules:
         yield
         return
@@ -30,9 +36,13 @@ def own_thread() -> Iterator[None]:
     token = SyncToAsync.thread_sensitive_context.set(context)
     try:
         yield
+        action = None
     finally:
         with suppress(ValueError):  # another task has begun it
             SyncToAsync.thread_sensitive_context.reset(token)
         if thread := SyncToAsync.context_to_thread_executor.pop(context, None):
-            thread.submit(close_connections)
+            closing = thread.submit(close_connections)
+            if action is not None:
+                action.begin()
+                asyncio.wrap_future(closing).add_done_callback(lambda _: action.end())
             thread.shutdown(wait=False)

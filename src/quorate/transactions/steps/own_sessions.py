@@ -1,32 +1,62 @@
-"""Gives a function that outlives its request an application context of Flask of its own.
+"""Gives each call sessions of SQLAlchemy of its own, and removes them afterwards.
 
-It has a copy of the request's context variables, so the request's context would seem alive. A
-session that is made in it after its teardown is never removed, and keeps its connection.
+A call has a copy of its caller's context variables, and a thread that other calls have used. In a
+shared session, its commit would also commit what a failed body or an earlier try has left there.
 """
 
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import lru_cache
+from types import ModuleType
 from typing import Any, Final
 
 _app: Final[ContextVar[Any]] = ContextVar("quorate.transactions.flask", default=None)
 
 
 def use_app(app: object) -> None:
-    """Let the functions that this task calls from now on run in contexts of an application."""
+    """Let calls outside of requests run in contexts of an application of Flask."""
     _app.set(app)
 
 
-def outlive_request() -> None:
-    """Do that for the application whose request has started this task, if there is one."""
+@contextmanager
+def own_app_context() -> Iterator[None]:
+    """Run the body in a new context of Flask's application, whose sessions are scoped by that."""
     flask = sys.modules.get("flask")
+    given: dict[str, Any] = {}
     if flask is not None and flask.has_app_context():
-        use_app(flask.current_app._get_current_object())  # noqa: SLF001  as its manual says
+        app, given = flask.current_app, vars(flask.g._get_current_object())  # noqa: SLF001  as its manual says
+    elif (app := _app.get()) is None:
+        yield
+        return
+    context = app.app_context()
+    # Without the connections, which the end of this context would close.
+    vars(context.g).update(
+        {key: each for key, each in [*given.items()] if not hasattr(each, "close")}
+    )
+    with context:
+        yield
 
 
-def app_context() -> AbstractContextManager[object]:
-    """Return what a function runs in."""
-    app = _app.get()
-    return nullcontext() if app is None else app.app_context()
+def remove_thread_sessions(function: object) -> None:
+    """Remove this thread's sessions from the `scoped_session`s that a function's module knows."""
+    if "sqlalchemy.orm" in sys.modules:
+        for scoped in _scoped_by_thread(sys.modules.get(getattr(function, "__module__", ""))):
+            with suppress(Exception):  # its connection is broken
+                scoped.remove()
+
+
+@lru_cache(maxsize=1024)
+def _scoped_by_thread(module: ModuleType | None) -> list[Any]:
+    """Return those among the variables of a module, and of the modules that it has imported."""
+    own = [] if module is None else [*vars(module).values()]
+    # By their types alone: a lazy object would be evaluated by `isinstance`.
+    imported = [
+        each for other in own if type(other) is ModuleType for each in [*vars(other).values()]
+    ]
+    kind = sys.modules["sqlalchemy.orm"].scoped_session
+    found = (each for each in (*own, *imported) if issubclass(type(each), kind))
+    return [each for each in found if type(each.registry).__name__ == "ThreadLocalRegistry"]

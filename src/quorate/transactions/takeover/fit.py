@@ -103,6 +103,12 @@ class Fit:
         record, lack = ledger.transaction, self.lack(ledger)
         return Misfit(ledger.id, record.name, record.phase.name.lower(), lack) if lack else None
 
+    def _lack_of_database(self, name: str) -> str:
+        if name not in self._engines:
+            return f"there is no engine for {name}. Start a worker that has one"
+        failure = self._engines.failure_of(name)
+        return failure and f"{name} can't be used ({failure}). Start a worker that reaches it"
+
     def _without_service(self, part: Part, places: tuple[int, ...]) -> str:
         marked = (ACTION,) if part.planned and part.planned.needs_service else part.with_headers
         urls = (part.targets[place] for place in places if place in marked)
@@ -112,9 +118,7 @@ class Fit:
         if is_batch(part):
             return self._topics.lack(part)
         if part.kind in {PartKind.TWO_PHASE, PartKind.UNDOABLE}:
-            if part.action in self._engines:
-                return ""
-            return f"there is no engine for {part.action}. Start a worker that has one"
+            return self._lack_of_database(part.action)
         call = part.planned if ACTION in places else None
         # Without its token the service would refuse, and a plan would be undone for that.
         if url := self._without_service(part, places):

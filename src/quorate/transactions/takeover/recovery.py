@@ -36,7 +36,7 @@ from quorate.runtime.tasks import ended
 from quorate.store.types import Delete
 from quorate.transactions.coordination.coordinator import CLOSE_SECONDS, STORE_PAUSE_SECONDS
 from quorate.transactions.current import enter
-from quorate.transactions.plans import PlannedTransactions
+from quorate.transactions.plans import UNLIMITED, PlannedTransactions, Room
 from quorate.transactions.steps.caller import is_blocking
 from quorate.transactions.steps.functions import function_at
 from quorate.transactions.takeover import suspects
@@ -50,6 +50,8 @@ POLL_SECONDS: Final = 10.0
 AT_ONCE: Final = 500
 """How many transactions of each kind a worker takes by default: plans, those that hold locks in
 databases, and those with only calls left. A plan may take hours, and a call may fail for long."""
+STEPS_AT_ONCE_MIN: Final = 10
+"""The steps of one plan may wait for each other, also in a worker that takes few plans."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -61,6 +63,23 @@ class _Slots(NamedTuple):
     """Held from before the records are read."""
     without_locks: asyncio.Semaphore
     """Taken in its place when the transaction holds no locks in databases."""
+    steps: Room = UNLIMITED
+
+
+class _Held(AsyncExitStack):
+    """What one transaction holds in a worker. Its `slot` can be given back before the rest."""
+
+    def __init__(self, slots: _Slots) -> None:
+        super().__init__()
+        self.slots = slots
+        self.slot = AsyncExitStack()
+        self.slot.callback(slots.first.release)
+        self.push_async_exit(self.slot)
+
+    async def take_slot(self, semaphore: asyncio.Semaphore) -> None:
+        """Wait for another slot, after `aclose`."""
+        self.push_async_exit(self.slot)
+        await self.slot.enter_async_context(semaphore)
 
 
 class Recovery:
@@ -94,10 +113,11 @@ class Recovery:
         await self._engines.identify_all()
         search = Search(self._store, POLL_SECONDS)
         plans, locks, calls = (asyncio.Semaphore(at_once) for _ in range(3))
+        steps = asyncio.Semaphore(max(at_once, STEPS_AT_ONCE_MIN))
         duties = (
             search.follow,
             partial(self._look_around, search),
-            partial(self._take_next, search, search.next_plan, _Slots(plans, plans)),
+            partial(self._take_next, search, search.next_plan, _Slots(plans, plans, steps)),
             partial(self._take_next, search, search.next_ending, _Slots(locks, calls)),
         )
         # Not in the scope, which would log the error that the caller gets.
@@ -152,12 +172,11 @@ class Recovery:
     async def _take(self, found: Found, search: Search, slots: _Slots) -> None:
         """Finish a transaction if this process can. The caller has acquired one of the slots."""
         enter(None)
-        async with AsyncExitStack() as held:
-            held.callback(slots.first.release)
+        async with _Held(slots) as held:
             try:
                 if (ledger := await self._read_if_fit(found, search)) is not None:
-                    await self._wait_to_take(ledger, held, slots, search)
-                    await self._finish(ledger, held, slots)
+                    await self._wait_to_take(ledger, held, search)
+                    await self._finish(ledger, held)
             except TransactionLost:
                 search.add(found)  # the other process may only have parked it
             except (QuorateError, msgspec.DecodeError) as error:
@@ -193,35 +212,31 @@ class Recovery:
             search.pass_over(ledger.id, ledger.written_at)
         return None
 
-    async def _wait_to_take(
-        self, ledger: Ledger, held: AsyncExitStack, slots: _Slots, search: Search
-    ) -> None:
+    async def _wait_to_take(self, ledger: Ledger, held: _Held, search: Search) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._waiting[task] = search
         try:
-            await self._wait_to_run(ledger, held, slots, suspects.deaths_of(ledger))
+            await self._wait_to_run(ledger, held, suspects.deaths_of(ledger))
         finally:
             del self._waiting[task]
 
-    async def _wait_to_run(
-        self, ledger: Ledger, held: AsyncExitStack, slots: _Slots, deaths: int
-    ) -> None:
+    async def _wait_to_run(self, ledger: Ledger, held: _Held, deaths: int) -> None:
         """Wait until a transaction may run. `held` has its slot, and gets what else it needs."""
         ordered = _ordered_messages(ledger, stage=0)
-        slot = slots.first if holds_locks(ledger) else slots.without_locks
-        if ordered or deaths >= suspects.SUSPECT_DEATHS or slot is not slots.first:
+        slot = held.slots.first if holds_locks(ledger) else held.slots.without_locks
+        if ordered or deaths >= suspects.SUSPECT_DEATHS or slot is not held.slots.first:
             await held.aclose()  # what it waits for may need the slot
             await self._messages.wait_for_turns(ledger.id, ordered)
             await held.enter_async_context(self._quarantine.place_for(deaths))
-            await held.enter_async_context(slot)
+            await held.take_slot(slot)
         functions = functions_left(ledger)
         if not holds_locks(ledger) and any(is_blocking(function_at(each)) for each in functions):
             await held.enter_async_context(self._throttle.place())
         if deaths < suspects.ALONE_DEATHS and functions:
             await held.enter_async_context(self._quarantine.in_company())
 
-    async def _finish(self, ledger: Ledger, held: AsyncExitStack, slots: _Slots) -> None:
+    async def _finish(self, ledger: Ledger, held: _Held) -> None:
         if self._is_closed:
             return
         is_alone = suspects.deaths_of(ledger) >= suspects.ALONE_DEATHS
@@ -229,9 +244,9 @@ class Recovery:
         self._owned[ledger] = None
         try:
             async with self._quarantine.alone(ledger) if is_alone else nullcontext():
-                await self._run(ledger)
+                await self._run(ledger, held)
             if not ledger.is_over and not self._is_closed:  # messages are left
-                await _outlast(partial(self._wait_to_run, ledger, held, slots, 0))
+                await _outlast(partial(self._wait_to_run, ledger, held, 0))
                 await self._coordinator.end(ledger)
         finally:
             del self._owned[ledger]
@@ -258,18 +273,36 @@ class Recovery:
             f", after {deaths} processes were lost while it ran" if deaths > 1 else "",
         )
 
-    async def _run(self, ledger: Ledger) -> None:
+    async def _run(self, ledger: Ledger, held: _Held) -> None:
         if self._is_closed:
             await suspects.excuse(ledger)
         elif ledger.transaction.phase is not Phase.OPEN:
-            must_wait = holds_locks(ledger) or _ordered_messages(ledger, stage=1)
-            await self._coordinator.end(ledger, messages=not must_wait)
-        elif isinstance(error := await self._planned.go_on(ledger), TransactionLost):
+            await self._end(ledger, held)
+        elif isinstance(
+            error := await self._planned.go_on(ledger, held.slots.steps), TransactionLost
+        ):
             logger.warning("%s", error)
         elif error is not None:
             logger.warning(
                 "the plan %s has failed: %s", ledger.shown, ledger.summary.error or error
             )
+
+    async def _end(self, ledger: Ledger, held: _Held) -> None:
+        if not holds_locks(ledger):
+            await self._coordinator.end(ledger, messages=not _ordered_messages(ledger, stage=1))
+            return
+
+        async def make_room() -> None:
+            """An undo that goes on failing must not keep the worker from the locks of others."""
+            while holds_locks(ledger):  # noqa: ASYNC110  no event
+                await asyncio.sleep(STORE_PAUSE_SECONDS)
+            await held.slot.aclose()
+
+        watching = self._scope.spawn(make_room(), name="transaction-slot")
+        try:
+            await self._coordinator.end(ledger, messages=False)
+        finally:
+            watching.cancel()
 
 
 def _ordered_messages(ledger: Ledger, *, stage: int) -> dict[int, Part]:

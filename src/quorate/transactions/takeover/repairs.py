@@ -17,6 +17,7 @@ from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.coordination.inspection import Inspection, Outcome
 from quorate.transactions.encoding import values
+from quorate.transactions.steps.functions import with_results
 
 
 class Repairs:
@@ -40,6 +41,11 @@ class Repairs:
             raise InvalidRequest(f"the transaction {ledger.shown} has no part {number}")
         if ledger.transaction.phase is Phase.OPEN:
             ledger.note(number, _done_by_hand(ledger, number, part))
+            for other, each in list(ledger.parts.items()):
+                if number in each.after and not {*part.after} <= {*each.after}:
+                    ledger.note(
+                        other, replace(each, after=tuple(sorted({*each.after, *part.after})))
+                    )
         else:
             ledger.note(number, replace(part, state=PartState.ENDED))
         lane = [Delete(lane_key(part.order, ledger.id, number))] if part.order else []
@@ -137,5 +143,13 @@ def _done_by_hand(ledger: Ledger, number: int, part: Part) -> Part:
                 f"step {other} needs the result of step {number}: start a worker that can run "
                 "both, or roll the plan back"
             )
+    if part.state is PartState.PLANNED and part.planned and (part.confirm or part.undo):
+        for _, needed in part.planned.results:
+            if not ledger.parts[needed].result:
+                raise InvalidRequest(
+                    f"the confirm or the undo of step {number} needs the result of step {needed}, "
+                    "which has not run: start a worker that can run both, or roll the plan back"
+                )
+        part = with_results(part, ledger.parts)
     result = part.result or values.encode(None, "nothing")
     return replace(part, state=PartState.DONE, action="", result=result, exact=True)
