@@ -41,7 +41,6 @@ def app(databases, tmp_path):
     made.config["SQLALCHEMY_DATABASE_URI"] = databases("postgresql+psycopg")
     made.config["SQLALCHEMY_BINDS"] = {"statistics": f"sqlite:///{tmp_path}/statistics"}
     db.init_app(made)
-    counted.clear()
     with made.app_context():
         db.create_all()
     yield made
@@ -53,6 +52,7 @@ def app(databases, tmp_path):
 
 @pytest.fixture
 def client():
+    counted.clear()
     with Client("memory:") as made:
         yield made
 
@@ -99,6 +99,7 @@ def test_a_worker_finds_the_engines_and_the_context_of_an_application(app, monke
     monkeypatch.setattr(sys, "path", [*sys.path])
     plan = Plan()
     plan.step(count)
+    counted.clear()
 
     def work() -> None:
         assert {each.name for each in load_program(["shop"])} == {"postgresql", "sqlite"}
