@@ -60,9 +60,19 @@ def test_lists_move_whole_directories_and_leave_what_stays(fs: Any) -> None:
 
 
 def test_content_that_moves_up_stays(fs: Any) -> None:
-    fs.pipe({"t/x/x/f": b"inner", "t/x/g": b"outer"})
+    before = contents(fs)
+    fs.pipe({f"t/x/{inner}f{n}": f"{inner}{n}".encode() for inner in ("", "x/") for n in range(20)})
     fs.mv("t/x/", "t/", recursive=True)
-    assert {b"inner", b"outer"} <= set(contents(fs).values())
+    moved = {f"t/{inner}f{n}": f"{inner}{n}".encode() for inner in ("", "x/") for n in range(20)}
+    assert contents(fs) == before | moved
+
+
+def test_a_move_with_a_depth_loses_no_file_either(fs: Any) -> None:
+    before = contents(fs)
+    with pytest.raises(InvalidRequest, match="nothing was moved"):
+        fs.mv(["t/1/part", "t/2/part"], "t/all/", maxdepth=1)
+    fs.mv("t/[ab]", "t/", maxdepth=2)
+    assert contents(fs) == before
 
 
 def test_a_name_that_exists_is_no_pattern(fs: Any) -> None:

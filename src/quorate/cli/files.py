@@ -11,6 +11,7 @@ import io
 import json
 import logging
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from pathlib import Path
@@ -141,7 +142,12 @@ def _add_tops(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.Argu
     )
     quota.add_argument("path", nargs="?", default="", metavar="PATH", help="default: all")
     quota.add_argument("--bytes", type=size, help="such as 500G")
-    quota.add_argument("--files", type=int, metavar="COUNT", help="such as 1000000")
+    quota.add_argument(
+        "--files",
+        type=int,
+        metavar="COUNT",
+        help="such as 1000000; a limit that you leave out is removed",
+    )
     quota.add_argument("--none", action="store_true", help="remove the quota")
     copies = add(
         "copies",
@@ -230,8 +236,10 @@ async def _mv(files: Files, arguments: argparse.Namespace) -> None:
     into = len(sources) > 1 or arguments.target.endswith("/")
     if not into and await files.exists(target):
         into = (await files.info(target)).kind is PathKind.DIRECTORY
-    for source in sources:
-        name = source.rpartition("/")[2]
+    names = [source.rpartition("/")[2] for source in sources]
+    if twice := [name for name, count in Counter(names).items() if count > 1]:
+        raise InvalidRequest(f"nothing was moved: two would have the path {target}/{twice[0]}")
+    for source, name in zip(sources, names, strict=True):
         await files.rename(source, f"{target}/{name}" if into else target)
 
 

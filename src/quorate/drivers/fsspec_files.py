@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
@@ -26,15 +27,18 @@ class LoopCaller(Caller):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self._process = os.getpid()
 
     def call(self, function: Callable[[], Coroutine[Any, Any, Result]], /) -> Result:
         """Run a function there, and wait for its result."""
+        if self._process != os.getpid():
+            raise InvalidRequest("this file was opened before a fork: open it in this process")
         result: Result = sync(self._loop, function)
         return result
 
     def post(self, function: Callable[[], object], /) -> None:
         """Call a plain function there, without waiting for it."""
-        if self._loop.is_running():
+        if self._loop.is_running() and self._process == os.getpid():
             self._loop.call_soon_threadsafe(function)
 
 

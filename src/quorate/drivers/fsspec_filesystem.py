@@ -14,6 +14,7 @@ import io
 import os
 import re
 import weakref
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -63,6 +64,8 @@ OF_FSSPEC: Final = frozenset(
     ("asynchronous", "loop", "use_listings_cache", "listings_expiry_time", "max_paths")
 )
 """Options that fsspec itself may pass."""
+PLANNED: Final = "quorate_planned"
+"""An option of `copy`: a dict that gets the target of each source, while nothing is copied."""
 CHANGES: Final = ("ab", "r+b", "w+b", "a+b", "x+b")
 """Modes that change a file in place."""
 ENVIRONMENT: Final = (
@@ -290,9 +293,12 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         callback.set_size(reader.info.size)
         await save(reader, Path(lpath), callback.relative_update)
 
-    async def _cp_file(self, path1: str, path2: str, **_: Any) -> None:
+    async def _cp_file(self, path1: str, path2: str, **options: Any) -> None:
         files = self.client.files
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
+        if PLANNED in options:
+            options[PLANNED][source] = target
+            return
         with suppress(PathMissing):  # a link that leads nowhere is copied as it is
             source = await files.resolve(source)
         try:
@@ -353,14 +359,19 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         target = self._strip_protocol(path2)
         if inside := {target, *_parents_of(target)}.intersection(sources):
             raise InvalidRequest(f"/{min(inside)} can't be moved into itself")
-        moved = await self._expand_path(path1, recursive=recursive, maxdepth=maxdepth)
-        before = {each: await self.client.files.info(each) for each in moved}
-        await self._copy(path1, path2, recursive, on_error="raise", maxdepth=maxdepth)
-        for path in sorted(moved, reverse=True):
-            # One that the copy has replaced is a target by now.
-            if (await self.client.files.info(path)).version == before[path].version:
-                with suppress(DirectoryNotEmpty):
-                    await self.client.files.remove(path)
+        planned: dict[str, str] = {}
+        await self._copy(path1, path2, recursive, "raise", maxdepth, **{PLANNED: planned})
+        files = self.client.files
+        found = await self._expand_path(path1, recursive=recursive, maxdepth=maxdepth)
+        directories = {x for x in found if (await files.info(x)).kind is PathKind.DIRECTORY}
+        moves = {old: new for old, new in planned.items() if old not in directories}
+        for old, new in _in_safe_order(moves):
+            await files.rename(old, new)
+        for source in planned.keys() - moves.keys():
+            await files.make_directory(planned[source])
+        for path in sorted(directories - {*planned.values()}, reverse=True):
+            with suppress(DirectoryNotEmpty):
+                await files.remove(path)
 
     async def _matches(self, path: Any) -> list[str]:
         """Return the paths that patterns stand for. A name that exists is no pattern."""
@@ -477,6 +488,23 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             return AsyncInputFile(await self._reader(path))
         _check_mode(mode)
         return AsyncOutputFile(*await self._writer(path, new=mode == "xb"))
+
+
+def _in_safe_order(moves: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return moves so that none replaces a file that is still to move. Raises InvalidRequest."""
+    for new, count in Counter(moves.values()).items():
+        if count > 1:
+            raise InvalidRequest(f"nothing was moved: two of the files would have the path {new}")
+    left = {old: new for old, new in moves.items() if old != new}
+    ordered: list[tuple[str, str]] = []
+    while left:
+        free = [(old, new) for old, new in left.items() if new not in left]
+        if not free:
+            raise InvalidRequest(f"nothing was moved: {min(left)} would replace another file")
+        ordered += free
+        for old, _ in free:
+            del left[old]
+    return ordered
 
 
 def _check_mode(mode: str, more: tuple[str, ...] = ()) -> None:
