@@ -539,6 +539,8 @@ def test_reads_go_on_while_the_server_is_read_only_and_a_lease_is_overdue(starte
                 )
             found = await asyncio.gather(client.kv.get("k"), client.kv.get("other"))
             assert (found[0].value, found[1]) == (b"on", None)
+            async with patient(url) as new:
+                assert await new.kv.get("k") == found[0]
 
     asyncio.run(body())
 

@@ -29,9 +29,10 @@ LOGIN_SECONDS: Final = 1.5
 UPKEEP_PAUSE_SECONDS: Final = 10.0
 """For so long after the upkeep has failed, reads go on without it."""
 READ_AS_IT_IS: Final = (
-    b"reply('done',s,read_one('%b',s)) FROM state AS s,"
+    b"reply('done',s,read_one('%(query)b',s)) FROM state AS s,"
     b"set_config('enable_seqscan','off',true) AS a,set_config('jit','off',true) AS b "
-    b"WHERE s.is_same_era AND s.era=%d AND s.revision>=%d"
+    b"WHERE s.is_same_era AND s.era=%(era)d AND s.revision>=%(seen)d UNION ALL "
+    b"SELECT reply_to_stranger(s,%(era)d) FROM state AS s WHERE s.is_same_era AND s.era>%(seen)d"
 )
 """Answers one query though leases are overdue: their keys exist until a write deletes them."""
 
@@ -113,8 +114,9 @@ class Servers:
         """Answer one query if the upkeep has just failed, as on a server that is read-only."""
         if self._loop.time() >= self._no_upkeep_until:
             return None
-        eras, era = self.eras, self.eras.current
-        script = self._schema.call(READ_AS_IT_IS % (query, era, eras.seen))
+        era = self.eras.current
+        values = {b"query": query, b"era": era, b"seen": self.eras.seen}
+        script = self._schema.call(READ_AS_IT_IS % values)
         found = await connection.run(script, patience)
         return self._note(connection, decode_reply(found), era) if found else None
 
