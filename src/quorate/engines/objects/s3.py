@@ -6,12 +6,15 @@ with a runtime of their own, such as obstore, hang in the fork of a process that
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import io
 import os
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from typing import Any, Final
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import botocore.session
 from botocore import exceptions
@@ -31,6 +34,8 @@ from quorate.errors import (
 
 DELETED_AT_ONCE: Final = 1_000
 ATTEMPTS: Final = 3
+FIRST_PAUSE_SECONDS: Final = 0.1
+LAST_PAUSE_SECONDS: Final = 2.0
 PIECE_BYTES: Final = 128 * 1024
 STUCK_SECONDS: Final = 60.0
 """How long one request may be silent while others move, which botocore allows by default."""
@@ -42,6 +47,8 @@ BAD_SETTINGS: Final = (
     exceptions.ParamValidationError,
     ValueError,
 )
+
+Result = TypeVar("Result")
 
 
 class _Upload(io.BytesIO):
@@ -79,7 +86,7 @@ class S3Objects(ObjectStore):
             self._s3().put_object(**self._at(name), Body=_Upload(data, self._threads.moved))
             self._threads.moved()
 
-        await self._threads.transfer(write, len(data))
+        await self._patiently(lambda: self._threads.transfer(write, len(data)))
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return some bytes of an object, or None if it does not exist."""
@@ -102,7 +109,7 @@ class S3Objects(ObjectStore):
                     if not attempts_left:
                         raise
 
-        return await self._threads.transfer(read)
+        return await self._patiently(lambda: self._threads.transfer(read))
 
     async def size(self, name: str) -> int | None:
         """Return the number of bytes of an object, or None if it does not exist."""
@@ -115,7 +122,7 @@ class S3Objects(ObjectStore):
                     raise
                 return None
 
-        return await self._threads.run(look)
+        return await self._patiently(lambda: self._threads.run(look))
 
     def names(self, directory: str) -> AsyncIterator[list[str]]:
         """Iterate over the names of all objects below a directory."""
@@ -124,15 +131,16 @@ class S3Objects(ObjectStore):
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. In a bucket with versions, their bytes stay as old versions."""
 
-        def remove(some: Sequence[str]) -> None:
-            keys = {"Objects": [{"Key": self._prefix + name} for name in some], "Quiet": True}
+        def remove(left: list[str]) -> None:
+            keys = {"Objects": [{"Key": key} for key in left], "Quiet": True}
             answer = self._s3().delete_objects(Bucket=self._bucket, Delete=keys)
-            for failure in answer.get("Errors", ()):
-                if failure["Code"] != "NoSuchKey":
-                    raise self._refusal(failure["Code"], 0, "DeleteObjects")
+            if failures := [x for x in answer.get("Errors", ()) if x["Code"] != "NoSuchKey"]:
+                left[:] = [each["Key"] for each in failures]
+                raise self._refusal(failures[0]["Code"], 0, "DeleteObjects")
 
         for start in range(0, len(names), DELETED_AT_ONCE):
-            await self._threads.run(remove, names[start : start + DELETED_AT_ONCE])
+            some = [self._prefix + name for name in names[start : start + DELETED_AT_ONCE]]
+            await self._patiently(partial(self._threads.run, remove, some))
 
     async def space(self) -> None:
         """Return None: a bucket has no size."""
@@ -142,6 +150,21 @@ class S3Objects(ObjectStore):
         await self._threads.close()
         if self._client is not None:
             self._client.close()
+
+    async def _patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
+        """Repeat a request for as long as the timeout, while the server is away or throttles."""
+        now = asyncio.get_running_loop().time
+        until, pause = now() + self._timeout, FIRST_PAUSE_SECONDS
+        while True:
+            try:
+                return await request()
+            except Unavailable:
+                if now() + pause >= until or self._threads.is_closed:
+                    if self._client is not None:
+                        self._client.close()  # a NAT may have forgotten its idle connections, too
+                    raise
+            await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
+            pause = min(2 * pause, LAST_PAUSE_SECONDS)
 
     def _received(self, body: Any) -> Iterator[bytes]:
         for piece in body.iter_chunks(PIECE_BYTES):

@@ -45,7 +45,7 @@ class Threads:
         self._free = asyncio.Semaphore(THREADS)
         self._answered_at = 0.0
         self._moved_at = 0.0
-        self._is_closed = False
+        self.is_closed = False
         self.setup = threading.Lock()
         """Held by the thread that connects for all."""
 
@@ -100,7 +100,7 @@ class Threads:
                 raise TimeoutError
 
     def _start(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
-        if self._is_closed:
+        if self.is_closed:
             self._free.release()
             raise Unavailable(CLIENT_CLOSED)
         if self._running >= self._threads:
@@ -151,7 +151,7 @@ class Threads:
 
     async def close(self) -> None:
         """End the threads. One that hangs ends after the return."""
-        self._is_closed = True
+        self.is_closed = True
         for _ in range(self._threads):
             self._calls.put(None)
         with suppress(TimeoutError):
