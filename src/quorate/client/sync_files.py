@@ -496,7 +496,7 @@ class SyncFiles(FilesBody):
         self._portal.call(self._wrapped.adopt)
 
     def watch(self, path: str = "", *, timeout: float | None = None) -> Iterator[PathChange]:
-        """Iterate over the changes of names directly in a directory, from now on.
+        """Iterate over the changes of names directly in a directory, from the first loop on.
 
         A loop ends if nothing changes for `timeout` seconds; then another one goes on. Raises
         PathMissing once the directory is removed or moved, even if another one has its path by now.

@@ -14,6 +14,7 @@ import os
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.errors import PathExists, PathIsDirectory, QuorateError, Unavailable
@@ -250,11 +251,21 @@ def _is_leaving(code: bytes, place: int) -> bool:
     )
 
 
+async def _publish_or_give_up(editor: FileEditor) -> None:
+    """A closed file can't try again, and must not keep what it has sent from being deleted."""
+    try:
+        await editor.publish()
+    except QuorateError as error:
+        if not error.may_have_happened:
+            await editor.give_up()
+        raise
+
+
 class _Changes(_Output, _Input):
     """Changes a file in place."""
 
     def __init__(self, caller: Caller, editor: FileEditor, *, appends: bool) -> None:
-        _Output.__init__(self, caller, editor, editor.publish)
+        _Output.__init__(self, caller, editor, partial(_publish_or_give_up, editor))
         self._reader = self._editor = editor
         self._appends = appends
         self._place = editor.size if appends else 0

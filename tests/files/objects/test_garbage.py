@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import wraps
@@ -13,7 +14,7 @@ from tests.engines.postgresql_servers import eventually
 from tests.files.objects.places import collect, collector_of, kinds_of_keys, objects_of
 
 from quorate import AsyncClient
-from quorate.errors import ConfigurationError, FileChanged, FileDamaged, Unavailable
+from quorate.errors import ConfigurationError, FileChanged, FileDamaged, PathMissing, Unavailable
 from quorate.files.client import holds
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.objects import collector
@@ -341,3 +342,73 @@ async def test_a_copy_of_the_place_that_missed_the_mark_can_be_adopted(world: Wo
         await client.files.read("file")
     await client.files.adopt()
     assert await client.files.read("file") == b"1"
+
+
+@in_a_world
+async def test_the_former_address_collects_nothing_after_an_adoption(world: World) -> None:
+    await world.write("file")
+    former, moved = await world.client(), await world.client("moved")
+    await restore(moved, await backup_of(former))
+    await moved.files.adopt()
+    await restore(former, await backup_of(moved))
+    with pytest.raises(ConfigurationError, match="belong to the store at memory:moved"):
+        await former.files.collect_garbage(once=True)
+
+
+@in_a_world
+async def test_nobody_publishes_to_the_former_place_after_an_adoption(world: World) -> None:
+    writer, copy = await world.client(), world.directory / "copy"
+    await writer.files.write("file", b"1")
+    (objects,) = world.directory.iterdir()
+    shutil.copytree(objects, copy / objects.name)
+    async with AsyncClient("memory:main", files=f"file:{copy}?collect=no") as moved:
+        await moved.files.adopt()
+        with pytest.raises((ConfigurationError, Unavailable)):
+            await writer.files.write("file", b"2")
+        assert await moved.files.read("file") == b"1"
+
+
+@in_a_world
+async def test_nothing_is_deleted_while_keys_with_a_lease_have_to_wait(world: World) -> None:
+    await world.write("file")
+    client, asked = await world.client(), asyncio.Event()
+    await client.files.remove("file")
+    election = client.files._election()
+
+    async def wait_as_after_a_failover(_: bytes) -> None:
+        asked.set()
+        await asyncio.Event().wait()
+
+    election.proclaim = wait_as_after_a_failover
+    collecting = asyncio.create_task(client.files.collector.collect_once(election))
+    await asyncio.wait(
+        [collecting, asyncio.create_task(asked.wait())], return_when="FIRST_COMPLETED"
+    )
+    assert world.objects()
+    collecting.cancel()
+
+
+@in_a_world
+async def test_files_with_thousands_of_extents_are_collected(world: World) -> None:
+    async with world.writer() as client:
+        files = client.files
+        async with files.writer("top/part", part=True) as part:
+            await part.write(b"1")
+        await files.join(["top/part"] * 60, "top/some")
+        await files.join(["top/some"] * 60, "top/all")
+        for number in range(30):
+            await files.copy("top/all", f"top/{number}")
+        await files.drop("top")
+    await collect(await world.client())
+    assert not world.objects()
+
+
+@in_a_world
+async def test_a_check_names_each_file_of_a_lost_object_and_no_missing_path(world: World) -> None:
+    await world.write("top/a")
+    files = (await world.client()).files
+    await files.copy("top/a", "top/b")
+    world.objects()[0].unlink()
+    assert [each.path for each in (await files.check()).problems] == ["top/a", "top/b"]
+    with pytest.raises(PathMissing):
+        await files.check("tpo")

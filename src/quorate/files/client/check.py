@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from quorate.errors import PermissionDenied, QuorateError, Unavailable
+from quorate.errors import Compacted, PathMissing, PermissionDenied, QuorateError, Unavailable
 from quorate.files.checksums import are_right
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.client.tree import HIDDEN, Path, Tree
+from quorate.files.client.tree import HIDDEN, Found, Path, Tree, shown
 from quorate.files.entries import CHUNK_BYTES, ENTRIES, KEPT, REMOVED_FROM, Entry, Extent, Kind
 from quorate.files.requests import PIECE_BYTES, ChunkBlocks, DescribeDisk, DiskState, ReadChunk
 from quorate.protocol.placement import PlacedNode
@@ -89,8 +90,9 @@ class Check:
         self._own: dict[str, int] = {}
         """The top directories' own numbers of copies."""
         self._removed: dict[str, Entry] = {}
-        self._seen: set[bytes] = set()
-        """What several files may have in common."""
+        self._counted: set[bytes] = set()
+        """The extents that several files may have in common."""
+        self._intact: set[bytes] = set()
         self._files = 0
         self._copies = 0
 
@@ -138,24 +140,34 @@ class Check:
         if found is not None and found.entry.kind is not Kind.DIRECTORY:
             yield [(path, found.entry)]
             return
-        waiting = [] if found is None else [(path, found.entry.id)]
+        if found is None:
+            raise PathMissing(f"there is no {shown(path)}")
+        waiting = [(path, found.entry.id)]
         if not path:
             waiting.append(((HIDDEN, "removed"), KEPT))
         while waiting:
             above, directory = waiting.pop()
-            async for page in self._tree.pages(directory, after="", size=AT_ONCE):
+            async for page in self._names(directory):
                 entries = [((*above, name), each.entry) for name, each in page]
                 if directory == KEPT:
                     self._removed.update((name, each.entry) for name, each in page)
                 yield [each for each in entries if each[1].kind is not Kind.DIRECTORY]
                 waiting += [(at, each.id) for at, each in entries if each.kind is Kind.DIRECTORY]
 
+    async def _names(self, directory: bytes) -> AsyncIterator[list[tuple[str, Found]]]:
+        """Iterate over a directory, also for longer than the store keeps its history."""
+        after = ""
+        while True:
+            with suppress(Compacted):
+                async for page in self._tree.pages(directory, after=after, size=AT_ONCE):
+                    yield page
+                    after = page[-1][0] if page else after
+                return
+
     async def _check(self, path: Path, entry: Entry) -> list[CopyProblem]:
         """Return what one file lacks."""
         self._files += 1
-        new = [each for each in entry.extents if each.id not in self._seen]
-        if entry.shared:
-            self._seen.update(each.id for each in new)
+        new = [each for each in entry.extents if each.id not in self._intact]
         found: list[CopyProblem] = []
         name = "/".join(path).replace("\0", r"\0")  # of what is hidden
         wanted = await self._wanted(path, entry)
@@ -167,11 +179,16 @@ class Check:
                 for problem in await self._check_chunk(name, extent, chunk, wanted)
             ]
             now = await self._tree.find(path) if found else None
+            if now is None and path[0] != HIDDEN:
+                found = []  # it was removed meanwhile, and so were its bytes
             if not found or now is None or now.entry == entry:
                 break
             entry = now.entry
             new = list(entry.extents)
-        self._copies += sum(map(self._copies_of, new))
+        self._copies += sum(self._copies_of(each) for each in new if each.id not in self._counted)
+        if entry.shared:
+            self._counted.update(each.id for each in new)
+            self._intact.update(() if found else (each.id for each in new))
         return found
 
     async def _check_chunk(

@@ -288,9 +288,12 @@ class Files:
         """Iterate like `walk`, but get many at once."""
         waiting = [path]
         while waiting:
-            async for page in self.pages(waiting.pop()):
-                yield page
-                waiting += [info.path for info in page if info.kind is PathKind.DIRECTORY]
+            directory = waiting.pop()
+            # As `os.walk` does, it skips a directory below that was removed meanwhile.
+            with suppress(*() if directory == path else (PathMissing, PathNotDirectory)):
+                async for page in self.pages(directory):
+                    yield page
+                    waiting += [info.path for info in page if info.kind is PathKind.DIRECTORY]
 
     async def read(self, path: str, start: int = 0, end: int | None = None) -> bytes:
         """Return the bytes of a file, or those from `start` to `end`.
@@ -687,7 +690,7 @@ class Files:
     def watch(
         self, path: str = "", *, timeout: float | None = None
     ) -> AsyncGenerator[PathChange, None]:
-        """Iterate over the changes of names directly in a directory, from now on.
+        """Iterate over the changes of names directly in a directory, from the first loop on.
 
         A loop ends if nothing changes for `timeout` seconds; then another one goes on. Raises
         PathMissing once the directory is removed or moved, even if another one has its path by now.

@@ -10,14 +10,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.engines.objects.port import ObjectStore
-from quorate.errors import ConfigurationError, Unavailable
+from quorate.errors import ConfigurationError, PermissionDenied, Unavailable
 from quorate.files.entries import BINDING, ENTRIES
+from quorate.files.objects.keys import PERMITS
+from quorate.recipes.changes import read_range
 from quorate.runtime.ports import Randomness
 from quorate.runtime.setup_lock import SetupLock
 from quorate.store.compare import mod_revision
@@ -177,12 +180,19 @@ class Binding:
             newest = max([record.mark, record.next_mark, *marks])
             mark = self._mark_after(newest)
             await self._put_mark(record.id, mark)
-            addresses = tuple(dict.fromkeys((*self._addresses, *record.addresses)))
-            if await self._write(
-                Record(FORMAT, self.place.url, record.id, addresses, mark), revision
-            ):
+            # Only the new addresses: the former server may get a copy of the store one day.
+            adopted = Record(FORMAT, self.place.url, record.id, self._addresses, mark)
+            if await self._write(adopted, revision):
+                if record.url != adopted.url:
+                    await self._end_permits()
                 await self._drop_marks_before(record, mark)
                 return
+
+    async def _end_permits(self) -> None:
+        """Keep clients from publishing what they write to the former place."""
+        permits, _ = await read_range(self._store, Range(PERMITS, prefix_end(PERMITS)))
+        for each in permits:
+            await self._store.delete(each.key)
 
     async def _bind(self) -> None:
         # The mark comes first, so that a place that can't be written is never recorded.
@@ -190,7 +200,8 @@ class Binding:
         await self._put_mark(identifier, mark)
         record = Record(FORMAT, self.place.url, identifier, self._addresses, mark)
         if not await self._write(record, 0):
-            await self.place.delete([f"{identifier}/{MARKS}/{mark}"])
+            with suppress(PermissionDenied):  # only collectors need that right
+                await self.place.delete([f"{identifier}/{MARKS}/{mark}"])
 
     async def _write(self, record: Record, revision: int) -> int:
         result = await self._store.commit(

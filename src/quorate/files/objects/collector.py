@@ -18,8 +18,14 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, NoReturn
 
-from quorate.errors import ConfigurationError, LockTimeout, PermissionDenied, QuorateError
-from quorate.files.client.tree import Stage, Tree
+from quorate.errors import (
+    ConfigurationError,
+    LimitExceeded,
+    LockTimeout,
+    PermissionDenied,
+    QuorateError,
+)
+from quorate.files.client.tree import Tree
 from quorate.files.entries import permit_key
 from quorate.files.objects.binding import Binding
 from quorate.files.objects.holds import held_extents
@@ -47,6 +53,7 @@ POLL_SECONDS: Final = 2.0
 """How often the collector looks for removed names."""
 GRACE_SECONDS: Final = 60.0
 """How long a round waits before it deletes."""
+GRACE_STEPS: Final = 6
 RETRY_SECONDS: Final = 10.0
 REFUSED_SECONDS: Final = 600.0
 """The pause of a client that must not collect, until an operator has done something."""
@@ -81,22 +88,25 @@ class Collector:
         await asyncio.sleep(START_SECONDS)
         while True:
             try:
-                await self.work(election)
+                await self.work(election, queues=False)
             except QuorateError as error:
                 logger.warning("%s", error)
             await asyncio.sleep(REFUSED_SECONDS)
 
-    async def work(self, election: Election) -> NoReturn:
+    async def work(self, election: Election, *, queues: bool = True) -> NoReturn:
         """Collect whenever this client is elected, until it is cancelled.
 
         Raises ConfigurationError if the store may be a copy, and PermissionDenied. It logs other
-        errors, and goes on.
+        errors, and goes on. Unless it `queues`, it only looks now and then whether the election is
+        free: that is cheap, and lets a `collect_once` go before programs that may be short.
         """
         while True:
             try:
+                while not queues and await election.holder() is not None:  # noqa: ASYNC110  a watch costs more
+                    await asyncio.sleep(5 * POLL_SECONDS)
                 await self._binding.need_ownership()
                 async with election:
-                    await self._lead()
+                    await self._lead(election)
             except (ConfigurationError, PermissionDenied):
                 raise
             except QuorateError as error:
@@ -111,7 +121,8 @@ class Collector:
         await self._binding.need_ownership()
         try:
             # Rounds that overlap end each other, so a frequent cron job would never finish one.
-            await election.acquire(timeout=POLL_SECONDS)
+            # A leader that stays for longer than this has ended a round itself.
+            await election.acquire(timeout=2.5 * GRACE_SECONDS)
         except LockTimeout:
             return 0
         try:
@@ -119,37 +130,63 @@ class Collector:
             found = await self.begin_round()
             if found is None:
                 return 0
-            await asyncio.sleep(GRACE_SECONDS)
+            await self._wait_for_readers(election)
             return await self.end_round(found)
         finally:
             with suppress(QuorateError):
                 await election.release()
 
-    async def _lead(self) -> None:
+    async def _lead(self, election: Election) -> None:
         now = asyncio.get_running_loop().time
         while True:
             await self.tidy_names(until=now() + GRACE_SECONDS)
-            found = await self.begin_round()
-            due = now() + GRACE_SECONDS
-            while now() < due:
-                await asyncio.sleep(min(POLL_SECONDS, GRACE_SECONDS))
-                await self.tidy_names(until=due)
-            if found is not None and (count := await self.end_round(found)):
+            if (found := await self.begin_round()) is None:
+                await self._tidy_for(GRACE_SECONDS)
+                continue
+            await self._wait_for_readers(election)
+            if count := await self.end_round(found):
                 logger.info("deleted %d objects in %s", count, self._binding.place.url)
+
+    async def _wait_for_readers(self, election: Election) -> None:
+        """Wait for the grace period, counting only time in which readers can write their holds.
+
+        After a failover, keys with a lease may have to wait. The leader's key is one of them.
+        """
+        for _ in range(GRACE_STEPS):
+            await self._tidy_for(GRACE_SECONDS / GRACE_STEPS)
+            leader = await election.leader()
+            await election.proclaim(b"" if leader is None else leader.value)
+
+    async def _tidy_for(self, seconds: float) -> None:
+        now = asyncio.get_running_loop().time
+        due = now() + seconds
+        while now() < due:
+            await asyncio.sleep(min(POLL_SECONDS, seconds))
+            await self.tidy_names(until=due)
 
     async def tidy_names(self, until: float = float("inf")) -> None:
         """Empty the trash and lower the counts, up to a time of the loop's clock."""
         now = asyncio.get_running_loop().time
         while True:
-            step = await next_step(self._view, self._tree.now_ms, TRASH_AT_ONCE)
-            if step is not None:
-                await _take(step, self._tree.stage())
+            try:
+                step = await self._empty_some(TRASH_AT_ONCE)
+            except LimitExceeded:  # these files have thousands of extents each
+                step = await self._empty_some(1)
             notes = await self._view.first(RELEASED, prefix_end(RELEASED), AT_ONCE)
             if notes:
                 await lower_counts(self._store, notes)
             if (step is None and not notes) or now() >= until:
                 return
             await asyncio.sleep(0)  # a store in memory never waits
+
+    async def _empty_some(self, count: int) -> Step | None:
+        """Commit a step that empties the trash. If others were faster, nothing happens."""
+        step = await next_step(self._view, self._tree.now_ms, count)
+        if step is not None:
+            stage = self._tree.stage()
+            stage.replace(step.seen, step.written)
+            await stage.commit()
+        return step
 
     async def begin_round(self) -> Round | None:
         """Find what is dead, and announce a mark. Return None if there is nothing to do."""
@@ -253,12 +290,6 @@ class _StoreView:
 
     async def first(self, start: bytes, end: bytes, count: int) -> list[KeyValue]:
         return list((await self._store.range(Range(start, end, count))).items)
-
-
-async def _take(step: Step, stage: Stage) -> None:
-    """Commit a step that empties the trash. If others were faster, nothing happens."""
-    stage.replace(step.seen, step.written)
-    await stage.commit()
 
 
 def _extent(note: KeyValue) -> bytes:

@@ -186,4 +186,6 @@ class _ObjectWriters(Writers):
         # Or a client that outlives its store would write objects that nobody finds.
         await self._binding.need_same_store()
         both = Put(permit_key(number), top, lease), Put(upload_key(number), b"")
-        return (await self._store.commit(then=both)).revision
+        revision = (await self._store.commit(then=both)).revision
+        await self._binding.need_same_store()  # `adopt` ends only the permits that it finds
+        return revision

@@ -35,8 +35,8 @@ from quorate.store.types import Compare, Delete, KeyValue, Operation, Put
 AT_ONCE: Final = 40
 """How many counts are lowered in one commit. Each needs up to three of etcd's 128 operations."""
 
-Released: TypeAlias = list[tuple[bytes, int]]
-"""Extents with their sizes, each as often as its count has to fall."""
+Released: TypeAlias = list[tuple[bytes, int, int]]
+"""Extents with their sizes, and by how much their counts have to fall."""
 _decode: Final = msgspec.msgpack.Decoder(Released).decode
 
 
@@ -58,7 +58,7 @@ class ObjectStage(Stage):
         after = {key: entry for key, entry in self._written.items() if entry is not None}
         old, new = _extents_in(before.values()), _extents_in(after.values())
         await self._raise_counts(new - old)
-        if released := list((old - new).elements()):
+        if released := [(*extent, fewer) for extent, fewer in (old - new).items()]:
             key = RELEASED + b"%016x" % self._chance.bits(64)
             self.operations.append(Put(key, msgspec.msgpack.encode(released)))
         self._note_places(_places_in(before), _places_in(after))
@@ -122,10 +122,10 @@ async def lower_counts(store: NameStore, notes: Sequence[KeyValue]) -> None:
     when: list[Compare] = []
     then: list[Operation] = []
     for note in notes:
-        if not (room := AT_ONCE - taken.total()):
+        if not (room := AT_ONCE - len(taken)):
             break
         listed = _decode(note.value)
-        taken.update(listed[:room])
+        taken.update({(extent, size): fewer for extent, size, fewer in listed[:room]})
         rest = listed[room:]
         when.append(mod_revision(note.key) == note.mod_revision)
         then.append(Put(note.key, msgspec.msgpack.encode(rest)) if rest else Delete(note.key))

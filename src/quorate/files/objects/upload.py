@@ -60,6 +60,12 @@ class ObjectUpload(Upload):
 
     async def give_up(self) -> None:
         """Leave the objects to the collector."""
+        if all(each.task is None or each.task.done() for each in self._objects):
+            await self._leave()
+        else:  # the caller may have a deadline
+            self._scope.clean_up(self._leave(), "file-give-up")
+
+    async def _leave(self) -> None:
         # They are not cancelled: a thread would go on, perhaps beyond the end of the permit.
         while self._objects:
             if (task := self._objects.popleft().task) is not None:
