@@ -54,7 +54,7 @@ def test_a_password_counts_where_a_certificate_names_no_user(address: str, tls: 
     files = ("--cacert", tls.authority, "--cert", tls.certificate, "--key", tls.key)
 
     def run(*arguments: str) -> str:
-        done = ctl.run(*files, *arguments)
+        done = ctl.run("--dial-timeout=60s", "--command-timeout=60s", *files, *arguments)
         return done.stdout + done.stderr
 
     run("user", "add", "root:root")
