@@ -15,6 +15,7 @@ from quorate.recipes.claim import LocalTurns
 from quorate.recipes.queues import Queue
 from quorate.runtime.tasks import TaskScope
 from quorate.store.compare import version
+from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.transaction_keys import HOLD
 from quorate.store.types import (
@@ -22,7 +23,6 @@ from quorate.store.types import (
     Compare,
     CompareOperator,
     CompareTarget,
-    Content,
     Delete,
     Operation,
     Put,
@@ -134,13 +134,14 @@ class Messages:
         async def attempt() -> bool | None:
             if await self._store.get(record) is None:
                 return True
-            counted = await self._store.range(Range(place, end, 1, content=Content.COUNT))
-            order = counted.revision + 1
+            order = (await read_page(self._store, Range(place, end, 1))).revision + 1
+            key = place + b"%016x" % order
+            # Only newer elements have keys from this one on, so the others are not visited.
             operator, target = CompareOperator.LESS, CompareTarget.CREATE_REVISION
-            none_newer = Compare(place, target, operator, order, end=end)
+            none_newer = Compare(key, target, operator, order, end=end)
             result = await self._store.commit(
                 when=[none_newer, version(record) > 0],
-                then=[Put(place + b"%016x" % order, text), Delete(record)],
+                then=[Put(key, text), Delete(record)],
             )
             return result.succeeded or None
 
