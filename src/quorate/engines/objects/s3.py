@@ -73,6 +73,9 @@ class S3Objects(ObjectStore):
         self._timeout = timeout
         self._threads = Threads(address.url, timeout, self._error)
         self._client: Any = None
+        self._needs_md5 = False
+        self._is_stale = False
+        """Whether to look for credentials again, since they may have been rotated."""
 
     @property
     def url(self) -> str:
@@ -83,7 +86,13 @@ class S3Objects(ObjectStore):
         """Write an object."""
 
         def write() -> None:
-            self._s3().put_object(**self._at(name), Body=_Upload(data, self._threads.moved))
+            named = self._at(name) | ({"ContentMD5": _md5(data)} if self._needs_md5 else {})
+            try:
+                self._s3().put_object(**named, Body=_Upload(data, self._threads.moved))
+            except exceptions.ClientError as error:
+                # A bucket that locks new objects demands a checksum. The next try has one.
+                self._needs_md5 |= _code(error) == "InvalidRequest"
+                raise
             self._threads.moved()
 
         await self._patiently(lambda: self._threads.transfer(write, len(data)))
@@ -182,7 +191,10 @@ class S3Objects(ObjectStore):
     def _s3(self) -> Any:
         """Return the library's client. Making it reads files, and may ask for credentials."""
         with self._threads.setup:
-            if self._client is None:
+            if self._client is None or self._is_stale:
+                if self._client is not None:
+                    self._client.close()
+                self._is_stale = False
                 options = self._address.options
                 config = Config(
                     connect_timeout=self._timeout,  # also of each piece that is sent
@@ -226,6 +238,7 @@ class S3Objects(ObjectStore):
         if code == "NoSuchBucket":
             return ConfigurationError(f"there is no bucket {self._bucket}: create it")
         if code in BAD_LOGIN:
+            self._is_stale = True
             return Unauthenticated(f"{self.url} refuses the access key or its secret ({code})")
         if code == "AccessDenied" or status == 403:
             return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
@@ -240,9 +253,12 @@ def _send_at_once(request: Any, **_: object) -> None:
 
 def _add_md5(request: Any, **_: object) -> None:
     """Add the checksum that S3 demanded until 2025, and that many other servers still do."""
-    digest = hashlib.md5(request.body, usedforsecurity=False).digest()
     del request.headers["Content-MD5"]
-    request.headers["Content-MD5"] = base64.b64encode(digest).decode()
+    request.headers["Content-MD5"] = _md5(request.body)
+
+
+def _md5(data: bytes) -> str:
+    return base64.b64encode(hashlib.md5(data, usedforsecurity=False).digest()).decode()
 
 
 def _code(error: Any) -> str:
