@@ -25,6 +25,7 @@ BENCHMARKS: Final = {
     "maps": ("--seconds", "0.7"),
     "database": ("--seconds", "0.7"),
     "files": ("--size", "256", "--files", "2000", "--seconds", "1"),
+    "files.engines": (),
     "backup": (),
     "transactions": ("--seconds", "1"),
     "postgresql": ("--seconds", "1"),

@@ -30,6 +30,7 @@ from quorate.errors import (
 from quorate.store.accounts import ROOT, Accounts, HasAccounts
 from quorate.store.optional import read_page
 from quorate.store.port import Store
+from quorate.store.transaction_keys import LANES
 from quorate.store.types import (
     Content,
     Delete,
@@ -41,6 +42,7 @@ from quorate.store.types import (
     Put,
     Range,
     WatchRequest,
+    prefix_range,
 )
 
 __all__ = ["Migration", "Place", "Report"]
@@ -332,6 +334,7 @@ class Migration:
 
     async def _end(self, progress: Progress, needed: tuple[str, ...]) -> Report:
         is_rest_equal = self._rest is None or await self._rest()
+        await self._restore_order_of_messages()
         if self._leases is not None:
             await self._leases.renew(float("inf"))
         rises = await self._raise(progress.revision)
@@ -352,6 +355,19 @@ class Migration:
             users_left_out=await self._users_left_out(),
             keys_left_out=left_out,
         )
+
+    async def _restore_order_of_messages(self) -> None:
+        """Create the keys of ordered messages again: their turns go by their create revisions."""
+        found: list[KeyValue] = []
+        query, more = prefix_range(LANES), True
+        while more:
+            page = await read_page(self._source, query)
+            found, more = [*found, *page.items], page.more
+            query = msgspec.structs.replace(query, start=found[-1].key + b"\0" if more else b"")
+        for some in _portions(found, self._commit_bytes):
+            await self._target.commit(then=[Delete(item.key) for item in some])
+        for item in sorted(found, key=lambda item: (item.create_revision, item.key)):
+            await self._target.put(item.key, item.value)
 
     async def _users_left_out(self) -> tuple[str, ...]:
         if isinstance(self._target, HasAccounts) or not isinstance(self._source, HasAccounts):

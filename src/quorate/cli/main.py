@@ -10,6 +10,7 @@ import gc
 import importlib
 import logging
 import os
+import re
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
@@ -139,7 +140,11 @@ def _import(module: LazyModule) -> Any:
 
 
 def _fail(error: object, code: int) -> int:
-    print(f"quorate: {error}", file=sys.stderr)
+    text = str(error)
+    # A URL that was given in the place of a name or a path is quoted as one.
+    for login in filter(None, (re.search(r"://[^/:@]*(:.+)@", each) for each in sys.argv)):
+        text = text.replace(f"{login[1]}@", "@")
+    print(f"quorate: {text}", file=sys.stderr)
     return code
 
 

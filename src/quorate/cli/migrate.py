@@ -48,6 +48,7 @@ from quorate.store.optional import read_page
 from quorate.store.types import Range, prefix_end
 
 NODES: Final = "nodes"
+STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 SERVER_OPTIONS: Final = ("endpoint", "profile")
 
 
@@ -175,11 +176,17 @@ async def _check_files(
 async def _move(arguments: argparse.Namespace) -> tuple[Report, FilesReport | None]:
     cut_over = asyncio.Event()
     loop = asyncio.get_running_loop()
+
+    def finish() -> None:
+        cut_over.set()
+        for number in STOP_SIGNALS:  # the next one interrupts
+            loop.remove_signal_handler(number)
+
     if arguments.once:
         cut_over.set()
     else:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, cut_over.set)
+        for number in STOP_SIGNALS:
+            loop.add_signal_handler(number, finish)
     async with (
         _client(arguments.source, arguments, "source-") as source,
         _client(arguments.target, arguments, "target-") as target,
@@ -218,6 +225,9 @@ async def _move(arguments: argparse.Namespace) -> tuple[Report, FilesReport | No
             ).run(cut_over)
         if report.equal and _stay(arguments) and await target.store.get(BINDING):
             await target.files.adopt()
+            print(
+                "the target owns the files now: what it removes, the source loses", file=sys.stderr
+            )
         return report, files
 
 
@@ -237,6 +247,7 @@ def _shown(arguments: argparse.Namespace) -> Progress:
 def _print_report(report: Report, target: str) -> None:
     if not report.equal:
         print("the stores differ, because somebody wrote to one of them: run the command again")
+        print("if that was the target, save what it has got, empty it, and begin again")
         return
     print(f"moved {report.keys} keys and {report.leases} leases: both stores are equal")
     if not report.tokens_rise:

@@ -43,3 +43,23 @@ def test_a_second_run_copies_only_what_differs(tmp_path: Path) -> None:
             assert (await target.files.info("top/same")).version == version
 
     asyncio.run(main())
+
+
+def test_a_file_that_is_written_during_the_comparison_is_a_difference(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with (
+            AsyncClient("memory:") as source,
+            AsyncClient("memory:", files=f"file:{tmp_path}") as target,
+        ):
+            await source.files.write("top/early", b"1")
+            migration = FileMigration(source.files, target.files, lambda *_: None)
+            compare = migration._compare
+
+            async def compare_and_write(version) -> None:
+                await compare(version)
+                await source.files.write("top/late", b"2")
+
+            migration._compare = compare_and_write
+            assert (await migration.run()).different
+
+    asyncio.run(main())

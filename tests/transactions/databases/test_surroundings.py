@@ -714,3 +714,22 @@ def test_a_timeout_frees_the_rows_of_an_async_driver_of_mariadb(own_databases, d
             await asyncio.to_thread(until, is_free)
 
     use(engine, body)
+
+
+def test_a_sweep_leaves_time_to_the_branch_of_a_copy_of_the_store(bank, monkeypatch) -> None:
+    monkeypatch.setattr(branches, "STRANGER_SECONDS", 600)
+    engine = create_engine(bank)
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            context = client.transactions._context
+            branch = await open_branch(engine, await context.engines.part_name("0" * 26, 1))
+            await execute(branch.connection, RAISE)
+            await branch.prepare(20)
+            sweeping = asyncio.create_task(context.branches.end_orphans("bank", engine))
+            await asyncio.wait([sweeping], timeout=1)
+            await branch.commit()
+            sweeping.cancel()
+        assert await balances(engine) == [1, 0]
+
+    use(engine, body)

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from quorate.errors import FileDamaged
 from quorate.files.client.download import Place, fetch
 from quorate.files.client.files import Files
 from quorate.files.client.tree import Stage
@@ -64,7 +65,7 @@ class FileMigration:
 
     async def run(self) -> FilesReport:
         """Copy all files, and compare their bytes. Raises FileDamaged, and the engines' errors."""
-        count = 0
+        count, before = 0, await _fingerprint(self._source)
         async for page in _pages(self._source):
             entries = [
                 decode_entry(each.value) for each in page if directory_in(each.key) != QUOTAS
@@ -77,6 +78,8 @@ class FileMigration:
         await _for_each(self._source, self._copy, lambda directory: directory in (TRASH, KEPT))
         self._done = 0
         await _for_each(self._source, self._compare)
+        if await _fingerprint(self._source) != before:
+            self._different.append("what was written to the source meanwhile")
         return FilesReport(count, self._total, self._different)
 
     async def _remove_if_surplus(self, there: KeyValue) -> None:
@@ -100,6 +103,11 @@ class FileMigration:
                         self._advance("copying", len(piece))
                 extents += await uploads[-1].finish()
             await self._write(version.key, replace(entry, extents=(*extents,), written=0), uploads)
+        except FileDamaged as error:
+            raise FileDamaged(
+                f"can't copy {name_in(version.key)!r}: {error}. `quorate files check` lists such "
+                "files: replace or remove them"
+            ) from error
         finally:
             for upload in uploads:
                 upload.release()
@@ -146,6 +154,16 @@ async def _pages(files: Files) -> AsyncIterator[list[KeyValue]]:
         yield [each for each in page.items if directory_in(each.key) != OPEN]
         more = page.more
         start = page.items[-1].key + b"\0" if more else b""
+
+
+async def _fingerprint(files: Files) -> bytes:
+    """Return what changes with any name or content, but not when nodes move bytes."""
+    found = sha256()
+    async for page in _pages(files):
+        for each in page:
+            if directory_in(each.key) != QUOTAS:
+                found.update(repr((each.key, _described(decode_entry(each.value)))).encode())
+    return found.digest()
 
 
 async def _for_each(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakValueDictionary
@@ -27,6 +28,8 @@ WITHOUT: Final = frozenset({"sqlite"})
 """Databases without two-phase commit."""
 FORGET_SECONDS: Final = 5.0
 """How long the proofs of commits are gathered. Deleting them takes a new connection."""
+STRANGER_SECONDS: Final = 5.0
+"""How long a branch stays prepared before a sweep rolls it back."""
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -153,6 +156,9 @@ class Branches:
         try:
             names = await self._prepared(engine)
             decisions = {name: await self._engines.decision_about(name) for name in names}
+            if False in decisions.values():
+                # It may be of a migrated copy of this store, which has the same id.
+                await asyncio.sleep(STRANGER_SECONDS)
             # Most of them were just being ended, and are gone by now.
             for name in await self._prepared(engine) if names else ():
                 if (is_committed := decisions.get(name)) is not None:
