@@ -13,9 +13,10 @@ from quorate.ledger.records import lane_key, lane_prefix
 from quorate.migration import Migration
 
 
-def test_ordered_messages_keep_their_turns() -> None:
+@pytest.mark.system
+def test_ordered_messages_keep_their_turns(tmp_path) -> None:
     async def main() -> None:
-        async with AsyncClient("memory:") as source, AsyncClient("memory:") as target:
+        async with AsyncClient(f"file:{tmp_path}") as source, AsyncClient("memory:") as target:
             keys = [lane_key("order", each, 1) for each in ("began-later", "began-earlier")]
             for key in keys:
                 await source.kv.put(key, b"")
