@@ -129,7 +129,7 @@ def test_a_killed_migration_can_continue(tmp_path: Path) -> None:
         process.communicate()
         old.kv.put("k/000000", "changed meanwhile")
         old.kv.delete("k/000001")
-        stranger = migrate("quorate://127.0.0.1:1", new_url, "--timeout", "0.5")
+        stranger = migrate("memory:stranger", new_url)
         _, error = stranger.communicate(timeout=60)
         assert stranger.returncode == 2
         assert "unfinished migration" in error

@@ -78,7 +78,8 @@ class Machine:
 
     def register_twice(self) -> None:
         name = f"member{next(self.numbers)}"
-        if self.on.choices.timeout or self.on.choices.pooler_size:  # or else it takes a minute
+        # Or else it takes a minute, and with one session for each database two: see the guide.
+        if self.on.choices.timeout or self.on.choices.pooler_size > 1:
             self.at_once(
                 [("register", next(self.numbers), name, each) for each in ("bank", "forum")]
             )
