@@ -15,6 +15,7 @@ import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.errors import FileDamaged, OutcomeUnknown, PathMissing, QuorateError
 from quorate.files.client.files import Files
+from quorate.files.server.garbage_collector import GRACE_SECONDS, SWEEP_SECONDS
 from quorate.files.server.hosted import FILES
 
 pytestmark = pytest.mark.system
@@ -23,6 +24,8 @@ NAMES = 6
 SIZES = (0, 100, 5_000, 70_000, 1_500_000, 5_000_000)
 ABSENT = -1
 HEAL_SECONDS = 240
+CLEAN_SECONDS = SWEEP_SECONDS + 2 * GRACE_SECONDS
+"""A repair that was in vain waits for the next sweep, which a slow node puts off that long."""
 
 
 def content(name: str, version: int) -> bytes:
@@ -147,17 +150,18 @@ async def restart(node: LocalNode, seconds: float, *, empty: bool) -> None:
 
 async def healed(files: Files, *, clean: bool = False) -> None:
     """Wait until all copies are there, and with `clean` until nothing else is."""
-    async with asyncio.timeout(HEAL_SECONDS):
-        while True:
-            with suppress(QuorateError):
-                report = await files.check(read=True)
-                if not report.problems and not (clean and report.surplus):
-                    return
-            await asyncio.sleep(0.5)
+    deadline, report = time.monotonic() + (CLEAN_SECONDS if clean else HEAL_SECONDS), None
+    while True:
+        with suppress(QuorateError):
+            report = await files.check(read=True)
+            if not report.problems and not (clean and report.surplus):
+                return
+        assert time.monotonic() < deadline, report
+        await asyncio.sleep(0.5)
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(1500)
 def test_no_byte_is_lost_and_nothing_half_written_is_seen(cluster: LocalCluster) -> None:
     workers, seconds = 16, 600.0
 
