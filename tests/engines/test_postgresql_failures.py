@@ -10,6 +10,7 @@ import signal
 import subprocess
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -460,7 +461,7 @@ def test_no_write_is_doubled_and_no_lock_is_shared_under_faults(started, seed: i
     assert not set(work.refused) & set(stored)
     assert len(set(work.tokens)) == len(work.tokens)
     turns = sorted(work.turns)
-    for earlier, later in zip(turns, turns[1:], strict=False):  # noqa: RUF007
+    for earlier, later in pairwise(turns):
         assert earlier.ended < later.began
         assert earlier.token < later.token
 

@@ -158,12 +158,12 @@ async def test_an_open_file_keeps_its_bytes(world: World) -> None:
     reading, other = await world.client(), await world.client()
     reader = await reading.files.reader("file")
     await other.files.remove("file")
-    while not await held_extents(other.store):  # noqa: ASYNC110
+    while not await held_extents(other.store):  # noqa: ASYNC110  there is no event for it
         await asyncio.sleep(0.01)
     assert await collect(other) == 0
     assert await reader.read() == b"1"
     reader.release()
-    while not await collect(other):  # noqa: ASYNC110
+    while not await collect(other):  # noqa: ASYNC110  there is no event for it
         await asyncio.sleep(0.01)
 
 

@@ -41,7 +41,7 @@ class Machine:
     def step(self) -> None:
         rules = [self.number_invoices, self.register_twice, self.restart, self.cut, self.kill]
         rule = self.chance.choice([*rules, self.fail_over, self.fail_over_to_a_laggard])
-        print(rule.__name__, flush=True)  # noqa: T201
+        print(rule.__name__, flush=True)  # noqa: T201  shown on a failure
         rule()
         self.check()
 
@@ -88,7 +88,7 @@ class Machine:
 
     def during_transfers(self, relay, phases, action, **how) -> None:
         phase, is_run = self.chance.choice(phases), self.chance.random() < 0.5
-        print(f"  at {phase}, is_run={is_run} {how}", flush=True)  # noqa: T201
+        print(f"  at {phase}, is_run={is_run} {how}", flush=True)  # noqa: T201  shown on a failure
         relay.at(phase, action, is_run=is_run, **how)
         until(lambda: self.transfer() or relay.has_sprung.is_set())
 
@@ -227,10 +227,10 @@ class Machine:
 def test_money_is_conserved_on_any_deployment(seed: int, tmp_path: Path) -> None:
     chance = Random(seed)
     choices = Choices.draw(chance)
-    print(choices, flush=True)  # noqa: T201
+    print(choices, flush=True)  # noqa: T201  shown on a failure
     with ExitStack() as stack:
         deployment = Deployment(choices, tmp_path, stack)
-        stack.callback(lambda: print(deployment.logs()))  # noqa: T201
+        stack.callback(lambda: print(deployment.logs()))  # noqa: T201  shown on a failure
         machine = Machine(deployment, chance)
         machine.transfer()
         machine.check()

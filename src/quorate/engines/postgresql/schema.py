@@ -36,6 +36,7 @@ class Schema:
             f'SET LOCAL search_path="{name}",pg_temp;SET LOCAL client_min_messages=warning;'
         )
         self._select = f'{self._begin}SELECT "{name}".'.encode()
+        # The name is safe in SQL: the URL's parser takes only plain identifiers.
         self._namespace = f"(SELECT oid FROM pg_namespace WHERE nspname = '{name}')"  # noqa: S608
         self._exists = (
             "EXISTS (SELECT FROM pg_class "

@@ -153,6 +153,7 @@ def _socket_holder(driver: Any) -> Any:
     if hasattr(driver, "fileno"):
         return driver
     stream = getattr(driver, "_transport", None) or getattr(driver, "_writer", None)
+    # PyMySQL has no public way to its socket.
     return driver._sock if stream is None else stream.get_extra_info("socket")  # noqa: SLF001
 
 

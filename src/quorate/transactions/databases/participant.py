@@ -254,7 +254,7 @@ def _on_statement(
     statement: str,
     _parameters: object,
     _context: object,
-    _executemany: bool,  # noqa: FBT001
+    _executemany: bool,  # noqa: FBT001  SQLAlchemy passes it by position
 ) -> None:
     participant = find_participant(connection)
     if participant is not None:
