@@ -10,6 +10,7 @@ import pytest
 from tests.conformance.cluster import ROOT, Cluster, within
 
 from quorate import AsyncClient, Credentials
+from quorate.engines.cluster import pool
 from quorate.errors import (
     InvalidRequest,
     LimitExceeded,
@@ -18,6 +19,8 @@ from quorate.errors import (
     StatementFailed,
     Unavailable,
 )
+from quorate.kv.commands import RefusalCode
+from quorate.runtime.transport.handshake import ANY_NODE_LOGIN, PROTOCOL_VERSION, Hello
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection
@@ -355,6 +358,26 @@ def test_a_cluster_without_a_majority_fails_in_bounded_time(fault: str, spared: 
             with within(15), pytest.raises((Unavailable, OutcomeUnknown)) as caught:
                 await connection.run_script(script)
             assert "locked" not in str(caught.value)
+
+    in_shop(test)
+
+
+def test_an_earlier_client_commits_once_although_the_leader_is_deposed_meanwhile(monkeypatch):
+    # Its hello, and the only refusals after which it tries again.
+    monkeypatch.setattr(pool, "HELLO", Hello(PROTOCOL_VERSION, features=ANY_NODE_LOGIN))
+    monkeypatch.setattr(pool, "RETRYABLE", {RefusalCode.NOT_LEADER, RefusalCode.UNAVAILABLE})
+
+    async def test(shop: Shop) -> None:
+        leader = await shop.leader()
+        followers = [each for each in shop.cluster.nodes if each is not leader]
+        for node in followers:
+            node.kill()
+        inserting = asyncio.ensure_future(shop.database.execute("INSERT INTO t VALUES ('once')"))
+        await asyncio.sleep(4)
+        for node in followers:
+            node.start()
+        await inserting
+        assert len(await shop.database.execute("SELECT * FROM t WHERE x = 'once'")) == 1
 
     in_shop(test)
 

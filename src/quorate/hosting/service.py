@@ -33,6 +33,8 @@ class Caller(msgspec.Struct, frozen=True, gc=False):
     """None: it may do everything."""
     reply: Callable[[Any], None]
     """Sends the response. Call it once."""
+    features: int = 0
+    """Those of its `Hello`."""
 
 
 class Service(ABC):

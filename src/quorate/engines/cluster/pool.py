@@ -34,7 +34,13 @@ from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, Ring
 from quorate.runtime.ports import Background, Ports, Randomness
 from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import ANY_NODE_LOGIN, PROTOCOL_VERSION, Hello, Role
+from quorate.runtime.transport.handshake import (
+    ANY_NODE_LOGIN,
+    PROTOCOL_VERSION,
+    RESENDS_IN_DOUBT,
+    Hello,
+    Role,
+)
 
 __all__ = ["AnyNode", "LeaderOf", "NodePool", "OneNode", "Retry", "Route", "log_failure"]
 
@@ -50,7 +56,7 @@ RETRYABLE: Final = frozenset(
     (RefusalCode.UNAVAILABLE, RefusalCode.NOT_LEADER, RefusalCode.OUTCOME_UNKNOWN)
 )
 """Refusals after which another node, or the same one a moment later, may succeed."""
-HELLO: Final = Hello(PROTOCOL_VERSION, Role.CLIENT, features=ANY_NODE_LOGIN)
+HELLO: Final = Hello(PROTOCOL_VERSION, Role.CLIENT, features=ANY_NODE_LOGIN | RESENDS_IN_DOUBT)
 
 
 class Retry(enum.Enum):

@@ -210,30 +210,30 @@ class ClientAuthenticator:
         self._known: dict[Connection, tuple[Principal, bytes]] = {}
         """Who logged in, and the accounts' secret then. If the secret changes, the login ends."""
         self._nonces: dict[Connection, bytes] = {}
-        self._any_node: dict[Connection, None] = {}
-        self._gateways: dict[Connection, None] = {}
+        self._features: dict[Connection, int] = {}
 
     def meet(self, connection: Connection, hello: Hello) -> None:
         """Register a client. If it is a gateway, its certificate isn't that of its users."""
+        self._features[connection] = hello.features
         if hello.features & FOR_OTHERS:
             self._known[connection] = ANONYMOUS, b""
-            self._gateways[connection] = None
-        if hello.features & ANY_NODE_LOGIN:
-            self._any_node[connection] = None
+
+    def features(self, connection: Connection) -> int:
+        """Return the features that a client has named in its hello."""
+        return self._features.get(connection, 0)
 
     def logs_in_anywhere(self, connection: Connection) -> bool:
         """Return True if the connection is for services, so that a follower may log it in."""
-        return connection in self._any_node
+        return bool(self.features(connection) & ANY_NODE_LOGIN)
 
     def is_gateway(self, connection: Connection) -> bool:
         """Return True if the connection carries the requests of many clients."""
-        return connection in self._gateways
+        return bool(self.features(connection) & FOR_OTHERS)
 
     def forget(self, connection: Connection) -> None:
         """Forget a closed connection."""
         self._known.pop(connection, None)
-        self._any_node.pop(connection, None)
-        self._gateways.pop(connection, None)
+        self._features.pop(connection, None)
         self._nonces.pop(connection, None)
 
     def principal(self, connection: Connection) -> Principal:

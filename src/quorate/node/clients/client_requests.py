@@ -189,7 +189,8 @@ class ClientRequests:
         reply = partial(self._reply, service, connection, answered)
         if type(request) in service.waiting_reads:
             reply = partial(self._reply_if_allowed, service, connection, request, reply)
-        service.serve(request, Caller(connection, rights, reply))
+        features = self._authenticator.features(connection)
+        service.serve(request, Caller(connection, rights, reply, features))
 
     def _reply_if_allowed(
         self,

@@ -27,6 +27,8 @@ name."""
 ANY_NODE_LOGIN = 2
 """A feature of clients: any node may log them in, not only the leader."""
 FOR_MAPS = ANY_NODE_LOGIN
+RESENDS_IN_DOUBT = 4
+"""A feature of clients: they send a write to a database again after OUTCOME_UNKNOWN."""
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 

@@ -63,6 +63,7 @@ from quorate.sql.server.copies.loads import Loads
 from quorate.sql.server.copies.recovery import DatabaseFiles, write_seed
 from quorate.sql.server.copies.uploads import SEED
 from quorate.sql.server.legacy.recovery import export_copy, inspect_copy, revive_abandoned
+from quorate.sql.server.legacy.refusals import reply_to
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.missing import MissingDatabases
 from quorate.sql.server.prepared.watch import PreparedTransactions
@@ -347,7 +348,7 @@ class Databases(GroupService[DatabaseReplica]):
             service.check(request, caller.reply)
         else:
             writes = may_write(request.database, caller.rights)
-            service.serve(request, caller.reply, caller.client, may_write=writes)
+            service.serve(request, reply_to(caller), caller.client, may_write=writes)
 
     def serve_missing(self, name: str, request: Routed, caller: Caller) -> None:
         """Answer as for an empty database. A write creates it."""
