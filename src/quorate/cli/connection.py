@@ -50,14 +50,8 @@ def with_client(
     if getattr(arguments, "command", "") in READING:
         need_store(arguments.url)
     credentials = credentials_of(arguments)
-    received: list[int] = []
 
     async def call() -> Result:
-        task = asyncio.current_task()
-        assert task is not None
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) is not signal.SIG_IGN:
-                asyncio.get_running_loop().add_signal_handler(number, stop, number, task)
         async with AsyncClient(
             arguments.url,
             tls=tls_of(arguments),
@@ -68,6 +62,21 @@ def with_client(
         ) as client:
             return await body(client)
 
+    return run_until_signal(call)
+
+
+def run_until_signal(body: Callable[[], Awaitable[Result]]) -> Result:
+    """Run `body` in a new event loop. SIGTERM and SIGHUP cancel it, and then end the process."""
+    received: list[int] = []
+
+    async def call() -> Result:
+        task = asyncio.current_task()
+        assert task is not None
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, stop, number, task)
+        return await body()
+
     def stop(number: int, task: asyncio.Task[object]) -> None:
         received.append(number)
         task.cancel()
@@ -77,4 +86,4 @@ def with_client(
             return runner.run(call())
         except asyncio.CancelledError:
             # As if the signal had ended the process.
-            sys.exit(128 + received[0])
+            sys.exit(128 + (received[0] if received else signal.SIGTERM))

@@ -27,6 +27,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -35,6 +36,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from quorate.cli import migrate_maps, migrate_znodes
+from quorate.cli.connection import run_until_signal
 from quorate.cli.existing_store import need_store
 from quorate.cli.options import (
     DEADLINE_SECONDS,
@@ -167,10 +169,9 @@ def run(arguments: list[str]) -> int:
     if parsed.znodes:
         return migrate_znodes.run(parsed)
     need_store(parsed.source)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        if parsed.target is None:
-            return _print_all(None, None, runner.run(_move_only_maps(parsed)), parsed)
-        return _print_all(*runner.run(_move(parsed)), parsed)
+    if parsed.target is None:
+        return _print_all(None, None, run_until_signal(partial(_move_only_maps, parsed)), parsed)
+    return _print_all(*run_until_signal(partial(_move, parsed)), parsed)
 
 
 def _check_options(parsed: argparse.Namespace) -> None:
@@ -303,12 +304,14 @@ async def _move(
     arguments: argparse.Namespace,
 ) -> tuple[Report, FilesReport | None, MapsReport | None]:
     cut_over = asyncio.Event()
-    loop = asyncio.get_running_loop()
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
 
     def finish() -> None:
         cut_over.set()
-        for number in STOP_SIGNALS:  # the next one interrupts
-            loop.remove_signal_handler(number)
+        # The next signal interrupts, and leaves time to unlock the maps.
+        loop.remove_signal_handler(signal.SIGINT)
+        loop.add_signal_handler(signal.SIGTERM, task.cancel)
 
     if arguments.once:
         cut_over.set()
