@@ -99,14 +99,14 @@ class TaskScope:
             self._on_error(task.get_name(), error)
 
 
-async def ended(task: asyncio.Task[Any]) -> None:
+async def ended(task: asyncio.Future[Any]) -> None:
     """Wait until a task has ended, however it does. If the caller is cancelled, it goes on."""
     # Awaiting the task itself would mix up its cancellation with the caller's.
     if task.done():
         return
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def wake(_: asyncio.Task[Any]) -> None:
+    def wake(_: asyncio.Future[Any]) -> None:
         if not ended.done():
             ended.set_result(None)
 

@@ -6,6 +6,8 @@ import asyncio
 import subprocess
 import sys
 import time
+from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -13,7 +15,8 @@ from hypothesis import strategies as st
 from tests.dht.engines.places import Places
 
 from quorate import AsyncClient, Client, MapWrites
-from quorate.engines.cassandra.clock import DRIFT, Offset, median_of
+from quorate.engines.cassandra.clock import DRIFT, NEVER, Offset, median_of
+from quorate.engines.cassandra.session import Session
 
 HOUR = 3_600
 LOGIN = """
@@ -68,6 +71,61 @@ def test_a_write_wins_although_its_clients_steady_clock_has_lost_time(
         monkeypatch.setattr(time, "clock_gettime_ns", losing)
         users.delete("ann")
         assert "ann" not in users
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("slow", ["requests", "answers"])
+def test_a_client_that_has_measured_in_a_slow_spell_harms_nobody(
+    places: Places, monkeypatch: pytest.MonkeyPatch, slow: str
+) -> None:
+    async def slowly(*arguments):
+        await asyncio.sleep(0.7 * (slow == "requests"))
+        row = await ask_node(*arguments)
+        await asyncio.sleep(0.7 * (slow == "answers"))
+        return row
+
+    async def main() -> None:
+        async with (
+            AsyncClient("memory:", maps=url, timeout=60) as one,
+            AsyncClient("memory:", maps=url, timeout=60) as other,
+        ):
+            spoiled, users = one.map("users"), other.map("users")
+            await users.put("ann", b"")
+            await spoiled.get("ann")
+            clock = one.maps.engine.store._clock
+            monkeypatch.setattr(
+                clock,
+                "_session",
+                Mock(wraps=clock._session, ask_node=partial(slowly, clock._session)),
+            )
+            clock._offsets, clock._measured_at = {}, NEVER
+            await spoiled.put("ann", b"first")
+            await users.put("ann", b"second")
+            assert await users.get("ann") == b"second"
+
+            begun = time.monotonic()
+            await spoiled.put("ann", b"brief", ttl=1)
+            while await users.get("ann") and await spoiled.get("ann"):  # noqa: ASYNC110  it expires
+                await asyncio.sleep(0.01)
+            assert time.monotonic() - begun >= 1
+
+    url, ask_node = places.new("cassandra"), Session.ask_node
+    asyncio.run(main())
+
+
+@pytest.mark.soak
+def test_a_large_batch_does_not_replace_the_write_of_a_later_call(url: str) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:", maps=url, timeout=60) as client:
+            for writes in MapWrites:
+                users = client.map("users", values=int, writes=writes)
+                await users.put(0, 0)
+                await asyncio.gather(
+                    users.put_many(dict.fromkeys(range(300), 1)), users.put(299, 2)
+                )
+                assert await users.get(299) == 2
+
+    asyncio.run(main())
 
 
 ERRORS = st.integers(0, 5_000)

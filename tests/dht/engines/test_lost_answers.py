@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 import cassandra
+import pymongo
 import pytest
 from tests.dht.engines.places import Places, once_answered
 
@@ -270,3 +271,53 @@ def test_a_listener_is_told_when_mongodb_has_lost_its_position(places: Places) -
 
     url = places.new("mongodb")
     with_two_clients(url, body)
+
+
+def test_an_expiry_is_not_reported_as_a_deletion(places: Places) -> None:
+    async def body(stock: Stock, _: Stock) -> None:
+        async with aclosing(stock.changes()) as changes:
+            assert await anext(changes) == ChangesMissed()
+            await stock.put("tea", 2, ttl=0.01)
+            while await stock.get("tea") is not None:  # noqa: ASYNC110  until a read removes it
+                await asyncio.sleep(0.01)
+            await stock.put("milk", 3)
+            while getattr(change := await anext(changes), "key", "") != "milk":
+                assert change == ChangesMissed() or change.value == 2
+
+    with_two_clients(places.new("mongodb"), body)
+
+
+def test_a_deadline_of_the_driver_ends_only_its_own_callers_call(places: Places) -> None:
+    async def main() -> None:
+        async def hurried() -> None:
+            with pymongo.timeout(1e-6), suppress(QuorateError):
+                await users.put("ann", b"")
+
+        async with AsyncClient("memory:", maps=url, timeout=30) as client:
+            users = client.map("users")
+            await users.put("bob", b"")
+            await asyncio.gather(hurried(), users.put("bob", b"1"))
+            assert await users.get("bob") == b"1"
+
+    url = places.new("mongodb")
+    asyncio.run(main())
+
+
+def test_a_client_connects_although_no_caller_waits_as_long_as_that_takes(url: str) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:", maps=url, timeout=60) as client:
+            connect = client.maps.engine.store.connect
+
+            async def slowly() -> str:
+                await asyncio.sleep(1)
+                return await connect()
+
+            client.maps.engine.store.connect = slowly
+            for _ in range(200):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0.5):
+                        await client.map("users").get("ann")
+                        return
+            pytest.fail("it has never connected")
+
+    asyncio.run(main())

@@ -32,7 +32,10 @@ USABLE_US: Final = 10_000_000
 NEVER: Final = -2 * USABLE_US
 DRIFT: Final = 2_000
 """Two clocks move apart by at most one part in so many. NTP gives up on a clock that is worse."""
-LONGEST_WAIT_US: Final = 250_000
+DISAGREEMENT_US: Final = 250_000
+"""Writes don't wait for nodes whose clocks surely differ by more than this."""
+LONGEST_WAIT_US: Final = 2_500_000
+"""More than slow samples can explain: a clock must have been set."""
 SLEEP_US: Final = 200
 """A smaller difference between two clocks may come from reading one after the other."""
 _STEADY: Final = getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC)
@@ -79,6 +82,12 @@ def median_of(offsets: list[Offset], now: int) -> Offset:
     return Offset(least[(len(least) - 1) // 2], most[len(most) // 2], now)
 
 
+def disagree(offsets: list[Offset]) -> bool:
+    """Return whether the median is uncertain because two clocks differ, and the third is silent."""
+    gap = max(each.least for each in offsets) - min(each.most for each in offsets)
+    return len(offsets) < NODES and gap > DISAGREEMENT_US
+
+
 class NodeClock:
     """Tells the nodes' time in Unix microseconds. It measures only while it is used."""
 
@@ -91,6 +100,7 @@ class NodeClock:
         self._slept = _slept_us()
         self._measuring: asyncio.Task[None] | None = None
         self._last = 0
+        self._disagree = False
         self._has_warned = False
 
     async def check(self, call: Call) -> None:
@@ -108,9 +118,12 @@ class NodeClock:
                 await call.pause()
 
     def now_ms(self) -> int:
-        """Return the time in milliseconds, by which entries expire."""
-        least, most, _ = self._median
-        return (_steady_us() + (least + most) // 2) // 1_000
+        """Return a time that has surely come, in milliseconds. Entries expire by it."""
+        return (_steady_us() + self._median.least) // 1_000
+
+    def latest_ms(self) -> int:
+        """Return a time that is not before the true one. A `ttl` counts from it."""
+        return (_steady_us() + self._median.most) // 1_000
 
     def timestamp(self, above: int = 0) -> int:
         """Return a new time that is not before the true one, and greater than `above`."""
@@ -123,12 +136,12 @@ class NodeClock:
         """Return when the true time is surely after a timestamp."""
         begun = now = _steady_us()
         while (left := timestamp - now - self._median.later(now).least) >= 0:
-            if now + left - begun > LONGEST_WAIT_US:
+            if now + left - begun > (DISAGREEMENT_US if self._disagree else LONGEST_WAIT_US):
                 self._warn(left)
                 return
             if now - self._median.at > REFINED_US:
                 self._begin_measuring()
-            await asyncio.sleep(left / 1e6)
+            await asyncio.sleep(min(left, REFINED_US) / 1e6)
             now = _steady_us()
 
     def _warn(self, microseconds: int) -> None:
@@ -154,6 +167,7 @@ class NodeClock:
         if self._offsets:
             self._median = median_of(list(self._offsets.values()), _steady_us())
             self._measured_at = self._median.at
+            self._disagree = disagree(list(self._offsets.values()))
 
     async def _offset_of(self, node: Any) -> Offset | None:
         known = self._offsets.get(node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from cassandra import ConsistencyLevel
@@ -14,6 +15,7 @@ from quorate.engines.cassandra.settings import settings_of
 from quorate.engines.maps.address import MapsAddress
 from quorate.engines.maps.calls import Call, for_each
 from quorate.engines.maps.capabilities import MapCapabilities
+from quorate.engines.maps.key_order import KeyOrder
 from quorate.engines.maps.port import Entries, Entry, KeyWrite, MapStore, delete_each
 from quorate.errors import InvalidRequest, UnsupportedByEngine
 from quorate.protocol.leaderless import MapConsistency
@@ -23,8 +25,6 @@ LEVELS: Final = {
     MapConsistency.QUORUM: ConsistencyLevel.QUORUM,
     MapConsistency.ALL: ConsistencyLevel.ALL,
 }
-KEYS_AT_ONCE: Final = 128
-"""Of a call with many keys. Cassandra's own batches are slower than single statements."""
 WRITER_BITS: Final = 62
 
 
@@ -41,6 +41,8 @@ class CassandraMaps(MapStore):
         self._settings = settings_of(address)
         self._session = Session(self._settings, timeout)
         self._clock: clock.NodeClock | None = None
+        self._order = KeyOrder(self._session.call)
+        """For serial maps. Plain writes are ordered by their timestamps."""
 
     async def connect(self) -> str:
         """Connect, create the tables if they are missing, and return the id of the maps."""
@@ -76,13 +78,14 @@ class CassandraMaps(MapStore):
         self, name: bytes, keys: Sequence[bytes], level: MapConsistency
     ) -> list[Entry | None]:
         """Return the entry of each key."""
-        return await for_each(keys, lambda key: self.get(name, key, level), KEYS_AT_ONCE)
+        return await for_each(keys, lambda key: self.get(name, key, level), plain.KEYS_AT_ONCE)
 
     async def put(self, name: bytes, write: KeyWrite, level: MapConsistency) -> tuple[int, int]:
         """Write a key, and return its version."""
         if level is not MapConsistency.SERIAL:
-            return await self._plain.put(name, write, LEVELS[level])
-        version = await self._serial.change(name, write, None)
+            return await self._plain.put(name, [write], LEVELS[level])
+        change = partial(self._serial.change, name, write, None)
+        version = await self._order.run(name, [write[0]], change)
         assert version is not None, "a change without a condition is made"
         return version
 
@@ -90,11 +93,17 @@ class CassandraMaps(MapStore):
         self, name: bytes, writes: Sequence[KeyWrite], level: MapConsistency
     ) -> None:
         """Write different keys, each by itself."""
-        await for_each(writes, lambda write: self.put(name, write, level), KEYS_AT_ONCE)
+        if level is not MapConsistency.SERIAL:
+            await self._plain.put(name, writes, LEVELS[level])
+            return
+        change = partial(self._serial.change, name, expected=None)
+        keys = (key for key, _, _ in writes)
+        await self._order.run(name, keys, partial(for_each, writes, change, plain.KEYS_AT_ONCE))
 
     async def compare_and_set(self, name: bytes, write: KeyWrite, expected: bytes | None) -> bool:
         """Write a key of a serial map if its value is `expected`; return True if it was."""
-        return await self._serial.change(name, write, (expected,)) is not None
+        change = partial(self._serial.change, name, write, (expected,))
+        return await self._order.run(name, [write[0]], change) is not None
 
     def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries, None]:
         """Iterate over the entries that have a value."""
@@ -124,3 +133,4 @@ class CassandraMaps(MapStore):
         await self._session.close()
         if self._clock is not None:
             await self._clock.close()
+        await self._order.close()

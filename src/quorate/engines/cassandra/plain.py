@@ -21,6 +21,8 @@ from quorate.engines.cassandra.session import Session
 from quorate.engines.maps.calls import for_each
 from quorate.engines.maps.port import Entry, KeyWrite
 
+KEYS_AT_ONCE: Final = 128
+"""Of a call with many keys. Cassandra's own batches are slower than single statements."""
 HEADER: Final = struct.Struct(">qqq?")
 """The time in microseconds, the writer, when it expires in ms or 0, and whether a value follows."""
 _ROW: Final = "map = ? AND bucket = ? AND key = ?"
@@ -68,18 +70,27 @@ class PlainTable:
         rows = (await self._session.execute(call, statement)).current_rows
         return _entry_of(rows[0], self._clock.now_ms()) if rows else None
 
-    async def put(self, name: bytes, write: KeyWrite, level: int) -> tuple[int, int]:
-        """Write a key, and return its version."""
-        key, value, ttl_ms = write
-        call = self._session.call()
-        await self._clock.check(call)
-        time, now_ms = self._clock.timestamp(), self._clock.now_ms()
-        header = HEADER.pack(time, self._writer, ttl_ms and now_ms + ttl_ms, value is not None)
-        cell, bucket = header + (value or b""), self._layout.bucket_of(key)
-        kept = row_ttl(value, ttl_ms, now_ms)
-        statement = self._prepared["put"].bind((time, kept, cell, len(cell), name, bucket, key))
-        statement.consistency_level = level
-        await self._session.execute(call, statement, writes=True)
+    async def put(self, name: bytes, writes: Sequence[KeyWrite], level: int) -> tuple[int, int]:
+        """Write different keys, and return their version.
+
+        They share one timestamp, so that those sent last can't replace the writes of a later call.
+        """
+        first = self._session.call()
+        await self._clock.check(first)
+        time = self._clock.timestamp()
+
+        async def put_one(write: KeyWrite) -> None:
+            key, value, ttl_ms = write
+            now_ms = self._clock.latest_ms()
+            header = HEADER.pack(time, self._writer, ttl_ms and now_ms + ttl_ms, value is not None)
+            cell, bucket = header + (value or b""), self._layout.bucket_of(key)
+            kept = row_ttl(value, ttl_ms, now_ms)
+            statement = self._prepared["put"].bind((time, kept, cell, len(cell), name, bucket, key))
+            statement.consistency_level = level
+            call = first if write is writes[0] else self._session.call()
+            await self._session.execute(call, statement, writes=True)
+
+        await for_each(writes, put_one, KEYS_AT_ONCE)
         await self._clock.wait_past(time)
         return time, self._writer
 

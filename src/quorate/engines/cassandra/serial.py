@@ -160,7 +160,7 @@ class SerialTable:
             values = {**place, "slot": slot, "mine": mine, "receipt": mine, "void": mine + VOID}
             values["seen"] = row and row.version
             condition = _condition(expected, row)
-            columns = _columns(write, expected, now_ms)
+            columns = _columns(write, expected, now_ms, self._clock.latest_ms())
             found = await self._send(call, condition, values | columns, writes=True)
             if found is None:
                 return VERSION.unpack(mine)
@@ -209,12 +209,12 @@ def _condition(expected: Expected, row: _Row | None) -> str:
     return "if seen" if expected[0] is None else "if equal"
 
 
-def _columns(write: KeyWrite, expected: Expected, now_ms: int) -> dict[str, Any]:
+def _columns(write: KeyWrite, expected: Expected, now_ms: int, latest_ms: int) -> dict[str, Any]:
     _, value, ttl_ms = write
     return {
         "value": value,
         "size": len(value or b""),
-        "ends": now_ms + ttl_ms if ttl_ms else NEVER,
+        "ends": latest_ms + ttl_ms if ttl_ms else NEVER,
         "kept": row_ttl(value, ttl_ms, now_ms),
         "expected": expected and expected[0],
         "now": now_ms,

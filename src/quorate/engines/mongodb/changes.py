@@ -73,12 +73,17 @@ async def follow(
                 continue
             if not stream.alive:  # the collection was dropped or renamed
                 stream = position = await _closed(stream)
-            elif event and (document := event.get("fullDocument")):
+            elif event and (document := event.get("fullDocument")) and not _is_gone(document):
                 yield key_in(document["_id"]), entry_of(document)
-            elif event or is_new:  # an event without a document: it was purged since
+            elif event or is_new:  # the written value has been removed since
                 yield None
     finally:
         await _closed(stream)
+
+
+def _is_gone(document: Document) -> bool:
+    """Return whether a document has lost its value by expiry. A deletion has no `expires`."""
+    return "expires" in document and "value" not in document
 
 
 async def _closed(stream: Any) -> Any:

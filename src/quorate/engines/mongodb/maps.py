@@ -19,6 +19,7 @@ from pymongo.read_concern import ReadConcern
 from quorate.engines.maps.address import MapsAddress
 from quorate.engines.maps.calls import Call, for_each
 from quorate.engines.maps.capabilities import MapCapabilities
+from quorate.engines.maps.key_order import KeyOrder
 from quorate.engines.maps.port import Entries, Entry, KeyWrite, MapStore, delete_each
 from quorate.engines.mongodb.changes import follow
 from quorate.engines.mongodb.connection import Connection
@@ -33,7 +34,6 @@ from quorate.engines.mongodb.documents import (
     name_in,
     replacement,
 )
-from quorate.engines.mongodb.key_order import KeyOrder
 from quorate.engines.mongodb.setup import (
     ANY_SERVER,
     ENTRIES,
@@ -146,17 +146,19 @@ class MongoMaps(MapStore):
 
     async def put(self, name: bytes, write: KeyWrite, level: MapConsistency) -> tuple[int, int]:
         """Write a key, and return its version."""
-        async with self._order.turn(name, [write[0]]):
-            return await self._puts.add(name, write, level)
+        return await self._order.run(name, [write[0]], partial(self._puts.add, name, write, level))
 
     async def put_many(
         self, name: bytes, writes: Sequence[KeyWrite], level: MapConsistency
     ) -> None:
         """Write different keys, each by itself."""
-        async with self._order.turn(name, (key for key, _, _ in writes)):
+
+        async def write_all() -> None:
             outcomes = await self._write(name, writes, level)
             if errors := [each for each in outcomes if isinstance(each, QuorateError)]:
                 raise max(errors, key=lambda error: error.may_have_happened)
+
+        await self._order.run(name, (key for key, _, _ in writes), write_all)
 
     async def _write(
         self, name: bytes, writes: Sequence[KeyWrite], level: MapConsistency
@@ -165,8 +167,8 @@ class MongoMaps(MapStore):
 
     async def compare_and_set(self, name: bytes, write: KeyWrite, expected: bytes | None) -> bool:
         """Write a key of a serial map if its value is `expected`; return True if it was."""
-        async with self._order.turn(name, [write[0]]):
-            return await self._compare_and_set(name, write, expected)
+        change = partial(self._compare_and_set, name, write, expected)
+        return await self._order.run(name, [write[0]], change)
 
     async def _compare_and_set(self, name: bytes, write: KeyWrite, expected: bytes | None) -> bool:
         key, value, ttl_ms = write
@@ -235,3 +237,4 @@ class MongoMaps(MapStore):
         await self._gets.close()
         await self._puts.close()
         await self._connection.close()
+        await self._order.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
 from typing import Generic, TypeAlias, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
@@ -38,7 +39,9 @@ class Together(Generic[Item, Result]):
         calls = self._waiting.get((name, level))
         if calls is None:
             calls = self._waiting[name, level] = []
-            task = self._loop.create_task(self._run((name, level)), name="maps-together")
+            # Not in the first caller's context, whose `pymongo.timeout()` would end all calls.
+            run = self._run((name, level))
+            task = self._loop.create_task(run, name="maps-together", context=Context())
             self._tasks[task] = calls
             task.add_done_callback(self._end)
         future: asyncio.Future[Result] = self._loop.create_future()
