@@ -281,6 +281,10 @@ class PlacementDriver:
             self._proposing = False
             if isinstance(outcome, ProposalFailed):
                 self._try_later()
+            else:
+                # A log notes what is committed only with its next entry. Without one, a node that
+                # restarts alone would not dare to use this view, and could serve no map.
+                self._group.propose(internal_envelope([]), lambda _: None)
             done(_LEADER_LOST if isinstance(outcome, ProposalFailed) else None)
 
         command = SetSystem(REGISTER, self._version, encode_view(view))
