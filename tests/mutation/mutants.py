@@ -608,6 +608,13 @@ MUTANTS = (
         CRASHES,
     ),
     Mutant(
+        "a late try of a write replaces newer ones",
+        DHT + "server/coordinator.py",
+        "        if 0 < self._upto < ballot.number:\n",
+        "        if 0 > self._upto:\n",
+        CUTS,
+    ),
+    Mutant(
         "an owner undoes only what it knows of itself",
         DHT + "server/merging_coordinator.py",
         "        if level is MapConsistency.ONE or adds:\n",

@@ -23,7 +23,7 @@ from quorate.dht.requests import MapResponse, MapsStatus
 from quorate.dht.server.drops import Drop
 from quorate.dht.server.moved_maps import known_move, refusal_if_moved
 from quorate.dht.server.service import MapService, MapTuning
-from quorate.engines.cluster.pool import log_failure
+from quorate.engines.cluster.pool import OnDoubt, log_failure
 from quorate.engines.memory import MemoryStore
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
@@ -148,9 +148,9 @@ class LocalRouter(Router):
         self._maps = self._node.enter(ports)
         self._closed = False
 
-    def submit(self, make: Make, done: Done, until: float = 0.0) -> None:
+    def submit(self, make: Make, done: Done, until: float = 0.0, on_doubt: OnDoubt = None) -> None:
         """Send a request; `done` gets the answer or the error."""
-        del until  # the node is never silent
+        del until, on_doubt  # the node is never silent
 
         def tell(answer: MapResponse) -> None:
             if isinstance(answer, MapsStatus):

@@ -39,6 +39,11 @@ class PutKeys(msgspec.Struct, frozen=True, array_like=True, tag=200):
     """Each encoded key with its value, its time to live, and how long it may go unread (both in
     ms)."""
     move: int = 0
+    above: int = 0
+    """The writes get a greater hybrid time than this: the `upto` of an earlier try."""
+    upto: int = 0
+    """They get no greater one than this, or the answer is `PutTooLate`; 0: any. Older nodes ignore
+    both fields."""
 
 
 class GetKeys(msgspec.Struct, frozen=True, array_like=True, tag=201):
@@ -246,6 +251,17 @@ class KeysPut(msgspec.Struct, frozen=True, array_like=True, tag=210):
 
     id: int
     versions: tuple[Version, ...]
+    arrived_ms: int = 0
+    """When a `PutKeys` has arrived, by the nodes' clocks. 0 from older nodes."""
+
+
+class PutTooLate(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=225):
+    """A write needs a greater time than its request allows. Some keys may have been written."""
+
+    id: int
+    now_ms: int
+    next_time: int
+    """The least hybrid time that the node can give."""
 
 
 class KeysFound(msgspec.Struct, frozen=True, array_like=True, tag=211):
@@ -355,6 +371,7 @@ class MapDropped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=224
 
 MapResponse: TypeAlias = (
     KeysPut
+    | PutTooLate
     | KeysFound
     | KeyChanged
     | KeysScanned

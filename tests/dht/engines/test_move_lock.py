@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import itertools
+import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,9 +20,9 @@ from tests.dht.engines.test_moving import Command
 from quorate import AsyncClient, Client, InvalidRequest, MapWrites, QuorateError
 from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client import migration
-from quorate.dht.client.encoded_keys import PlainKeyClient
 from quorate.dht.client.migration import MapMigration, Side
 from quorate.dht.client.move_lock import unlock
+from quorate.dht.client.plain_puts import PlainPuts
 from quorate.dht.home import FORMAT, HOME, NODES, Home, home_in
 from quorate.dht.memory import LocalRouter
 from quorate.dht.requests import PutKeys
@@ -145,6 +146,23 @@ def test_a_second_run_and_writers_are_refused_during_a_move(
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=["TERM", "HUP"])
+def test_a_run_that_gets_a_signal_frees_the_lock(
+    cluster: LocalCluster,
+    quorate: Command,
+    places: Places,
+    monkeypatch: pytest.MonkeyPatch,
+    number: int,
+) -> None:
+    with Client(cluster.url, timeout=60) as client:
+        client.map("users").put_many(OLD)
+        before(monkeypatch, MapMigration, "finish", lambda: signal.raise_signal(number))
+        with pytest.raises(SystemExit, match=str(128 + number)):
+            quorate("migrate", cluster.url, "--target-maps", places.new("mongodb"))
+        client.map("users").put_many(NEW)
+
+
+@pytest.mark.soak
 def test_a_run_whose_lock_was_freed_does_not_finish(
     cluster: LocalCluster,
     quorate: Command,
@@ -255,8 +273,8 @@ def test_a_cancelled_batch_leaves_no_errors_for_asyncio_to_log(
         def late(keys: Any, *batch: Any) -> None:
             sent.set_result(lambda: flush(keys, *batch))
 
-        flush, sent = PlainKeyClient._flush_puts, asyncio.get_running_loop().create_future()
-        monkeypatch.setattr(PlainKeyClient, "_flush_puts", late)
+        flush, sent = PlainPuts._send, asyncio.get_running_loop().create_future()
+        monkeypatch.setattr(PlainPuts, "_send", late)
         async with AsyncClient("memory:") as client:
             batch = asyncio.create_task(client.map("users").put_many(OLD))
             send = await sent

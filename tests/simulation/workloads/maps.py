@@ -4,7 +4,8 @@ Laws, for calls at QUORUM or ALL:
 
 - Plain maps: a read returns every write that was acknowledged before it began, and nothing older
   than an earlier read. A write gets a newer version than all of these. Every value that is read was
-  written. A near cache is never further behind than its `staleness`.
+  written, and never has a newer version than its writer was told. A near cache is never further
+  behind than its `staleness`.
 - Merging maps: a counter is the sum of all acknowledged increments, and perhaps of some with
   unknown outcome. An element that was added is in the set, unless a removal may have seen it. An
   element that was removed after all of its additions is not in the set.
@@ -314,6 +315,7 @@ def _check_key(calls: Sequence[MapCall]) -> Iterator[str]:
     done = [call for call in calls if call.outcome is Outcome.OK]
     reads = [call for call in done if call.kind is OperationKind.GET]
     yield from _invented(calls, reads)
+    yield from _replayed(done, reads)
     yield from _stale(calls, reads)
     strict = sorted(
         (call for call in done if call.level in _STRICT), key=lambda call: call.returned
@@ -339,6 +341,14 @@ def _check_key(calls: Sequence[MapCall]) -> Iterator[str]:
                 f"{call.client} read {call.value!r} of key {call.key} at {seconds(call.called)}, "
                 f"older than what {newest.client} had {_verb(newest)} by {seconds(newest.returned)}"
             )
+
+
+def _replayed(done: Sequence[MapCall], reads: Sequence[MapCall]) -> Iterator[str]:
+    """Find reads of an acknowledged write that has been made again."""
+    told = {call.value: call.version for call in done if call.kind is OperationKind.PUT}
+    for read in reads:
+        if read.version > told.get(read.value, read.version):
+            yield f"{read.client} read {read.value!r} of key {read.key}, which was written twice"
 
 
 def _stale(calls: Sequence[MapCall], reads: Sequence[MapCall]) -> Iterator[str]:

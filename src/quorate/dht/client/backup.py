@@ -10,7 +10,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.dht.client.encoded_keys import EncodedKeyClient, in_batches
+from quorate.dht.client.batches import in_batches
+from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.keys import KEY_BYTES_MAX, KINDS, key_of, map_prefix
 from quorate.dht.requests import Page
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError, UnsupportedByEngine

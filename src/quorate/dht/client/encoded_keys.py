@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from typing import Final, Protocol, TypeVar
 
+from quorate.dht.client.batches import Batches, Waiting, Write, answer_all, split_if_denied
 from quorate.dht.client.changes import Item, KeyT, MapChange, Value, changes
 from quorate.dht.client.listing import drop_map
+from quorate.dht.client.plain_puts import PlainPuts
 from quorate.dht.client.router import Router
 from quorate.dht.functions import ValueEncoding
-from quorate.dht.keys import PLAIN, SERIAL, map_of
+from quorate.dht.keys import PLAIN, SERIAL
 from quorate.dht.requests import (
     ChangeKey,
     FindKeys,
@@ -18,11 +20,9 @@ from quorate.dht.requests import (
     GetKeys,
     KeyChanged,
     KeysFound,
-    KeysPut,
     KeysScanned,
     MapResponse,
     Page,
-    PutKeys,
     ReadSerialKey,
     ResolveKey,
     ScanKeys,
@@ -34,7 +34,6 @@ from quorate.errors import (
     InvalidRequest,
     LimitExceeded,
     OutcomeUnknown,
-    PermissionDenied,
     QuorateError,
 )
 from quorate.protocol.leaderless import MapConsistency
@@ -42,15 +41,12 @@ from quorate.protocol.leaderless.messages import hybrid_time
 from quorate.protocol.paxos import Operation
 from quorate.runtime.ports import Ports
 
-BATCH_BYTES: Final = 4 * 1024 * 1024
 CALLER_BITS: Final = 62
 PARTITIONS_AT_ONCE: Final = 256
 MILLISECOND: Final = 1_000_000
 NO_IDLE_TIME: Final = "a serial map has no max_idle: each read would have to write"
 
-Write: TypeAlias = tuple[bytes, bytes | None, int, int]
-"""An encoded key, its value (None deletes it), its time to live and its idle time in ms (0: for
-ever)."""
+Result = TypeVar("Result")
 
 
 class EncodedKeyClient(Protocol):
@@ -179,12 +175,10 @@ class PlainKeyClient(NodeKeyClient):
 
     kind = PLAIN
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, ports: Ports) -> None:
         self.router = router
-        self._loop = asyncio.get_running_loop()
-        self._puts = _Batches[Write, Version](self._loop, self._flush_puts)
-        self._gets = _Batches[bytes, Found | None](self._loop, self._flush_gets)
-        self._bytes = 0
+        self._puts = PlainPuts(router, ports.clock)
+        self._gets = Batches[bytes, Found | None](asyncio.get_running_loop(), self._flush_gets)
 
     def get(self, encoded_key: bytes, level: MapConsistency | None) -> asyncio.Future[Found | None]:
         """Return an encoded key's value."""
@@ -192,11 +186,7 @@ class PlainKeyClient(NodeKeyClient):
 
     def put(self, write: Write, level: MapConsistency | None) -> asyncio.Future[Version]:
         """Write an encoded key; return its version."""
-        written = self._puts.add(write, level_of(level))
-        self._bytes += len(write[0]) + len(write[1] or b"")
-        if self._bytes > BATCH_BYTES:
-            self._puts.flush()
-        return written
+        return self._puts.add(write, level_of(level))
 
     async def compare_and_set(self, write: Write, expected: bytes | None, /) -> bool:
         """Raise InvalidRequest: somebody else may write between a read and a write."""
@@ -207,32 +197,13 @@ class PlainKeyClient(NodeKeyClient):
         """Raise InvalidRequest: writes of plain maps have no ids."""
         raise InvalidRequest("only changes of serial maps can be settled")
 
-    def _flush_puts(
-        self, level: MapConsistency, writes: tuple[Write, ...], futures: Waiting[Version]
-    ) -> None:
-        self._bytes = 0
-
-        def done(answer: MapResponse | QuorateError) -> None:
-            if isinstance(answer, KeysPut):
-                versions = answer.versions
-                one_each = versions if len(versions) == len(writes) else versions * len(writes)
-                _answer(futures, one_each)
-            elif parts := _split_if_denied(answer, [write[0] for write in writes]):
-                for part in parts:
-                    some = tuple(writes[place] for place in part)
-                    self._flush_puts(level, some, [futures[place] for place in part])
-            else:
-                _answer(futures, answer)
-
-        self.router.submit(lambda number: PutKeys(number, level, writes), done)
-
     def _flush_gets(
         self, level: MapConsistency, encoded_keys: tuple[bytes, ...], futures: Waiting[Found | None]
     ) -> None:
         def done(answer: MapResponse | QuorateError) -> None:
             if isinstance(answer, KeysFound):
                 count = len(answer.found)
-                _answer(futures[:count], answer.found)
+                answer_all(futures[:count], answer.found)
                 if not all(each.done() for each in futures[count:]):
                     self._flush_gets(level, encoded_keys[count:], futures[count:])
             elif isinstance(answer, LimitExceeded) and len(encoded_keys) > 1:
@@ -240,12 +211,12 @@ class PlainKeyClient(NodeKeyClient):
                 half = len(encoded_keys) // 2
                 self._flush_gets(level, encoded_keys[:half], futures[:half])
                 self._flush_gets(level, encoded_keys[half:], futures[half:])
-            elif parts := _split_if_denied(answer, encoded_keys):
+            elif parts := split_if_denied(answer, encoded_keys):
                 for part in parts:
                     some = tuple(encoded_keys[place] for place in part)
                     self._flush_gets(level, some, [futures[place] for place in part])
             else:
-                _answer(futures, answer)
+                answer_all(futures, answer)
 
         self.router.submit(
             lambda number: GetKeys(number, level, encoded_keys, takes_part=True), done
@@ -361,42 +332,6 @@ class SerialKeyClient(NodeKeyClient):
         return answer
 
 
-Request = TypeVar("Request")
-Result = TypeVar("Result")
-Waiting: TypeAlias = "list[asyncio.Future[Result]]"
-
-
-class _Batches(Generic[Request, Result]):
-    """Collects the requests of one turn of the event loop, by consistency."""
-
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        send: Callable[[MapConsistency, tuple[Request, ...], Waiting[Result]], None],
-    ) -> None:
-        self._loop = loop
-        self._send = send
-        self._waiting: dict[MapConsistency, tuple[list[Request], Waiting[Result]]] = {}
-
-    def add(self, request: Request, level: MapConsistency) -> asyncio.Future[Result]:
-        """Add a request; it is sent at the end of this turn."""
-        if not self._waiting:
-            self._loop.call_soon(self.flush)
-        batch = self._waiting.get(level)
-        if batch is None:
-            batch = self._waiting[level] = ([], [])
-        future: asyncio.Future[Result] = self._loop.create_future()
-        batch[0].append(request)
-        batch[1].append(future)
-        return future
-
-    def flush(self) -> None:
-        """Send everything now."""
-        waiting, self._waiting = self._waiting, {}
-        for level, (requests, futures) in waiting.items():
-            self._send(level, tuple(requests), futures)
-
-
 def level_of(level: MapConsistency | None) -> MapConsistency:
     """Return the consistency of a call; by default QUORUM. Raises InvalidRequest for no such."""
     if not level:
@@ -406,42 +341,6 @@ def level_of(level: MapConsistency | None) -> MapConsistency:
     except ValueError as error:
         # A node that can't decode a request closes the connection, which all calls share.
         raise InvalidRequest(f"{level!r:.100} is not a quorate.MapConsistency") from error
-
-
-def _split_if_denied(
-    answer: MapResponse | QuorateError, encoded_keys: Sequence[bytes]
-) -> list[list[int]]:
-    """Return the places of each map's keys, if the rights to one of several maps were missing."""
-    places: dict[bytes, list[int]] = {}
-    if isinstance(answer, PermissionDenied):
-        for place, encoded_key in enumerate(encoded_keys):
-            places.setdefault(map_of(encoded_key), []).append(place)
-    return list(places.values()) if len(places) > 1 else []
-
-
-def _answer(
-    futures: Waiting[Result], results: Sequence[Result] | MapResponse | QuorateError
-) -> None:
-    """Set the result of each future, or the error for all."""
-    if isinstance(results, QuorateError):
-        for future in futures:
-            if not future.done():
-                future.set_exception(results)
-        return
-    assert isinstance(results, Sequence), "the answer must fit the request"
-    for future, result in zip(futures, results, strict=True):
-        if not future.done():
-            future.set_result(result)
-
-
-def in_batches(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
-    """Split writes into parts to send one after the other: all at once, none would end in time."""
-    first = size = 0
-    for end, (encoded_key, value, _, _) in enumerate(writes, 1):
-        size += len(encoded_key) + len(value or b"")
-        if size > BATCH_BYTES or end == len(writes):
-            yield writes[first:end]
-            first, size = end, 0
 
 
 async def _all(calls: Iterable[Awaitable[Result]]) -> list[Result]:

@@ -48,9 +48,9 @@ class NodeEngine(MapEngine):
         self._router = router
         self._ports = ports
         self._encoded_keys: dict[bytes, EncodedKeyClient] = {
-            PLAIN: PlainKeyClient(router),
+            PLAIN: PlainKeyClient(router, ports),
             SERIAL: SerialKeyClient(router, ports),
-            MERGING: MergingKeyClient(router),
+            MERGING: MergingKeyClient(router, ports),
         }
 
     def key_client(self, kind: bytes) -> EncodedKeyClient:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
+from contextvars import Context
 from functools import partial
 from typing import Final, TypeVar
 
+from quorate.dht.client.batches import Write
 from quorate.dht.client.changes import VERSIONS_MAX, ChangesMissed, Item, KeyT, MapChange, Value
 from quorate.dht.client.encoded_keys import (
     NO_IDLE_TIME,
     EncodedKeyClient,
-    Write,
     check_serial,
     level_of,
     needs_serial,
@@ -58,6 +59,7 @@ class ExternalEngine(MapEngine):
         self._owner = OwningLoop()
         self._setup = SetupLock()
         self._id = ""
+        self._connecting: asyncio.Task[str] | None = None
         self.is_agreed = False
         """Whether the store's record names this engine, so that no call needs to ask again."""
         self._arrived = self._checked = self._waiting = 0
@@ -80,7 +82,7 @@ class ExternalEngine(MapEngine):
         self._waiting += 1
         try:
             async with self._setup.held():
-                self._id = self._id or await self.store.connect()
+                self._id = self._id or await self._connect()
                 # A check that began after a read did is good for that one too.
                 if not self.is_agreed and (writes or mine > self._checked):
                     arrived = self._arrived
@@ -92,6 +94,18 @@ class ExternalEngine(MapEngine):
         finally:
             self._waiting -= 1
         return self._id
+
+    async def _connect(self) -> str:
+        """Connect in a task that outlives its caller, who may have less time than this takes."""
+        task = self._connecting
+        if task is None or (task.done() and (task.cancelled() or task.exception())):
+            task = asyncio.create_task(self.store.connect(), name="maps-connect", context=Context())
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
+            self._connecting = task
+        await ended(task)
+        if task.cancelled():
+            raise Unavailable(CLIENT_CLOSED)
+        return task.result()
 
     async def _need_in_use(self, level: MapConsistency | None) -> None:
         # A call at ONE must work without a majority.
@@ -128,6 +142,9 @@ class ExternalEngine(MapEngine):
     async def close(self) -> None:
         """Close the connections."""
         self.is_closed = True
+        if self._connecting is not None:
+            self._connecting.cancel()
+            await ended(self._connecting)
         await self.store.close()
 
 

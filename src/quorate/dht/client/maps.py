@@ -7,9 +7,10 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 
 import msgspec
 
+from quorate.dht.client.batches import Write, in_batches
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.codecs import Codec, decodes_to, form_of, is_canonical, shape_for
-from quorate.dht.client.encoded_keys import EncodedKeyClient, Write, in_batches
+from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.functions import encode_arguments, path_of
 from quorate.dht.keys import SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, encoded_key_of, map_prefix
 from quorate.dht.requests import NEVER, Found, Version
@@ -166,7 +167,7 @@ class Map(Generic[KeyT, Value]):
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
-        before = None if expected is None else self._bytes_of(expected)
+        before = None if expected is None else self._encode(expected)
         after = None if new is None else self._encode(new)
         write = encoded_key_of(self._prefix, key), after, _milliseconds("ttl", ttl), 0
         # Nodes compare bytes. If these differ, the value may still be equal.

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from quorate.dht.client.router import Done, Router
 from quorate.dht.client.routes import Make
 from quorate.dht.requests import LEFT_BEHIND, DropMap, ListMaps, MapRequest, MapResponse
+from quorate.engines.cluster.pool import OnDoubt
 from quorate.errors import QuorateError
 
 
@@ -30,9 +31,9 @@ class MarkedRouter(Router):
             return replace(request, move=self._move)
         return request
 
-    def submit(self, make: Make, done: Done, until: float = 0.0) -> None:
+    def submit(self, make: Make, done: Done, until: float = 0.0, on_doubt: OnDoubt = None) -> None:
         """Send a request; `done` gets the answer or the error."""
-        self._router.submit(partial(self._marked, make), done, until)
+        self._router.submit(partial(self._marked, make), done, until, on_doubt)
 
     async def partitions(self) -> int:
         """Return the number of partitions."""

@@ -10,8 +10,9 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from quorate.dht.client.batches import Write
 from quorate.dht.client.codecs import Codec
-from quorate.dht.client.encoded_keys import PlainKeyClient, Write, level_of
+from quorate.dht.client.encoded_keys import PlainKeyClient, level_of
 from quorate.dht.client.maps import KeyT, Map
 from quorate.dht.keys import FIELD, MERGING, encoded_key_of, map_prefix
 from quorate.dht.requests import JoinKey, KeysPut, MergeKey, Version

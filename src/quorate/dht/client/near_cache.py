@@ -10,8 +10,9 @@ from typing import Final
 
 import msgspec
 
+from quorate.dht.client.batches import Write
 from quorate.dht.client.changes import WAIT_MS, ChangeFeed
-from quorate.dht.client.encoded_keys import EncodedKeyClient, NodeKeyClient, Write
+from quorate.dht.client.encoded_keys import EncodedKeyClient, NodeKeyClient
 from quorate.dht.client.listing import drop_map
 from quorate.dht.client.router import Router
 from quorate.dht.requests import NEVER, Found, Version

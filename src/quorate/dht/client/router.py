@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from quorate.dht.client.routes import Make, Routes, key_in, retry_of
 from quorate.dht.requests import AskMaps, MapResponse, MapsStatus
-from quorate.engines.cluster.pool import AnyNode, NodePool, OneNode
+from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskMembers, AskRing
 from quorate.protocol.placement import decode_view
@@ -35,10 +35,11 @@ class Router(Protocol):
     timeout: float
     """How long a call may take, in seconds."""
 
-    def submit(self, make: Make, done: Done, until: float = 0.0) -> None:
+    def submit(self, make: Make, done: Done, until: float = 0.0, on_doubt: OnDoubt = None) -> None:
         """Send a request; `done` gets the answer or the error. It starts no task.
 
-        `until` is the deadline by the loop's clock, if the call has begun earlier.
+        `until` is the deadline by the loop's clock, if the call has begun earlier. `on_doubt` is
+        called before a write is sent again whose last try may have taken effect, or still may.
         """
 
     def deadline(self) -> float:
@@ -85,7 +86,7 @@ class NodeRouter(Router):
         self._routes_until = 0.0
         self._partitions = 0
 
-    def submit(self, make: Make, done: Done, until: float = 0.0) -> None:
+    def submit(self, make: Make, done: Done, until: float = 0.0, on_doubt: OnDoubt = None) -> None:
         """Send a request; `done` gets the answer or the error."""
         now = self._now()
         if now >= self._routes_until:
@@ -93,7 +94,9 @@ class NodeRouter(Router):
             self.scope.clean_up(self._find_routes(), "map-routes")
         request = make(0)
         route = AnyNode(self._routes.address_of(key_in(request)))
-        self._pool.submit(route, make, done, retry=retry_of(request), until=until)
+        self._pool.submit(
+            route, make, done, retry=retry_of(request), until=until, on_doubt=on_doubt
+        )
 
     async def partitions(self) -> int:
         """Return the number of partitions."""

@@ -27,7 +27,7 @@ ROUTED_KEYS_MAX: Final = 4
 """A request with more encoded keys goes to any node, not to the owner of its first encoded key."""
 
 _RETRIES: Final[dict[type, Retry]] = {
-    # A plain write is the same write again, and a serial change has an id.
+    # A plain write outbids its earlier tries, and a serial change has an id.
     PutKeys: Retry.SAFE,
     ChangeKey: Retry.SAFE,
     UpdateKey: Retry.SAFE,

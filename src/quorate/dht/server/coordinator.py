@@ -2,7 +2,7 @@
 
 The keys of one call are split by owners; each part is one operation of the leaderless protocol. A
 write can lose to an older one from a node whose clock is ahead. It is then repeated with a greater
-time before the caller gets its answer.
+time before the caller gets its answer, unless the caller has ruled that time out.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ CALL_TIMEOUT_NS: Final = 4 * SECOND
 """How long a call is retried while the placement changes."""
 UNPLACED: Final = "the keys are moving, and this node does not know their new owners yet: try again"
 DROPPED: Final = Refusal(RefusalCode.UNAVAILABLE, "the map was dropped meanwhile: try again")
+TOO_LATE: Final = Refusal(RefusalCode.OUTCOME_UNKNOWN, "the write has arrived too late")
 
 KeepHint: TypeAlias = Callable[[int, Sequence[tuple[bytes, bytes]]], None]
 """Keeps records for an owner that did not receive them."""
@@ -80,8 +81,13 @@ class Coordinator:
         drafts: Sequence[Draft],
         level: MapConsistency,
         done: Callable[[Sequence[Version] | Refusal], None],
+        times: tuple[int, int] = (0, 0),
     ) -> None:
-        """Write values; `done` gets their versions when enough owners for `level` have them."""
+        """Write values; `done` gets their versions when enough owners for `level` have them.
+
+        Their times are above the first of `times`. If they would be above the second, and that is
+        not 0, the call ends with `TOO_LATE`.
+        """
         placement = self.placement()
         # If a call writes a key twice, only the last write is sent: both would get the same time.
         places = {draft.key: place for place, draft in enumerate(drafts)}
@@ -101,7 +107,8 @@ class Coordinator:
 
         parts = _Parts(len(groups), ended)
         for part in groups.values():
-            _Write(self, [drafts[place] for place in part], level, parts, part, versions).begin()
+            some = [drafts[place] for place in part]
+            _Write(self, some, level, parts, part, versions, times=times).begin()
 
     def read(
         self,
@@ -332,7 +339,7 @@ class _Operation:
 
 
 class _Write(_Operation):
-    """Writes new values (`drafts`) with a time greater than `above`, or existing `records`.
+    """Writes new values (`drafts`) with a time within `times`, or existing `records`.
 
     The version of each draft is stored in `versions`, at the index that `places` has for it.
     """
@@ -346,14 +353,14 @@ class _Write(_Operation):
         places: Sequence[int],
         versions: list[Version],
         *,
-        above: int = 0,
+        times: tuple[int, int] = (0, 0),
         records: tuple[tuple[bytes, bytes], ...] = (),
     ) -> None:
         super().__init__(coordinator, level, parts)
         self._drafts = drafts
         self._places = places
         self._versions = versions
-        self._above = above
+        self._above, self._upto = times
         self._records = records
         self._version = NEVER
         self.epoch = 0
@@ -409,7 +416,7 @@ class _Write(_Operation):
             self.parts,
             [self._places[which] for which, _ in ending.overtaken],
             self._versions,
-            above=max(time for _, time in ending.overtaken),
+            times=(max(time for _, time in ending.overtaken), self._upto),
         ).begin()
 
     def redo(self) -> None:
@@ -423,13 +430,13 @@ class _Write(_Operation):
 
         def done(outcome: Sequence[Version] | Refusal) -> None:
             if isinstance(outcome, Refusal):
-                self.parts.end(_in_doubt(outcome))
+                self.parts.end(outcome if outcome is TOO_LATE else _in_doubt(outcome))
                 return
             for place, version in zip(self._places, outcome, strict=True):
                 self._versions[place] = version
             self.parts.end(None)
 
-        self.coordinator.write(self._drafts, self.level, done)
+        self.coordinator.write(self._drafts, self.level, done, (self._above, self._upto))
 
     def refusal(self, ending: Ending) -> Refusal:
         """Return the refusal for too few replies."""
@@ -441,6 +448,10 @@ class _Write(_Operation):
         return _in_doubt(super().unplaced())
 
     def _drawn(self, ballot: Ballot) -> None:
+        if 0 < self._upto < ballot.number:
+            self.operations.end(self.number)
+            self.parts.end(TOO_LATE)
+            return
         self._version = Version(ballot.number, ballot.node)
         self.take(self._writing.step(Drawn(self.operations.now(), ballot.number, ballot.node)))
 

@@ -25,6 +25,8 @@ RESERVED_KEY: Final = LOCAL + b"mark"
 RESERVED: Final = hybrid_time(5_000)
 """How far ahead numbers are reserved on disk. A restart may skip as many."""
 ONE_SECOND: Final = hybrid_time(1_000)
+LEAD: Final = hybrid_time(10_000)
+"""How far ahead of the time of day a client may move the numbers."""
 REFRESH_SECONDS: Final = 2.0
 INCARNATION_BITS: Final = 62
 
@@ -59,6 +61,15 @@ class HybridClock:
     def now_ms(self) -> int:
         """The time by most nodes' clocks, in Unix milliseconds."""
         return self.cluster.now_ms
+
+    @property
+    def next(self) -> int:
+        """The least number that `draw` can give."""
+        return self._source.next.number
+
+    def may_pass(self, number: int) -> bool:
+        """Return whether a client may ask for a greater number than this."""
+        return number <= max(self.next, hybrid_time(self.now_ms) + LEAD)
 
     def placed(self) -> None:
         """Note that the placement has changed: keys may have other owners from now on."""

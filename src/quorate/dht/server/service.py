@@ -45,6 +45,7 @@ from quorate.dht.requests import (
     MapsStatus,
     MergeKey,
     PutKeys,
+    PutTooLate,
     ReadSerialKey,
     RepairMaps,
     ResolveKey,
@@ -54,7 +55,7 @@ from quorate.dht.requests import (
 )
 from quorate.dht.server.anti_entropy import GRACE_MS, ROUND_SECONDS, AntiEntropy
 from quorate.dht.server.change_publisher import ChangePublisher
-from quorate.dht.server.coordinator import Coordinator
+from quorate.dht.server.coordinator import TOO_LATE, Coordinator
 from quorate.dht.server.drops import Drop, DroppingStorage
 from quorate.dht.server.entry_processor import EntryProcessor
 from quorate.dht.server.hinted_handoff import HintedHandoff
@@ -101,6 +102,9 @@ TOUCH: Final = 4
 """A read of an entry with an idle time is recorded once 1/TOUCH of that time has passed."""
 CONFIRM_SECONDS: Final = (0.002, 0.01, 0.05, 0.1, 0.2, 0.5, 1.0, 1.0)
 """The pauses between the polls whether the owners have applied a drop."""
+TOO_FAR_AHEAD: Final = Refusal(
+    RefusalCode.UNAVAILABLE, "an earlier try of the write may get a time that is still far ahead"
+)
 
 Tell = Callable[[MapResponse], None]
 SERIAL_READS_MAX: Final = 256
@@ -407,6 +411,9 @@ class MapService:
         if complaint := self._clock.cluster.complaint():
             tell(Failed(request.id, Refusal(RefusalCode.UNAVAILABLE, complaint)))
             return
+        if request.above and not self._clock.may_pass(request.above):
+            tell(Failed(request.id, TOO_FAR_AHEAD))
+            return
         place = self._known_placement().place
         now = self._clock.now_ms
         drafts = []
@@ -414,13 +421,15 @@ class MapService:
             drafts.append(Draft(place(encoded_key), value, now + ttl_ms if ttl_ms else 0, idle_ms))
 
         def done(outcome: Sequence[Version] | Refusal) -> None:
-            if isinstance(outcome, Refusal):
+            if outcome is TOO_LATE:
+                tell(PutTooLate(request.id, self._clock.now_ms, self._clock.next))
+            elif isinstance(outcome, Refusal):
                 tell(Failed(request.id, outcome))
             else:
                 versions = tuple(dict.fromkeys(outcome))
-                tell(KeysPut(request.id, versions if len(versions) == 1 else tuple(outcome)))
+                tell(KeysPut(request.id, versions if len(versions) == 1 else tuple(outcome), now))
 
-        self._coordinator.write(drafts, request.level, done)
+        self._coordinator.write(drafts, request.level, done, (request.above, request.upto))
 
     def _get(self, request: GetKeys, tell: Tell) -> None:
         place = self._known_placement().place

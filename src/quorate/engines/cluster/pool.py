@@ -20,7 +20,7 @@ import math
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import cache, cached_property, partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -42,7 +42,7 @@ from quorate.runtime.transport.handshake import (
     Role,
 )
 
-__all__ = ["AnyNode", "LeaderOf", "NodePool", "OneNode", "Retry", "Route", "log_failure"]
+__all__ = ["AnyNode", "LeaderOf", "NodePool", "OnDoubt", "OneNode", "Retry", "Route", "log_failure"]
 
 logger = logging.getLogger("quorate.client")
 
@@ -57,6 +57,9 @@ RETRYABLE: Final = frozenset(
 )
 """Refusals after which another node, or the same one a moment later, may succeed."""
 HELLO: Final = Hello(PROTOCOL_VERSION, Role.CLIENT, features=ANY_NODE_LOGIN | RESENDS_IN_DOUBT)
+
+OnDoubt: TypeAlias = Callable[[], None] | None
+"""Called after each attempt that has failed, but may have taken effect."""
 
 
 class Retry(enum.Enum):
@@ -118,10 +121,19 @@ class NodePool:
         return self._loop.time() + self.timeout
 
     def submit(
-        self, route: Route, make: Make, done: OnAnswer, *, retry: Retry, until: float = 0.0
+        self,
+        route: Route,
+        make: Make,
+        done: OnAnswer,
+        *,
+        retry: Retry,
+        until: float = 0.0,
+        on_doubt: OnDoubt = None,
     ) -> None:
         """Begin a call. `done` gets the answer, or the error that `call` would raise."""
-        self._begin(_Call(route, make, done, retry, until))
+        call = _Call(route, make, done, retry, until)
+        call.on_doubt = on_doubt
+        self._begin(call)
 
     async def call(
         self,
@@ -271,6 +283,8 @@ class NodePool:
     def _fail_over(self, call: _Call, *, in_doubt: bool) -> None:
         """Try the next node, if that is allowed after an attempt that may have taken effect."""
         call.in_doubt |= in_doubt
+        if in_doubt and call.on_doubt is not None:
+            call.on_doubt()
         if not call.route.fails_over or (in_doubt and call.retry is Retry.NEVER):
             failure = call.failure(str(call.error))
             failure.__cause__ = call.error
@@ -350,6 +364,7 @@ class _Call:
     """Why the last attempt has failed."""
     in_doubt = False
     """Whether an earlier attempt may have been carried out."""
+    on_doubt: OnDoubt = None
     retries = 0
     logins = 0
     is_patient = False

@@ -105,6 +105,24 @@ class MapsContract:
         self.check(body)
 
     @both_kinds
+    def test_a_cancelled_write_does_not_replace_a_later_one(self, writes: MapWrites) -> None:
+        async def body(client: AsyncClient, name: str) -> None:
+            users = client.map(name, writes=writes)
+            await users.put("ann", b"")
+            for turns in range(1, 30):
+                slow = {"ann": bytes(200_000)} | {str(other): b"" for other in range(turns % 2 * 9)}
+                call = users.put_many(slow) if len(slow) > 1 else users.put("ann", slow["ann"])
+                cancelled = asyncio.ensure_future(call)
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                cancelled.cancel()
+                await users.put("ann", b"later")
+                await users.put("bob", bytes(200_000))  # the cancelled one would be done by now
+                assert await users.get("ann") == b"later"
+
+        self.check(body)
+
+    @both_kinds
     def test_keys_of_all_types_and_maps_of_all_names_stay_apart(self, writes: MapWrites) -> None:
         keys: list[Key] = ["1", b"1", 1, ("1", 1), ("1", b"1"), (), -1, 2**63, "", "\0", "é", "$a"]
 
