@@ -65,6 +65,13 @@ async def _change_others(client: AsyncClient, rng: Random) -> None:
             await client.database("shop").execute("DELETE FROM sale WHERE what = ?", (key,))
 
 
+async def _edit(files, path: str, data: bytes, start: int) -> None:
+    async with await files.editor(path) as editor:
+        # So many scattered changes give the file an index.
+        for number in range(300 if start % 4 == 0 else 1):
+            await editor.write(data, start + number * 5_000)
+
+
 async def _change_files(client: AsyncClient, rng: Random) -> None:
     files = client.files
     there = [each.path async for each in files.walk() if each.path not in TOPS] or ["docs/a"]
@@ -79,8 +86,7 @@ async def _change_files(client: AsyncClient, rng: Random) -> None:
         case 2:
             await files.remove(old, recursive=True)
         case 3:
-            async with await files.editor(old) as editor:
-                await editor.write(data[:100], rng.randrange(200_000))
+            await _edit(files, old, data[:100], rng.randrange(200_000))
         case 4:
             link = Entry(Kind.LINK, attributes={TARGET: b"../a"}, posix=Posix(0o777, 1, 2))
             await files.tree.change(lambda stage: stage.put(names, link))

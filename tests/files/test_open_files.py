@@ -12,7 +12,7 @@ from tests.files.clusters import CONTENT, chunks_on, holders
 
 from quorate import AsyncClient, Credentials
 from quorate.errors import FileChanged, OutcomeUnknown, QuorateError
-from quorate.files.client import layout, replay_buffer
+from quorate.files.client import compaction, replay_buffer
 from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import Files
 from quorate.files.client.tree import Stage
@@ -261,7 +261,7 @@ def test_an_append_without_an_answer_appears_once(
     monkeypatch: pytest.MonkeyPatch, others: int, *, happens: bool, exists: bool
 ) -> None:
     """Ten other appends compact the file, so that nothing in it shows who wrote what."""
-    monkeypatch.setattr(layout, "EXTENTS_MAX", 2)
+    monkeypatch.setattr(compaction, "FAN_IN", 2)
 
     async def appender(files: Files) -> FileEditor:
         editor = await files.editor("a/log", create=True)

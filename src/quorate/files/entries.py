@@ -40,6 +40,8 @@ NAME_BYTES_MAX: Final = 1024
 PATH_BYTES_MAX: Final = 4096
 HOLE: Final = -1
 """In the place of an extent: bytes that nobody has written, which are zeros."""
+INDEXED: Final = 1 << 31
+"""Added to the place of an extent that is an index, so that older releases fail to read it."""
 TARGET: Final = "target"
 """The attribute of a symbolic link that has its path."""
 KEEP_SECONDS: Final = "keep.seconds"
@@ -94,7 +96,12 @@ class Extent(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Slice(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Some of a file's bytes, which follow each other in one extent."""
+    """Some of a file's bytes, which follow each other in one extent, or in what an index lists.
+
+    Slices without bytes name the extents that an index uses, in its order: `first` is how many
+    places after the index such an extent is, or 0 if the file has dropped it. Older releases keep
+    these when they rewrite or join entries, while they would drop a new field.
+    """
 
     extent: int
     """The extent's place in its entry, or HOLE: then the bytes are zeros."""

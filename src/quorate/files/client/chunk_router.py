@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from quorate.engines.cluster.node_link import WithData
 from quorate.engines.cluster.pool import AnyNode, NodePool, OneNode
 from quorate.errors import InvalidRequest, Unavailable
+from quorate.files.client.indexes import IndexReader
 from quorate.files.client.late_nodes import LateNodes
 from quorate.files.requests import (
     PIECE_BYTES,
@@ -43,6 +44,8 @@ class ChunkRouter(Protocol):
     """The cluster's number of copies, as of the last `nodes_for`."""
     read_bytes: int = PIECE_BYTES
     """How much one request reads at most. None crosses a multiple of it."""
+    indexes: IndexReader | None = None
+    """Has the blocks of indexes that were read through this router."""
 
     async def nodes_for(self, file: bytes, chunk: int) -> tuple[int, ...]:
         """Return the nodes that a new chunk belongs on, then those that can take their places."""

@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from quorate.errors import FileDamaged, QuorateError, Unavailable
 from quorate.files.checksums import are_right
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.entries import BLOCK_BYTES, CHUNK_BYTES, HOLE, Entry, Extent
+from quorate.files.client.indexes import IndexReader, sources_of
+from quorate.files.entries import BLOCK_BYTES, CHUNK_BYTES, HOLE, INDEXED, Entry, Extent, Slice
 from quorate.files.requests import PIECE_BYTES, ChunkBlocks, ReadChunk
 
 WINDOW: Final = 4
@@ -21,10 +22,11 @@ WINDOW: Final = 4
 HEDGE_SHARE: Final = 1 / 3
 """After this part of the timeout, the next copy is read too: a live node's disk may hang."""
 
-NEAR_BYTES: Final = 4 * BLOCK_BYTES
-"""How much is read for a small part, since others of it may be needed soon."""
-NEAR_MAX: Final = 128
-"""How many of these are kept."""
+SMALL_BYTES: Final = 4 * BLOCK_BYTES
+"""Smaller parts of a file are read in groups, with one request for those near each other."""
+GROUP_MAX: Final = 256
+INDEXED_BYTES: Final = 16 * PIECE_BYTES
+"""For so much of a file at a time, a reader looks up the slices."""
 
 Source: TypeAlias = Extent | bytes | None
 """Bytes on the nodes, bytes in memory, or a hole."""
@@ -48,21 +50,63 @@ async def read_pieces(
     good copy, and Unavailable if none that has one can be reached.
     """
     end = entry.size if end is None else end
-    async with aclosing(fetch(router, _places(entry, start, end))) as pieces:
-        async for piece in pieces:
-            yield piece
+    async with aclosing(_places(router, entry, start, end)) as windows:
+        async for places in windows:
+            async with aclosing(fetch(router, places)) as pieces:
+                async for piece in pieces:
+                    yield piece
+
+
+async def _places(
+    router: ChunkRouter, entry: Entry, start: int, end: int
+) -> AsyncGenerator[list[Place], None]:
+    """Give what the bytes from `start` to `end` of a file are, some at a time."""
+    parts = list(_between(entry.slices, start, end))
+    if all(part.extent < INDEXED for part in parts):
+        extents = entry.extents
+        yield [
+            place_of(None if each.extent == HOLE else extents[each.extent], each) for each in parts
+        ]
+        return
+    sources, parts = sources_of(entry)
+    for first in range(start, min(end, entry.size), INDEXED_BYTES):
+        some = _between(parts, first, min(end, first + INDEXED_BYTES))
+        found = await indexes_of(router).expand(sources, some)
+        yield [place_of(sources.extents.get(each.extent), each) for each in found]
+
+
+def _between(parts: Iterable[Slice], start: int, end: int) -> Iterator[Slice]:
+    begin = 0
+    for part in parts:
+        first, last = max(0, start - begin), min(part.size, end - begin)
+        if first < last:
+            yield Slice(part.extent, part.first + first, last - first)
+        begin += part.size
+
+
+def place_of(source: Source, part: Slice) -> Place:
+    """Return the bytes of a slice, given those of its extent."""
+    return Place(source, part.first, part.first + part.size)
+
+
+def indexes_of(router: ChunkRouter) -> IndexReader:
+    """Return the reader of indexes that all users of a router share."""
+    if router.indexes is None:
+        router.indexes = IndexReader(partial(_read_extent, router))
+    return router.indexes
 
 
 async def fetch(
     router: ChunkRouter, places: Iterable[Place]
 ) -> AsyncGenerator[bytes | memoryview, None]:
     """Give the bytes of some places, as `read_pieces` does."""
-    ranges = _ranges(places, router.read_bytes)
+    groups = _groups(_ranges(places, router.read_bytes))
     coming: deque[asyncio.Task[bytes | memoryview]] = deque()
     try:
         while True:
-            for source, first, last in islice(ranges, WINDOW - len(coming)):
-                coming.append(asyncio.create_task(_read(router, source, first, last)))
+            for group in islice(groups, WINDOW - len(coming)):
+                read = _read(router, *group[0]) if len(group) == 1 else _read_group(router, group)
+                coming.append(asyncio.create_task(read))
             if not coming:
                 return
             data = await coming.popleft()
@@ -73,43 +117,6 @@ async def fetch(
             task.cancel()
 
 
-class SmallReads:
-    """Reads many small parts of extents, with one request for those that are near each other."""
-
-    def __init__(self, router: ChunkRouter) -> None:
-        self._router = router
-        self._read: dict[tuple[bytes, int], memoryview] = {}
-        """What was read, by extent and number. The first is the oldest."""
-
-    async def read(self, extent: Extent, first: int, last: int) -> bytes:
-        """Return some bytes of an extent."""
-        parts = []
-        while first < last:
-            number, skipped = divmod(first, NEAR_BYTES)
-            begin = first - skipped
-            key = extent.id, number
-            if key not in self._read:
-                if len(self._read) >= NEAR_MAX:
-                    del self._read[next(iter(self._read))]
-                end = min(begin + NEAR_BYTES, extent.size)
-                self._read[key] = await _read_extent(self._router, extent, begin, end)
-            stop = min(last, begin + NEAR_BYTES)
-            parts.append(self._read[key][skipped : stop - begin])
-            first = stop
-        return b"".join(parts)
-
-
-def _places(entry: Entry, start: int, end: int) -> Iterator[Place]:
-    """Give what the bytes from `start` to `end` of a file are."""
-    begin = 0
-    for part in entry.slices:
-        first, last = max(0, start - begin), min(part.size, end - begin)
-        if first < last:
-            source = None if part.extent == HOLE else entry.extents[part.extent]
-            yield Place(source, part.first + first, part.first + last)
-        begin += part.size
-
-
 def _ranges(places: Iterable[Place], size: int) -> Iterator[Place]:
     """Cut places into those that one request each can read."""
     for source, first, last in places:
@@ -118,6 +125,58 @@ def _ranges(places: Iterable[Place], size: int) -> Iterator[Place]:
             stop = min(last, (begin // size + 1) * size)
             yield Place(source, begin, stop)
             begin = stop
+
+
+def _groups(ranges: Iterable[Place]) -> Iterator[list[Place]]:
+    """Gather small ranges that follow each other."""
+    group: list[Place] = []
+    size = 0
+    for place in ranges:
+        more = place.last - place.first
+        if group and (more >= SMALL_BYTES or size >= PIECE_BYTES or len(group) == GROUP_MAX):
+            yield group
+            group, size = [], 0
+        if more >= SMALL_BYTES:
+            yield [place]
+        else:
+            group.append(place)
+            size += more
+    if group:
+        yield group
+
+
+async def _read_group(router: ChunkRouter, group: Sequence[Place]) -> bytes:
+    """Read small ranges. Whole blocks are sent anyway, so near ones share a request."""
+    found: list[bytes | memoryview] = [b""] * len(group)
+    stored: list[tuple[bytes, int, int, Extent]] = []
+    for number, (source, first, last) in enumerate(group):
+        if isinstance(source, Extent):
+            stored.append((source.id, first, number, source))
+        else:
+            found[number] = await _read(router, source, first, last)
+    requests: list[tuple[Extent, list[int]]] = []
+    last_read, end = (b"", 0), 0
+    for name, first, number, extent in sorted(stored, key=lambda each: each[:3]):
+        if (name, first // router.read_bytes) != last_read or first > end + BLOCK_BYTES:
+            requests.append((extent, []))
+        requests[-1][1].append(number)
+        last_read, end = (name, first // router.read_bytes), group[number].last
+
+    async def take_requests() -> None:
+        while requests:
+            extent, numbers = requests.pop()
+            begin, stop = group[numbers[0]].first, max(group[each].last for each in numbers)
+            data = await _read_extent(router, extent, begin, stop)
+            for each in numbers:
+                found[each] = bytes(data[group[each].first - begin : group[each].last - begin])
+
+    tasks = [asyncio.create_task(take_requests()) for _ in requests[:WINDOW]]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+    return b"".join(found)
 
 
 async def _read(router: ChunkRouter, source: Source, start: int, end: int) -> bytes | memoryview:

@@ -10,19 +10,29 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 import msgspec
 
-from quorate.errors import FileChanged, InvalidRequest, PathNotDirectory, QuorateError, Unavailable
+from quorate.errors import (
+    DiskFull,
+    FileChanged,
+    FileDamaged,
+    InvalidRequest,
+    PathNotDirectory,
+    QuorateError,
+    Unavailable,
+)
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.client.download import NEAR_BYTES, Place, SmallReads, fetch
+from quorate.files.client.compaction import EXTENTS_MAX, Compaction, Disks, is_crowded
+from quorate.files.client.download import Place, fetch, indexes_of, place_of
 from quorate.files.client.holds import Holds
 from quorate.files.client.in_doubt import InDoubtCommit, content_in
-from quorate.files.client.layout import CHEAP_BYTES, EXTENTS_MAX, Layout, crowded
+from quorate.files.client.indexes import Sources, sources_of
+from quorate.files.client.layout import Layout
 from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.tree import Found, Path, Stage, Tree, shown
 from quorate.files.client.upload import Permit, Upload
@@ -34,6 +44,9 @@ HELD_BYTES: Final = 8 * 1024 * 1024
 """How much of a file waits in memory before it goes to the nodes."""
 OWN_BYTES: Final = 1024 * 1024
 """How much an editor keeps of its small changes, so that it need not read them to join them."""
+OWN_EXTENT_BYTES: Final = 64 * 1024
+CROWDED: Final = 16
+"""An entry may have so many times its share of slices before a commit needs a compaction."""
 HELD: Final = -2
 """In the place of an extent: the bytes are in memory."""
 APPENDED: Final = -3
@@ -52,8 +65,8 @@ class Access(NamedTuple):
     holds: Holds
 
 
-class _MovedError(Exception):
-    """The editor's file is not at its last known path."""
+class _StaleError(Exception):
+    """The file is not at its last known path, or has changed so that it must be compacted again."""
 
 
 class FileEditor:
@@ -84,7 +97,7 @@ class FileEditor:
         self.changes = self.merges = 0
         self._lock = asyncio.Lock()
         self._numbers = itertools.count()
-        self._extents: dict[int, Extent] = {}
+        self._sources = Sources({}, {})
         """The extents that slices refer to, by numbers that never change."""
         self._layout = Layout()
         self._held = bytearray()
@@ -108,6 +121,10 @@ class FileEditor:
         """Forget which changes have not appeared yet."""
         self._new: dict[int, None] = {HELD: None}
         """The extents that only this editor has."""
+        self._dead: set[int] = set()
+        """The extents that indexes use, but of which a compaction has left nothing."""
+        self._unproven: set[int] = set()
+        """Those that were dead in an older version."""
         self._dirty = Layout()
         """Has HELD or APPENDED where the user has written. Compactions add other new bytes."""
         while self._unpublished:
@@ -129,15 +146,21 @@ class FileEditor:
         if found.revision:
             self.identity = identity_of(*found)
         self.changes += 1
-        extents = found.entry.extents
-        self._numbered = list(itertools.islice(self._numbers, len(extents)))
-        kept = {number: each for number, each in self._extents.items() if number in self._new}
-        self._extents = kept | dict(zip(self._numbered, extents, strict=True))
+        extents, old = found.entry.extents, self._sources
+        numbers = {extent.id: number for number, extent in old.extents.items()}
+        self._numbered = [numbers.setdefault(each.id, next(self._numbers)) for each in extents]
+        self._sources, parts = sources_of(found.entry, self._numbered)
+        for number in self._new.keys() & old.extents.keys():
+            self._sources.extents[number] = old.extents[number]
+            if number in old.uses:
+                self._sources.uses[number] = old.uses[number]
         self._access.holds.hold(self, extents)
-        self._layout = Layout(
-            Slice(HOLE if part.extent == HOLE else self._numbered[part.extent], *_range(part))
-            for part in found.entry.slices
-        )
+        self._layout = Layout(parts)
+        self._dead, self._unproven = set(), self._unproven | self._dead
+
+    @property
+    def _extents(self) -> dict[int, Extent]:
+        return self._sources.extents
 
     @property
     def size(self) -> int:
@@ -170,7 +193,7 @@ class FileEditor:
             moved = await moved_extents(self.locate(), list(self._extents.values()), until)
             if not moved:
                 raise
-        self._extents = {number: moved.get(each.id, each) for number, each in self._extents.items()}
+        self._extents.update({n: moved.get(each.id, each) for n, each in self._extents.items()})
         return await self._read(start, end)
 
     async def _read(self, start: int, end: int | None) -> bytes:
@@ -180,17 +203,26 @@ class FileEditor:
         ):
             async with self._lock:
                 await self._end_upload()
-        places = [self._place(part) for _, part in self._layout.between(start, end)]
-        if len(places) == 1 and isinstance(places[0].source, bytes):
-            return places[0].source
+        sources, parts = self._sources, [part for _, part in self._layout.between(start, end)]
+        # Before anything is awaited, since others may write meanwhile.
+        held = [self._held_bytes(part) for part in reversed(parts) if part.extent == HELD]
+        if len(parts) == len(held) == 1:
+            return held[0]
+        if sources.uses:
+            parts = await indexes_of(self._access.router).expand(sources, parts)
+        places = [
+            Place(held.pop(), 0, part.size) if part.extent == HELD else self._place(sources, part)
+            for part in parts
+        ]
         async with aclosing(fetch(self._access.router, places)) as pieces:
             return b"".join([piece async for piece in pieces])
 
-    def _place(self, part: Slice) -> Place:
-        last = part.first + part.size
-        if part.extent == HELD:
-            return Place(bytes(memoryview(self._held)[part.first : last]), 0, part.size)
-        return Place(self._extents.get(part.extent), part.first, last)
+    def _held_bytes(self, part: Slice) -> bytes:
+        return bytes(memoryview(self._held)[part.first : part.first + part.size])
+
+    def _place(self, sources: Sources, part: Slice) -> Place:
+        extent = sources.extents.get(part.extent)
+        return place_of(extent and self._own.get(extent.id, extent), part)
 
     async def write(self, data: bytes | memoryview, start: int | None = None) -> int:
         """Write some bytes at a place, or at the end, and return the place after them."""
@@ -286,15 +318,57 @@ class FileEditor:
             await self._publish(lambda entry: entry)
 
     async def _publish(self, adjust: Callable[[Entry], Entry]) -> int:
-        if self.found.revision and self._doubt is None and self._is_crowded():
-            # Another writer may have compacted the file, which saves the work.
-            await self._end_upload()
-            self._merge(await self._newest())
         await self._finish()
         while True:
-            with suppress(_MovedError):
+            if self.is_changed and self._doubt is None:
+                await self._compact()
+            with suppress(_StaleError):
                 return await self._commit(adjust)
             await self._newest()
+
+    def _compaction(self) -> Compaction:
+        return Compaction(self._layout, self._sources, self._dead, self._new, self.found.entry)
+
+    async def _compact(self) -> None:
+        if not self._compaction().is_due():
+            return
+        if self.found.revision:
+            # Another writer may have compacted the file, which saves the work.
+            self._merge(await self._newest())
+        compaction = self._compaction()
+        try:
+            await compaction.run(Disks(self._pieces, self._store), indexes_of(self._access.router))
+        except (DiskFull, FileDamaged):
+            # The user's change must not depend on older bytes, least of all if it frees space.
+            if is_crowded(compaction.layout, CROWDED):
+                raise
+        finally:
+            self._layout, self._dead = compaction.layout, compaction.dead
+
+    def _pieces(self, parts: Sequence[Slice]) -> AsyncGenerator[bytes | memoryview, None]:
+        return fetch(self._access.router, (self._place(self._sources, part) for part in parts))
+
+    async def _store(self, pieces: AsyncGenerator[bytes | memoryview, None]) -> int:
+        upload = await self._access.begin_upload(self.path)
+        try:
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    await upload.write(piece)
+            (extent,) = await upload.finish()
+        except BaseException:
+            await upload.give_up()
+            raise
+        number = next(self._numbers)
+        self._unpublished.append(upload)
+        self._extents[number], self._new[number] = extent, None
+        return number
+
+    async def _prove_dead(self) -> None:
+        """Find out which extents are still dead after a merge with another writer's version."""
+        opened, parts = self._sources.leading_to(self._unproven), [p for _, p in self._layout]
+        shown = await indexes_of(self._access.router).expand(self._sources, parts, opened)
+        self._dead |= self._unproven - {part.extent for part in shown}
+        self._unproven = set()
 
     async def _newest(self) -> Found:
         found = await self.locate()
@@ -303,13 +377,17 @@ class FileEditor:
         return found
 
     async def _commit(self, adjust: Callable[[Entry], Entry]) -> int:
-        """Put the finished changes on the newest version. Raises _MovedError."""
+        """Put the finished changes on the newest version. Raises _StaleError."""
         written, doubt = self.found.entry, None
 
         async def put(stage: Stage) -> None:
             nonlocal written, doubt
             doubt = None
             await self._catch_up(stage)
+            if self.is_changed and self._doubt is None and is_crowded(self._layout, CROWDED):
+                raise _StaleError
+            if self._unproven:
+                await self._prove_dead()
             for number in self._new.keys() & self._extents.keys():
                 self._extents[number] = stage.staying(self._extents[number])
             written = self._described(adjust(self._entry()))
@@ -334,7 +412,7 @@ class FileEditor:
         return self.found.revision
 
     async def _catch_up(self, stage: Stage) -> None:
-        """Go on with the version that a commit will replace. Raises _MovedError."""
+        """Go on with the version that a commit will replace. Raises _StaleError."""
         try:
             found = await stage.find(self.path)
         except PathNotDirectory:
@@ -342,7 +420,7 @@ class FileEditor:
                 raise
             found = None
         if self.found.revision and (found is None or identity_of(*found) != self.identity):
-            raise _MovedError
+            raise _StaleError
         if found is None or found.entry.kind is not Kind.FILE:
             return
         if await self._has_appeared(found):
@@ -364,9 +442,6 @@ class FileEditor:
 
     def _only_appended(self) -> bool:
         return self._cut is None and all(part.extent != HELD for _, part in self._dirty)
-
-    def _is_crowded(self) -> bool:
-        return any(crowded([part for _, part in self._layout]))
 
     @property
     def held_bytes(self) -> int:
@@ -425,7 +500,8 @@ class FileEditor:
                     end = min(last, first + PIECE_BYTES)
                     await upload.write(bytes(memoryview(self._held)[first:end]))
             if ends:
-                self._extents |= zip([number], await upload.finish(), strict=False)
+                finished = await upload.finish()
+                self._extents.update(zip([number], finished, strict=False))
         except BaseException:
             if self._upload is None:
                 await upload.give_up()
@@ -441,7 +517,7 @@ class FileEditor:
 
     def _remember(self, upload: Upload, parts: list[Slice]) -> None:
         """Keep the bytes of an upload that consists of these parts in memory, if it is small."""
-        if upload.is_closed and upload.size <= CHEAP_BYTES:
+        if upload.is_closed and upload.size <= OWN_EXTENT_BYTES:
             held = (self._held[each.first : each.first + each.size] for each in parts)
             self._own[upload.file] = b"".join(held)
         while len(self._own) > 2 * EXTENTS_MAX or sum(map(len, self._own.values())) > OWN_BYTES:
@@ -455,33 +531,9 @@ class FileEditor:
             self._upload, self._uploading = None, HOLE
 
     async def _finish(self) -> None:
-        chosen = crowded([part for _, part in self._layout])
-        if any(chosen):
-            await self._end_upload()
-            await self._hold_again(chosen)
         if any(part.extent == HELD for _, part in self._layout):
             await self._send(ends=True)
         await self._end_upload()
-
-    async def _hold_again(self, chosen: list[bool]) -> None:
-        """Read slices, so that they are written anew, next to each other."""
-        small = SmallReads(self._access.router)
-        for (start, part), joins in zip(list(self._layout), chosen, strict=True):
-            if not joins or part.extent == HELD:
-                continue
-            place = start
-            extent = self._extents.get(part.extent)
-            if extent is not None and (own := self._own.get(extent.id)) is not None:
-                await self._hold_more(place, own[part.first : part.first + part.size])
-                continue
-            if extent is not None and part.size < NEAR_BYTES:
-                data = await small.read(extent, part.first, part.first + part.size)
-                await self._hold_more(place, data)
-                continue
-            async with aclosing(fetch(self._access.router, [self._place(part)])) as pieces:
-                async for piece in pieces:
-                    await self._hold_more(place, piece)
-                    place += len(piece)
 
     async def _hold_more(self, start: int, data: bytes | memoryview) -> None:
         """Keep bytes in memory, if necessary after those there were sent."""
@@ -499,7 +551,7 @@ class FileEditor:
         if found.revision == self.found.revision:
             # Repairs may have moved its bytes, and a copy may share them since.
             self.found = found
-            self._extents |= zip(self._numbered, found.entry.extents, strict=True)
+            self._extents.update(zip(self._numbered, found.entry.extents, strict=True))
             self._access.holds.hold(self, found.entry.extents)
             return
         mine = [
@@ -529,10 +581,10 @@ class FileEditor:
             self._dirty.put(place, Slice(mark, place, part.size))
         self._layout.truncate(max(self.size, self._least))
 
-    def _compacted(self) -> dict[bytes, Layout]:
-        """Return for old extents, by their ids, where this editor has copies of their bytes."""
-        copies: dict[bytes, Layout] = {}
-        base = Layout(self.found.entry.slices)
+    def _compacted(self) -> dict[int, Layout]:
+        """Return for old extents, by their numbers, where this editor has copies of their bytes."""
+        copies: dict[int, Layout] = {}
+        base = Layout(sources_of(self.found.entry, self._numbered)[1])
         if self._cut is not None:
             base.truncate(min(self._cut[0], base.size))
         for start, part in self._dirty:
@@ -541,14 +593,13 @@ class FileEditor:
         for start, old in base:
             for place, part in self._layout.between(start, start + old.size):
                 if old.extent != HOLE and part.extent in self._new:
-                    extent = self.found.entry.extents[old.extent]
-                    copies.setdefault(extent.id, Layout()).put(old.first + place - start, part)
+                    copies.setdefault(old.extent, Layout()).put(old.first + place - start, part)
         return copies
 
-    def _use_compacted(self, copies: dict[bytes, Layout]) -> None:
+    def _use_compacted(self, copies: dict[int, Layout]) -> None:
         """Keep a compaction for a newer version. Otherwise a busy file would never get one."""
         for start, old in list(self._layout):
-            copied = None if old.extent == HOLE else copies.get(self._extents[old.extent].id)
+            copied = copies.get(old.extent)
             for place, part in copied.between(old.first, old.first + old.size) if copied else ():
                 if part.extent != HOLE:
                     self._layout.put(start + place - old.first, part)
@@ -559,11 +610,9 @@ class FileEditor:
         if self.found.revision and not self.is_changed:
             return msgspec.structs.replace(before, written=self.found.revision)
         parts = [part for _, part in self._layout]
-        used = dict.fromkeys(part.extent for part in parts if part.extent != HOLE)
-        places = {number: place for place, number in enumerate(used)}
-        extents = tuple(self._extents[number] for number in used)
-        layout = tuple(
-            Slice(places.get(part.extent, HOLE), part.first, part.size) for part in parts
+        extents, layout = self._sources.fields(parts, self._dead)
+        is_shared = before.shared and not {each.id for each in before.extents}.isdisjoint(
+            each.id for each in extents
         )
         if layout == Entry(Kind.FILE, extents=extents).slices:
             layout = ()
@@ -575,7 +624,7 @@ class FileEditor:
             modified_ms=self._access.tree.now_ms,
             extents=extents,
             layout=layout,
-            shared=before.shared and not used.keys() <= self._new.keys(),
+            shared=is_shared,
             written=0,
             posix=posix and msgspec.structs.replace(posix, nanoseconds=0, changed_ms=0),
         )
@@ -610,7 +659,3 @@ def _check_place(place: int) -> None:
 def _first_id(extents: Sequence[bytes]) -> bytes:
     """Return the identity of a new file, by which its editor knows it again."""
     return extents[0][:ID_BYTES] if extents else b""
-
-
-def _range(part: Slice) -> tuple[int, int]:
-    return part.first, part.size

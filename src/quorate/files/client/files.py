@@ -23,9 +23,10 @@ from quorate.errors import (
 )
 from quorate.files.client.check import Check, CopyReport, NodeDisk, disks_of
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.client.download import read_pieces
+from quorate.files.client.download import indexes_of, read_pieces
 from quorate.files.client.editor import Access, FileEditor
 from quorate.files.client.holds import Holds
+from quorate.files.client.indexes import sources_of
 from quorate.files.client.links import follow_links
 from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.quotas import DirectoryQuota, change_quota, read_quota
@@ -519,15 +520,15 @@ class Files:
 
     async def locations(self, path: str) -> Places:
         """Return which nodes have which part of a file."""
-        entry = (await self._file(path)).entry
+        sources, parts = sources_of((await self._file(path)).entry)
         places: Places = []
         start = 0
-        for part in entry.slices:
+        for part in await indexes_of(self.access.router).expand(sources, parts):
             first, last = part.first, part.first + part.size
             while first < last:
                 chunk = first // CHUNK_BYTES
                 stop = min(last, (chunk + 1) * CHUNK_BYTES) if part.extent != HOLE else last
-                nodes = () if part.extent == HOLE else entry.extents[part.extent].holders(chunk)
+                nodes = () if part.extent == HOLE else sources.extents[part.extent].holders(chunk)
                 places.append(ChunkPlace(start, start + stop - first, nodes))
                 start, first = start + stop - first, stop
         return places

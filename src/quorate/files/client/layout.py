@@ -7,24 +7,9 @@ memory. A write puts a slice over what was there. Nothing here does I/O.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import groupby
-from typing import Final
+from collections.abc import Iterable, Iterator
 
 from quorate.files.entries import HOLE, Slice
-
-SLICES_MAX: Final = 512
-"""How many slices a file may have before some are joined. An entry has 10 bytes for each."""
-EXTENTS_MAX: Final = 64
-"""The same for extents, which need about 60 bytes."""
-SMALL_BYTES: Final = 4096
-"""Slices of up to this size are the first to be joined."""
-CHEAP_BYTES: Final = 64 * 1024
-CROWDED_FACTOR: Final = 16
-"""Larger slices than `CHEAP_BYTES` are joined only in a file with so many times `SLICES_MAX`."""
-HOLE_BYTES: Final = 1024 * 1024
-"""Larger holes are never written as zeros. A file with very many of them has more slices."""
 
 
 class Layout:
@@ -35,8 +20,7 @@ class Layout:
         """The number of bytes."""
         self._starts: list[int] = []
         self._parts: list[Slice] = []
-        for part in parts:
-            self.put(self.size, part)
+        self.extend(parts)
 
     def __iter__(self) -> Iterator[tuple[int, Slice]]:
         """Iterate over all slices with the places where they begin."""
@@ -44,6 +28,15 @@ class Layout:
 
     def __len__(self) -> int:
         return len(self._parts)
+
+    def extend(self, parts: Iterable[Slice]) -> None:
+        """Add slices at the end."""
+        for part in parts:
+            if part.size:
+                self._starts.append(self.size)
+                self._parts.append(part)
+                self.size += part.size
+                self._join(len(self._parts) - 1)
 
     def put(self, start: int, part: Slice) -> None:
         """Let a slice begin at a place, over what is there. Behind the end, a hole comes first."""
@@ -107,46 +100,3 @@ class Layout:
 def _inner(part: Slice, skipped: int, size: int) -> Slice:
     first = 0 if part.extent == HOLE else part.first + skipped
     return Slice(part.extent, first, size)
-
-
-def crowded(parts: Sequence[Slice]) -> list[bool]:
-    """Return which slices to write anew, into one extent, so that few slices and extents are left.
-
-    Those with the least bytes are chosen, and up to half of what is allowed stays. So a file is
-    joined seldom, and most of its bytes are not moved again and again.
-    """
-    sizes: Counter[int] = Counter()
-    for part in parts:
-        sizes[part.extent] += part.size
-    del sizes[HOLE]
-    few: set[int] = set()
-    if len(sizes) > EXTENTS_MAX:
-        largest = sizes.most_common(EXTENTS_MAX // 2)
-        few = sizes.keys() - {extent for extent, _ in largest}
-    chosen = [part.extent in few for part in parts]
-    # Large slices are moved only if the entry would else be very long.
-    longest = max((part.size for part in parts), default=0)
-    for most, limit in ((SLICES_MAX, CHEAP_BYTES), (SLICES_MAX * CROWDED_FACTOR, 2 * longest)):
-        small, enough = SMALL_BYTES, most if _count(chosen) <= most else most // 2
-        while _count(chosen) > enough and small <= limit:
-            chosen = _with_runs(parts, chosen, small)
-            small *= 2
-    return chosen
-
-
-def _with_runs(parts: Sequence[Slice], chosen: Sequence[bool], small: int) -> list[bool]:
-    """Choose small slices, too, unless they have no neighbour to be joined with."""
-    fits = [
-        was or part.size <= (small if part.extent != HOLE else min(small, HOLE_BYTES))
-        for was, part in zip(chosen, parts, strict=True)
-    ]
-    padded = [False, *fits, False]
-    return [
-        was or (fits[place] and (padded[place] or padded[place + 2]))
-        for place, was in enumerate(chosen)
-    ]
-
-
-def _count(chosen: Sequence[bool]) -> int:
-    """Return how many slices there are once neighbours that were chosen are one."""
-    return sum(1 if joins else sum(1 for _ in group) for joins, group in groupby(chosen))

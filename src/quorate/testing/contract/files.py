@@ -118,6 +118,25 @@ class FilesContract:
 
         self.check(body)
 
+    def test_scattered_changes_and_appends_survive_compactions(self) -> None:
+        async def body(_: AsyncClient, files: Files, top: str) -> None:
+            expected = bytearray(range(256)) * 12_000
+            await files.write(f"{top}/file", bytes(expected))
+            async with await files.editor(f"{top}/file") as editor:
+                for turn in range(40):
+                    for start in range(turn * 5_000, len(expected) - 9, 200_000):
+                        expected[start : start + 9] = b"%09d" % start
+                        await editor.write(b"%09d" % start, start)
+                    expected += b"appended"
+                    await editor.write(b"appended")
+                    await editor.publish()
+                await files.copy(f"{top}/file", f"{top}/copy")
+                await editor.truncate(300_000)
+            assert await files.read(f"{top}/copy") == expected
+            assert await files.read(f"{top}/file") == expected[:300_000]
+
+        self.check(body)
+
     def test_an_editor_follows_its_file_through_renames(self) -> None:
         async def body(_: AsyncClient, files: Files, top: str) -> None:
             await files.write(f"{top}/a/b/file", b"1")
