@@ -62,8 +62,8 @@ class ReplicaCount:
             if group is not None and entry is not None:
                 apart[group] += 1
                 self._add(group.top, self._chunks_of(key, entry), 1)
-        for number, (group, keys) in enumerate(inventory.groups.items(), 1):
-            if count := len(keys) - apart[group]:
+        for number, (group, files) in enumerate(inventory.groups.items(), 1):
+            if count := files - apart[group]:
                 self._add(group.top, [(each, ()) for each in group.replicas], count)
             if not number % SLICE:
                 await asyncio.sleep(0)

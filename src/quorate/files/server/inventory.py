@@ -8,7 +8,7 @@ also knows the way back from a file to its path.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from itertools import islice
 from typing import NamedTuple, TypeAlias
@@ -50,8 +50,8 @@ class Inventory:
     """The files that a path leads to, or that can be restored or are still open."""
 
     def __init__(self, machine: StoreState) -> None:
-        self.groups: dict[Group, dict[bytes, None]] = {}
-        """The keys of the files of each group."""
+        self.groups: dict[Group, int] = {}
+        """How many files each group has."""
         self.copies: dict[str, int] = {}
         """The top directories that have their own number of copies."""
         self.revision = -1
@@ -77,6 +77,18 @@ class Inventory:
     def group_of(self, key: bytes) -> Group | None:
         """Return the group of the file with this key, or None if there is no such file."""
         return self._files.get(key)
+
+    async def files_in(self, groups: Collection[Group]) -> list[bytes]:
+        """Return the keys of the files of some groups. Call it within `current`.
+
+        It looks at all files. That is seldom needed, and saves a list for each group.
+        """
+        keys: list[bytes] = []
+        files = iter(self._files.items())
+        while groups and (some := list(islice(files, SLICE))):
+            keys += [key for key, group in some if group in groups]
+            await asyncio.sleep(0)
+        return keys
 
     async def locate(self, request: LocateFile) -> FilePath:
         """Return the path that a file or directory has now."""
@@ -164,7 +176,7 @@ class Inventory:
 
     def _note(self, key: bytes, entry: Entry | None) -> None:
         if (group := self._files.pop(key, None)) is not None:
-            del self.groups[group][key]
+            self.groups[group] -= 1
             if not self.groups[group]:
                 del self.groups[group], self._interned[group]
         if (identity := self._ids.pop(key, b"")) and self._keys.get(identity) == key:
@@ -177,7 +189,7 @@ class Inventory:
         if entry is not None and top is not None and entry.kind is Kind.FILE:
             group = Group(top, replicas_of(entry))
             group = self._files[key] = self._interned.setdefault(group, group)
-            self.groups.setdefault(group, {})[key] = None
+            self.groups[group] = self.groups.get(group, 0) + 1
             if entry.id and directory_in(key) not in (KEPT, OPEN):
                 self._keys[entry.id], self._ids[key] = key, entry.id
             self.on_file(key, entry)

@@ -25,7 +25,7 @@ from quorate.files.server.chunk_store import Claim
 from quorate.files.server.copies import Copies
 from quorate.files.server.garbage_collector import SLICE, all_entries, entry_in
 from quorate.files.server.health import label
-from quorate.files.server.inventory import Inventory, Replicas
+from quorate.files.server.inventory import Group, Inventory, Replicas
 from quorate.files.server.service import FileService, Place
 from quorate.hosting.damage import DamageLog
 from quorate.hosting.store_view import StoreState
@@ -153,16 +153,16 @@ class Repair:
         def is_right(replicas: Replicas, copies: int) -> bool:
             return self._target(b"", replicas, copies) == replicas
 
-        keys: list[bytes] = []
+        wrong: set[Group] = set()
         copies_of = cache(self._cluster.copies)
         async with self._inventory.current():
-            for number, (group, files) in enumerate(self._inventory.groups.items(), 1):
+            for number, group in enumerate(self._inventory.groups, 1):
                 is_own = any(self._cluster.node in each for each in group.replicas)
                 if is_own and not all(is_right(e, copies_of(group.top)) for e in group.replicas):
-                    keys += files
+                    wrong.add(group)
                 if not number % SLICE:
                     await asyncio.sleep(0)
-        return keys
+            return await self._inventory.files_in(wrong)
 
     def _target(
         self, file: bytes, row: Sequence[int], copies: int, refusing: Sequence[int] = ()
