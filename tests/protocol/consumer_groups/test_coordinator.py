@@ -246,6 +246,29 @@ def test_a_static_member_restarts_without_a_rebalance_and_fences_its_old_self() 
     assert host.members == ["a"]
 
 
+def test_a_static_member_that_misses_a_rebalance_keeps_its_place_for_its_session() -> None:
+    host = Host()
+    host.join("a", new=True, instance="pod", session_ms=4 * REBALANCE)
+    host.sync("a", a=b"all")
+    host.join("b", new=True, session_ms=10 * REBALANCE)
+    host.wait(REBALANCE)
+    assert (host.replies["b"].leader, host.members) == ("b", ["b", "a"])
+    host.sync("b", a=b"0", b=b"1")
+    assert host.join("a", instance="pod", session_ms=SESSION).leader == "b"
+    assert host.sync("a").assignment == b"0"
+    host.wait(SESSION)
+    assert host.members == ["b"]
+
+
+def test_a_rebalance_goes_on_while_only_silent_static_members_are_left() -> None:
+    host = stable(instance="pod", session_ms=3 * REBALANCE)
+    host.leave("a")
+    host.wait(2 * REBALANCE)
+    assert (host.members, host.group.record.phase) == (["b"], Phase.JOINING)
+    host.wait(REBALANCE)
+    assert host.stored.phase is Phase.EMPTY
+
+
 def test_a_restarted_static_leader_is_not_asked_for_an_assignment() -> None:
     host = Host()
     host.join("a", new=True, instance="pod")

@@ -277,8 +277,22 @@ class GroupCoordinator:
         self._invited = {member: until for member, until in self._invited.items() if until > now}
         is_overdue = self._is_rebalancing() and self._deadline <= now
         silent = [member for member in self._members if member not in self._waiting]
-        for member in [each for each in silent if is_overdue or self._expires[each] <= now]:
-            self._remove(member)
+        spares_static = is_overdue and self._phase is Phase.JOINING
+        for member in silent:
+            is_spared = spares_static and self._members[member].instance is not None
+            if (is_overdue and not is_spared) or self._expires[member] <= now:
+                self._remove(member)
+        if spares_static and len(self._waiting) < len(self._members):
+            self._go_on_without_static()
+
+    def _go_on_without_static(self) -> None:
+        """End a join that static members have missed. They keep their place for their session."""
+        leader = next((each for each in self._members if each in self._waiting), None)
+        if leader is None:
+            self._deadline = self._end_of_phase()
+        else:
+            self._members = {leader: self._members[leader]} | self._members
+            self._begin_generation()
 
     def _answer(self, member: str, reply: Reply) -> None:
         """Answer the request with which a member waits, if there is one."""
