@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +16,16 @@ from quorate import Access, AsyncClient, Client, Credentials, Permission
 from quorate.errors import (
     InvalidRequest,
     LimitExceeded,
+    OutcomeUnknown,
     PermissionDenied,
     TransactionConflict,
+    TransactionExists,
     Unavailable,
 )
+from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import KAFKA_TOPIC, TOPIC
 from quorate.streams.commands import ClientCommand, Written
+from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.steps.functions import function_at
 
 
@@ -255,6 +260,90 @@ async def test_a_conflict_names_its_cause(client: AsyncClient) -> None:
         await consume(second)
 
     assert await values_of(client, "receipts") == [b"1"]
+
+
+@pytest.mark.parametrize("in_batches", [False, True])
+def test_messages_come_again_if_their_transaction_can_not_begin(
+    monkeypatch: pytest.MonkeyPatch, *, in_batches: bool
+) -> None:
+    with Client("memory:") as client:
+        payments, booked, failed = client.topic("payments", values=int), [], False
+        for amount in range(6):
+            payments.send(amount)
+        record = Coordinator.record
+
+        async def failing(coordinator: Coordinator, ledger: Ledger) -> None:
+            nonlocal failed
+            if len(booked) == 2 and not failed:
+                failed = True
+                raise Unavailable("the store is away")
+            await record(coordinator, ledger)
+
+        monkeypatch.setattr(Coordinator, "record", failing)
+        options = {"group": "booking", "wait": False}
+        for each in payments.batches(2, **options) if in_batches else payments.consume(**options):
+            batch = each if in_batches else [each]
+            with suppress(Unavailable), client.transaction(name=f"book-{batch[0].value}") as tx:
+                tx.consume(batch)
+                booked += [message.value for message in batch]
+        assert (booked, failed) == (list(range(6)), True)
+
+
+@on_local_engines
+async def test_messages_whose_transaction_has_run_before_do_not_come_again(
+    client: AsyncClient,
+) -> None:
+    payments, seen = client.topic("payments"), 0
+    for _ in range(2):
+        await payments.send(b"the same order")
+    async for message in payments.consume(group="booking", wait=False):
+        seen += 1
+        with suppress(TransactionExists):
+            async with client.transaction(name="order") as tx:
+                tx.consume(message)
+    assert seen == 2
+
+
+@pytest.mark.parametrize("lands", ["at once", "after a read", "never"])
+@pytest.mark.parametrize("has_worker", [False, True])
+def test_a_commit_without_an_answer_keeps_its_place_in_the_order(
+    lands: str, *, has_worker: bool
+) -> None:
+    async def main(cluster: Cluster) -> None:
+        async def unanswered(ledger: Any, *arguments: Any) -> bool:
+            monkeypatch.undo()
+            late.append(partial(commit, ledger, *arguments))
+            if lands == "at once":
+                await late[0]()
+            raise OutcomeUnknown("no answer")
+
+        async def send(value: bytes) -> None:
+            async with client.transaction() as tx:
+                tx.send(client.topic("receipts"), value)
+
+        async with cluster.client() as client, cluster.client() as other:
+            await send(b"0")
+            await ended(client)
+            working = asyncio.ensure_future(
+                other.transactions.work() if has_worker else asyncio.sleep(0)
+            )
+            monkeypatch.setattr(Ledger, "_commit", unanswered)
+            with pytest.raises(OutcomeUnknown):
+                await send(b"1")
+            if lands == "after a read":
+                await asyncio.sleep(3.2)  # of virtual time. Its owner has gone by now
+                await late[0]()
+            await asyncio.gather(*(send(b"2") for _ in range(3)))
+            await asyncio.sleep(20)
+            first = [b"0"] if lands == "never" else [b"0", b"1"]
+            assert await values_of(client, "receipts") == [*first, b"2", b"2", b"2"]
+            working.cancel()
+            await asyncio.wait([working])
+
+    late: list[Any] = []
+    commit = Ledger._commit
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        Cluster(1, small=True).run(main)
 
 
 def test_threads_do_the_same(local_url: str) -> None:

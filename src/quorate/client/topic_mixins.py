@@ -13,6 +13,7 @@ from typing import Any, Generic, Self
 from quorate.client.portal import Portal
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.streams.client import in_hand
 from quorate.streams.client.consumer import PAGE, Consumer, Subscription
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.message import Message
@@ -158,6 +159,7 @@ class TopicBody(Generic[Value]):
     def _consumer(self, wanted: Subscription) -> Iterator[Consumer]:
         portal = self._portal
         consumer = portal.run(lambda: Consumer(self._wrapped.destination, wanted))
+        in_hand.enter(consumer)
         try:
             yield consumer
         finally:

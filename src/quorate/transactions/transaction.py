@@ -26,6 +26,7 @@ from quorate.errors import (
     LimitExceeded,
     QuorateError,
     TransactionConflict,
+    TransactionExists,
     TransactionLost,
 )
 from quorate.ledger.action import Action
@@ -39,6 +40,7 @@ from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.arguments import checked
 from quorate.store.port import Store
 from quorate.store.types import Compare, Delete, Operation, Put
+from quorate.streams.client import in_hand
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.message import Message
 from quorate.streams.client.topic import Topic
@@ -440,8 +442,12 @@ class DistributedTransaction:
         self._state = _State.CLOSED
         try:
             await self._coordinator.record(self._ledger)
-        except asyncio.CancelledError as error:
-            await self._conclude(error)
+        except TransactionExists:
+            raise
+        except BaseException as error:
+            in_hand.deliver_again()
+            if isinstance(error, asyncio.CancelledError):
+                await self._conclude(error)
             raise
 
     async def __aexit__(

@@ -60,6 +60,8 @@ class Assignment:
         self.is_busy = False
         """Whether the program may be working on its messages. It is handed over afterwards."""
         self.is_concurrent = False
+        self.is_left_out = False
+        """Whether its shard is being asked without it, because its batches are not taken."""
         self.awaited: list[int] = []
         """The offsets that transactions have set out to commit, in order."""
 
@@ -106,11 +108,15 @@ class Assignment:
                 "work() ends messages out of order, so a transaction can't consume them: use "
                 "consume() or batches()"
             )
-        place = bisect_right(self.awaited, last)
-        if self.awaited[place : place + 1] != [last + 1]:
-            self.awaited.insert(place, last + 1)
+        self.expect(last + 1)
         conditions = [self.is_owned(), self.is_before(first + 1), *self.leaves_no_gap(first)]
         return conditions, self.commit_of(last + 1)
+
+    def expect(self, offset: int) -> None:
+        """Let the messages before an offset come again, unless a transaction commits it."""
+        place = bisect_right(self.awaited, offset - 1)
+        if self.awaited[place : place + 1] != [offset]:
+            self.awaited.insert(place, offset)
 
     def leaves_no_gap(self, first: int) -> list[Compare]:
         """Return the condition that the transactions for earlier messages were committed."""

@@ -17,6 +17,7 @@ from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
+from quorate.streams.client import in_hand
 from quorate.streams.client.consumer import PAGE, Consumer, Subscription
 from quorate.streams.client.destination import Destination, GivenHeaders
 from quorate.streams.client.listing import TopicInfo, in_use, info_of, is_idle, offsets_elsewhere
@@ -113,7 +114,7 @@ class Topic(Generic[Value]):
         intact, and InvalidRequest for a malformed batch. `skip_lost` logs and skips all these.
         """
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        consumer = Consumer(self.destination, wanted)
+        in_hand.enter(consumer := Consumer(self.destination, wanted))
         try:
             while await consumer.advance():
                 for message in consumer.each(on_loop=True):
@@ -136,7 +137,7 @@ class Topic(Generic[Value]):
         if size < 1:
             raise InvalidRequest(f"a batch has at least one message, not {size}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        consumer = Consumer(self.destination, wanted)
+        in_hand.enter(consumer := Consumer(self.destination, wanted))
         try:
             while await consumer.advance(size):
                 yield consumer.take(size)

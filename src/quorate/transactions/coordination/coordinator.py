@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -52,6 +52,7 @@ from quorate.store.types import Compare, Delete, Put
 from quorate.store.types import Operation as Change
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination.names import holder_of
+from quorate.transactions.coordination.turns import Doubt, PartitionTurns
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import COMPLETION_RETRY, pause_after
 
@@ -97,8 +98,7 @@ class Coordinator:
         self._has_given_up = False
         self._awaited: dict[Action, None] = {}
         """The actions for whose end an undo or a confirm waits."""
-        self._appending: dict[str, asyncio.Event] = {}
-        """By partition: set when the batches that were committed last are appended."""
+        self._turns = PartitionTurns()
         self.keep_ms: dict[bool, int] = {}
         """How long transactions are remembered, by whether they have a name, unless by default."""
 
@@ -295,7 +295,7 @@ class Coordinator:
         except OutcomeUnknown as error:
             self._owner.change()
             ledger.leave()
-            self.in_background(self._find_out(ledger), f"transaction-{ledger.id}")
+            self._doubt(ledger)
             return error
         except Exception as error:  # noqa: BLE001  the caller raises it
             await self.refuse(ledger, error)
@@ -402,47 +402,47 @@ class Coordinator:
             # Lanes have turns of their own, which could contradict these.
             if not all(is_batch(part) and not part.order for part in parts):
                 return await end_in_order(sequence)
-            async with self._turn_at(parts[0].confirm):
+            async with self._turns.turn(ledger.id, parts[0].confirm):
                 return await end_in_order(sequence)
 
         reasons = await asyncio.gather(*map(end_in_turn, _sequences(ledger, group)))
         return "; ".join(filter(None, reasons))
 
-    @asynccontextmanager
-    async def _turn_at(self, partition: str) -> AsyncIterator[None]:
-        """Keep the order of this client's transactions in a partition, also through retries."""
-        earlier = self._appending.get(partition)
-        own = self._appending[partition] = asyncio.Event()
-        try:
-            if earlier is not None:
-                await earlier.wait()
-            yield
-        finally:
-            own.set()
-            if self._appending.get(partition) is own:
-                del self._appending[partition]
+    def _doubt(self, unsure: Ledger) -> None:
+        """Find out about a commit that got no answer, before later messages overtake its own."""
+        parts = unsure.parts.values()
+        partitions = {part.confirm for part in parts if is_batch(part) and not part.order}
+        doubt = Doubt(partitions, partial(self._find_out, unsure, has_batches=bool(partitions)))
+        self.in_background(doubt.settle(), f"transaction-{unsure.id}")
+        if partitions:
+            self._turns.doubt(unsure.id, doubt)
+            self._scope.spawn(doubt.follow(), name="transaction-doubt")
 
-    async def _find_out(self, unsure: Ledger) -> None:
+    async def _find_out(self, unsure: Ledger, *, has_batches: bool) -> bool | None:
         """End a transaction after the store did not tell whether it was committed.
 
-        If this process does not own it any more, another one ends it.
+        If this process does not own it any more, another one ends it. Return as `Doubt` needs it.
         """
         ledger: Ledger | None = None
 
         async def read() -> None:
             nonlocal ledger
             ledger = await Ledger.read(self._store, unsure.id)
-            if ledger is not None and ledger.transaction.owner not in unsure.owners:
-                ledger = None
-            if ledger is not None and ledger.transaction.phase is Phase.OPEN:
+            record = ledger and ledger.transaction
+            if ledger and record and record.owner in unsure.owners and record.phase is Phase.OPEN:
                 # Afterwards, the commit that got no answer can't succeed any more.
-                await ledger.take_over(replace(ledger.transaction, phase=Phase.UNDOING))
+                await ledger.take_over(replace(record, phase=Phase.UNDOING))
 
         with suppress(TransactionLost):
             await self._stubbornly(read)
-        if ledger is not None:
+        if ledger is None:
+            return unsure.begun or not has_batches
+        if ledger.transaction.owner in unsure.owners:
             ledger.actions = unsure.actions
             await self.end(ledger)
+        record = ledger.transaction
+        is_sending = record.phase is not Phase.UNDOING and not (ledger.has_ended or record.parked)
+        return None if has_batches and is_sending else True
 
     async def _after_loss(self, lost: Ledger) -> None:
         """Undo what this process has done for a transaction that another one decided to undo.
