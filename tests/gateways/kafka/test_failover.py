@@ -7,17 +7,19 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from itertools import dropwhile
+from itertools import combinations, dropwhile
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.cli.commands import quorate_command
 from tests.gateways.kafka.clients import CLIENTS, SECONDS, consumed, is_installed, running
-from tests.gateways.kafka.wire import Wire
+from tests.gateways.kafka.wire import Wire, batch
 from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import START_SECONDS, LocalCluster, LocalNode
+from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.streams.coordinator.keys import TRANSACTIONS, UNFINISHED
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
@@ -249,6 +251,38 @@ def test_another_node_coordinates_if_the_leader_has_no_gateway(tmp_path: Path) -
             return False
 
         until(joins)
+    finally:
+        for node in cluster.nodes:
+            node.kill()
+
+
+def test_a_shard_without_a_majority_has_no_leader_and_holds_up_no_other(tmp_path: Path) -> None:
+    def partitions(wire: Wire) -> list[Any]:
+        return wire.metadata("t").partitions
+
+    cluster = LocalCluster(tmp_path, 5, 0, gateways={"kafka": 0})
+    cluster.start()
+    try:
+        asyncio.run(cluster.ready())
+        quorate_command("copies", "3", "--url", cluster.url).check_returncode()
+        create(cluster, "t", 10)
+        eventually(cluster, lambda wire: all(len(e.isr_nodes) == 3 for e in partitions(wire)))
+        answer = eventually(cluster, lambda wire: wire.ask("Metadata", topics=None))
+        copies = [set(each.replica_nodes) for each in answer.topics[0].partitions]
+        pair = min(combinations(copies[0], 2), key=lambda two: sum({*two} <= e for e in copies))
+        dead = [index for index, each in enumerate(copies) if {*pair} <= each]
+        ports = tuple(f":{each.port}" for each in answer.brokers if each.node_id in pair)
+        left = [node for node in cluster.nodes if not node.gateways["kafka"].endswith(ports)]
+        for node in {*cluster.nodes} - {*left}:
+            node.kill()
+        with Wire(left[0].gateways["kafka"]) as wire:
+            until(lambda: [e.partition_index for e in partitions(wire) if e.leader_id < 0] == dead)
+            assert partitions(wire)[0].error_code == ErrorCode.LEADER_NOT_AVAILABLE
+            refused = wire.produce("t", batch(b"x"), dead[0])
+            assert refused.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+            assert "most copies" in refused.error_message, "it has waited for the whole timeout"
+            for index in set(range(10)) - {*dead}:
+                until(lambda index=index: not wire.produce("t", batch(b"x"), index).error_code)
     finally:
         for node in cluster.nodes:
             node.kill()

@@ -10,6 +10,7 @@ from tests.gateways.kafka.wire import Wire, batch
 
 from quorate import Client
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.streams.commands import Code
 from quorate.streams.coordinator.keys import TRANSACTIONS, key_of
 from quorate.streams.coordinator.transactions import EPOCH_MAX
 
@@ -17,9 +18,11 @@ pytestmark = pytest.mark.system
 COMMITTED = {"isolation_level": 1}
 
 
-def send(wire: Wire, owner: dict[str, Any], topic: str, value: bytes, index: int = 0) -> int:
+def send(
+    wire: Wire, owner: dict[str, Any], topic: str, value: bytes, index: int = 0, sequence: int = 0
+) -> int:
     by = owner["producer_id"], owner["producer_epoch"]
-    data = [{"index": index, "records": batch(value, by=by, sequence=0, attributes=0x10)}]
+    data = [{"index": index, "records": batch(value, by=by, sequence=sequence, attributes=0x10)}]
     fields = {"transactional_id": owner["transactional_id"], "acks": -1}
     wire.send("Produce", 12, topic_data=[{"name": topic, "partition_data": data}], **fields)
     return wire.produced().error_code
@@ -45,6 +48,17 @@ def test_a_delayed_request_reaches_no_later_transaction(wire: Wire, topic: str) 
     assert send(wire, first, topic, b"late", 1) == ErrorCode.INVALID_PRODUCER_EPOCH
     end(wire, second, commits=False)
     assert (wire.read(topic, **COMMITTED), wire.read(topic, 1)) == ([b"first"], [])
+
+
+def test_the_second_batch_of_a_transaction_waits_for_the_first(wire: Wire, topic: str) -> None:
+    """The first one may be at a frozen node, so that this connection has never seen it."""
+    owner = wire.init(topic)
+    assert send(wire, owner, topic, b"0") == 0
+    owner = end(wire, owner, commits=True)
+    assert send(wire, owner, topic, b"2", sequence=1) == Code.OUT_OF_SEQUENCE
+    assert send(wire, owner, topic, b"1") == send(wire, owner, topic, b"2", sequence=1) == 0
+    end(wire, owner, commits=True)
+    assert wire.read(topic, **COMMITTED) == [b"0", b"1", b"2"]
 
 
 def test_a_producer_goes_on_under_another_id_when_its_epochs_are_used_up(

@@ -7,6 +7,7 @@ writes are conditional. So answers come from a cache, and a dead node delays non
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from collections.abc import Callable, Coroutine, Hashable, Iterable, Sequence
 from contextlib import suppress
@@ -30,6 +31,9 @@ PROBE_SECONDS: Final = 3.0
 REFRESH_SECONDS: Final = 0.25
 """How long a request waits for news. Then it takes what is known."""
 MEET_SECONDS: Final = 1.0
+OFFLINE_SECONDS: Final = 2.0
+"""A shard whose nodes seem down has no leader once it has not answered for so long."""
+NO_LEADER: Final = -1
 GRACE_SECONDS: Final = 15.0
 """How long Metadata still names a dead broker. librdkafka can hang if its coordinator vanishes."""
 _LIBRDKAFKA: Final = re.compile("rdkafka|confluent-kafka|kcat")
@@ -48,7 +52,7 @@ class Replicas(NamedTuple):
     """The brokers of a shard. A node without a gateway has an id too."""
 
     leader: int
-    """Where clients are sent: the shard's leader if that has a live gateway, or another."""
+    """Where clients are sent: the shard's leader if that has a live gateway, another, or none."""
     all: tuple[int, ...]
     in_sync: tuple[int, ...]
     offline: tuple[int, ...]
@@ -78,6 +82,7 @@ class Brokers:
         self._failed_at: dict[int, float] = {}
         self._leaders: dict[int, tuple[str, tuple[int, ...]]] = {}
         """The address of each shard's leader, and the nodes that keep up with it."""
+        self._answered_at: dict[int, float] = {}
         self._refreshing: dict[Hashable, asyncio.Task[None]] = {}
         self._refreshed_at: dict[Hashable, float] = {}
         self._has_met = asyncio.Event()
@@ -149,6 +154,9 @@ class Brokers:
         in_sync = [broker_id(each) for each in alive if each in keep_up or not keep_up]
         stand_ins = [each for each in in_sync if each in ids] or ids
         leader = at.get(address, stand_ins[shard % len(stand_ins)])
+        silence = asyncio.get_running_loop().time() - self._answered_at.get(shard, -math.inf)
+        if silence > OFFLINE_SECONDS and self._catalog.seems_down(shard):
+            leader = NO_LEADER
 
         def ordered(brokers: Iterable[int]) -> tuple[int, ...]:
             # For Kafka's tools, the first one is the preferred leader.
@@ -211,6 +219,7 @@ class Brokers:
                 broker = client.streams.broker
                 assert isinstance(broker, ClusterBroker)
                 self._leaders[shard] = await broker.in_sync(shard)
+                self._answered_at[shard] = asyncio.get_running_loop().time()
 
     def _refresh(
         self, what: Hashable, ask: Callable[[], Coroutine[Any, Any, None]]

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import Final
 
 from quorate.codecs.kafka.error_codes import ErrorCode
-from quorate.errors import InvalidRequest
+from quorate.errors import InvalidRequest, Unavailable
 from quorate.gateways.kafka.callers import Caller, Right
 from quorate.node.node import Node
 from quorate.streams.coordinator.errors import RefusedError
 from quorate.streams.server.hosted import Streams
 from quorate.streams.topics import Partition, TopicRecord, check_name
 
+DOWN_SECONDS: Final = 0.5
 ID_BYTES: Final = 8
 _ID_END: Final = b"\0Quorate"
 """Fills our id of a topic up to Kafka's 16 bytes."""
@@ -68,6 +71,19 @@ class Catalog:
         """Return whether a node answers this one."""
         return self._streams.host.peers.is_alive(node)
 
+    def seems_down(self, shard: int) -> bool:
+        """Return whether most copies of a shard don't answer this node, while the store works."""
+        nodes = self.nodes_of(shard)
+        alive = sum(map(self.is_alive, nodes))
+        return bool(nodes and self._node.leader) and 2 * alive <= len(nodes)
+
+    def patience(self, shard: int, wait: float = 0.0) -> AbstractAsyncContextManager[None]:
+        """Return a context that soon raises Unavailable if a shard seems down, and is.
+
+        A request for it holds up the connection, and with that the partitions of other shards.
+        """
+        return _within(wait + DOWN_SECONDS) if self.seems_down(shard) else nullcontext()
+
     def is_silent(self, node: int) -> bool:
         """Return whether a node has stopped answering without closing its connections."""
         return self._streams.host.peers.is_silent(node)
@@ -108,6 +124,15 @@ class Catalog:
             else (name, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
             for name in names
         )
+
+
+@asynccontextmanager
+async def _within(seconds: float) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise Unavailable("most copies of the partition don't answer") from None
 
 
 async def describe(caller: Caller, names: Iterable[str] | None) -> Topics:

@@ -59,7 +59,7 @@ async def fetch(catalog: Catalog, call: Call, request: FetchRequest) -> FetchRes
         answers.append(FetchableTopicResponse(topic.topic, topic.topic_id, results))
     is_complete = sum(map(len, shards.values())) == sum(len(e.partitions) for e in answers)
     wait = min(max(request.max_wait_ms, 0) / 1000, WAIT_SECONDS_MAX) if is_complete else 0.0
-    await _Poll(call.caller, request, shards).run(wait if request.min_bytes > 0 else 0.0)
+    await _Poll(catalog, call.caller, request, shards).run(wait if request.min_bytes > 0 else 0.0)
     _keep_within(answers, request.max_bytes)
     return FetchResponse(responses=answers)
 
@@ -68,8 +68,13 @@ class _Poll:
     """Fills in the results of one request."""
 
     def __init__(
-        self, caller: Caller, request: FetchRequest, shards: dict[int, list[_Wanted]]
+        self,
+        catalog: Catalog,
+        caller: Caller,
+        request: FetchRequest,
+        shards: dict[int, list[_Wanted]],
     ) -> None:
+        self._catalog = catalog
         self._caller = caller
         self._request = request
         self._shards = shards
@@ -112,7 +117,7 @@ class _Poll:
 
     async def _read(self, shard: int, wanted: Sequence[_Wanted], wait: float) -> None:
         try:
-            async with self._caller.client() as client:
+            async with self._caller.client() as client, self._catalog.patience(shard, wait):
                 found = await client.streams.broker.fetch(
                     shard,
                     [each.read for each in wanted],

@@ -11,7 +11,7 @@ from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.codecs.kafka.frames import RequestHeader
 from quorate.codecs.kafka.wire import NO_UUID
 from quorate.errors import PermissionDenied, QuorateError
-from quorate.gateways.kafka.brokers import BrokerAddress, Brokers, Replicas
+from quorate.gateways.kafka.brokers import NO_LEADER, BrokerAddress, Brokers, Replicas
 from quorate.gateways.kafka.callers import Call, Caller, Right
 from quorate.gateways.kafka.catalog import Catalog, Topics, describe, told_apart, uuid_of
 from quorate.gateways.kafka.errors import admin_error
@@ -194,7 +194,13 @@ def _described(
         return responses.MetadataResponseTopic(topic, name)
     partitions = [
         responses.MetadataResponsePartition(
-            0, index, each.leader, LEADER_EPOCH, each.all, each.in_sync, each.offline
+            ErrorCode.LEADER_NOT_AVAILABLE if each.leader == NO_LEADER else 0,
+            index,
+            each.leader,
+            LEADER_EPOCH,
+            each.all,
+            each.in_sync,
+            each.offline,
         )
         for index, each in enumerate(map(replicas.__getitem__, topic.shards))
     ]

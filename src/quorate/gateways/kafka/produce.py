@@ -220,13 +220,13 @@ class ProducePipeline:
             begins = await self._partitions.begin(*transaction, shard, adding)
         appends = [
             replace(each.append, is_oldest=True)
-            if each.header.sequence > 0 and self._is_oldest(each)
+            if each.header.sequence > 0 and self._is_oldest(each) and not _counts_anew(each)
             else each.append
             for each in batches
         ]
         is_idempotent = all(each.header.producer >= 0 for each in batches)
         try:
-            async with self._caller.client() as client:
+            async with self._caller.client() as client, self._catalog.patience(shard):
                 commands: list[ClientCommand] = [*begins, *appends]
                 outcomes = await client.streams.broker.write(shard, commands, retries=is_idempotent)
         except PermissionDenied as error:
@@ -272,6 +272,11 @@ class ProducePipeline:
             elif any(each.error_code for topic in topics for each in topic.partition_responses):
                 self._caller.close()  # the only way to tell a client that wants no answers
         self._progress.set()
+
+
+def _counts_anew(batch: _Batch) -> bool:
+    """Return whether its transaction has an epoch of its own, whose sequences begin at 0."""
+    return batch.transaction is not None and batch.request.version >= ADDS_PARTITIONS_FROM
 
 
 def _place(batch: _Batch) -> tuple[str, int]:
