@@ -16,6 +16,7 @@ from tests.conformance.cluster import Cluster, until
 from quorate import AsyncClient, Client, Compacted, InvalidRequest
 from quorate.codecs.kafka import batches
 from quorate.streams.commands import Append
+from quorate.streams.server.hosted import Streams
 from quorate.streams.topics import TopicSettings
 
 
@@ -153,6 +154,60 @@ async def test_work_runs_many_at_once_and_each_key_in_order(client, other) -> No
     assert most == [8]
     assert sorted(done, key=lambda each: each % 20) == sorted(range(200), key=lambda e: e % 20)
     assert await values(topic, group="g") == []
+
+
+@on_both
+async def test_the_backlog_of_a_slow_key_holds_up_no_other_partition(client, other) -> None:
+    topic, done, go_on = client.topic("t", partitions=4), [], asyncio.Event()
+    # More than a consumer reads ahead, and in the shard of the other partitions.
+    async with topic.producer() as producer:
+        for _ in range(700):
+            await producer.send(bytes(10_000), key="slow", partition=0)
+
+    async def handle(message) -> None:
+        if message.key == b"slow":
+            await go_on.wait()
+        done.append(message.partition)
+
+    working = asyncio.ensure_future(topic.work(handle, group="g", concurrency=2))
+    await asyncio.sleep(5)  # of virtual time
+    for index in (1, 2, 3):
+        await topic.send(b"", partition=index)
+    await asyncio.sleep(5)
+    assert sorted(done) == [1, 2, 3]
+    go_on.set()
+    await asyncio.sleep(1)
+    assert done.count(0) == 700
+    working.cancel()
+    await asyncio.wait([working])
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+def test_a_consumer_starts_while_one_shard_has_no_majority(group) -> None:
+    async def main(cluster: Cluster) -> None:
+        async def consume() -> None:
+            async for message in topic.consume(group=group):
+                seen.append(message.partition)  # noqa: PERF401  it is cancelled
+
+        async with cluster.client() as client:
+            topic, seen = client.topic("t", partitions=10), []
+            for index in range(10):
+                await topic.send(b"", partition=index)
+            shards = (await topic.destination.find()).shards
+            places = cluster.nodes[0].node.service(Streams).all.places
+            pair = set(places[str(shards[0])].nodes[:2])
+            healthy = [i for i, e in enumerate(shards) if not pair <= set(places[str(e)].nodes)]
+            assert healthy
+            cluster.freeze(*(e for e in cluster.nodes if cluster.id_of(e) in pair), seconds=60)
+            consuming = asyncio.ensure_future(consume())
+            await asyncio.sleep(50)  # of virtual time
+            assert sorted(seen) == healthy
+            await asyncio.sleep(40)
+            assert sorted(seen) == list(range(10))
+            consuming.cancel()
+            await asyncio.wait([consuming])
+
+    Cluster(5, copies=3, small=True).run(main)
 
 
 @on_both

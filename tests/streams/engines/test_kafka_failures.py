@@ -8,11 +8,14 @@ from itertools import count
 from uuid import uuid4
 
 import pytest
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
 from tests.engines.kafka_servers import HOW_TO_GET, JARS, KafkaServers
 from tests.gateways.kafka.programs.observer import Observer
 from tests.waiting import until
 
 from quorate import AsyncClient, Client
+from quorate.codecs.kafka.batches import RECORDS_MAX
 from quorate.errors import OutcomeUnknown, Unavailable
 
 pytestmark = [
@@ -187,3 +190,53 @@ def test_a_broker_that_has_missed_a_failover_is_not_believed(kafka, others):
         kafka.start_all()
         asyncio.run(kafka.ready())
     assert all(isinstance(each, Unavailable) for each in answers), answers
+
+
+def test_a_partition_without_its_copies_holds_up_no_other(kafka, others):
+    single, double = uuid4().hex, uuid4().hex
+    admin = AdminClient({"bootstrap.servers": kafka.addresses[0]})
+    created = admin.create_topics(
+        [
+            NewTopic(single, 3, replica_assignment=[[0], [1], [2]]),
+            NewTopic(
+                double, 2, replica_assignment=[[0, 2], [0, 1]], config={"min.insync.replicas": "2"}
+            ),
+        ]
+    )
+    for each in created.values():
+        each.result()
+
+    async def main():
+        # So long that the test would end before a call gives up.
+        async with AsyncClient("memory:", streams=kafka.url, timeout=3_000) as client:
+            for group in (None, "g"):
+                async with aclosing(client.topic(single).consume(group=group)) as messages:
+                    assert {(await anext(messages)).partition for _ in range(2)} == {0, 1}
+            stuck = asyncio.ensure_future(client.topic(double).send(b"x", partition=0))
+            for offset in range(3):
+                assert await client.topic(double).send(b"x", partition=1) == (1, offset)
+            assert not stuck.done()
+        await asyncio.gather(stuck, return_exceptions=True)
+
+    with Client("memory:", streams=kafka.url, timeout=60) as writer:
+        for index in range(3):
+            writer.topic(single).send(b"x", partition=index)
+    with killed(kafka, 2):
+        until(lambda: sorted(in_sync(others, double)) == [1, 2])
+        asyncio.run(main())
+
+
+def test_a_batch_with_more_messages_than_our_own_may_have_is_read(kafka):
+    name, count = uuid4().hex, RECORDS_MAX + 1
+    settings = {"batch.num.messages": 2 * count, "queue.buffering.max.messages": 2 * count}
+    settings |= {"batch.size": 5_000_000, "message.max.bytes": 5_000_000, "linger.ms": 30_000}
+    producer = Producer(
+        {"bootstrap.servers": kafka.addresses[0], "compression.type": "zstd"} | settings
+    )
+    with Client("memory:", streams=kafka.url, timeout=60) as client:
+        client.topic(name).create()
+        producer.list_topics(name, 60)
+        for _ in range(count):
+            producer.produce(name, b"1", partition=0)
+        assert not producer.flush(60)
+        assert sum(1 for _ in client.topic(name).consume(wait=False)) == count

@@ -240,18 +240,20 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     return data[at : at + size], at + size
 
 
-def _unpacked(batch: bytes, header: Header, limit: int) -> bytes:
-    if not 0 <= header.records <= RECORDS_MAX:
-        raise ValueError(f"it has {header.records} records, the limit is {RECORDS_MAX}")
+def _unpacked(batch: bytes, header: Header, limit: int, most: int = RECORDS_MAX) -> bytes:
+    if not 0 <= header.records <= most:
+        raise ValueError(f"it has {header.records} records, the limit is {most}")
     return decompress(header.attributes & COMPRESSION, batch[HEADER_BYTES:], limit)
 
 
-def records_of(batch: bytes, limit: int = UNPACKED_BYTES_MAX) -> list[Record]:
-    """Return the records of a batch; none for a marker. They may take `limit` bytes."""
+def records_of(
+    batch: bytes, limit: int = UNPACKED_BYTES_MAX, most: int = RECORDS_MAX
+) -> list[Record]:
+    """Return the records of a batch, `most` of them in `limit` bytes; none for a marker."""
     header = header_of(batch)
     if header.attributes & CONTROL or not header.records:
         return []
-    data = _unpacked(batch, header, limit)
+    data = _unpacked(batch, header, limit, most)
     base, first_time, last = header.base_offset, header.first_time, -1
     is_stamped = bool(header.attributes & LOG_APPEND_TIME)
     records: list[Record] = []

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import UnsupportedByEngine
 from quorate.streams.client.capabilities import TopicCapabilities
-from quorate.streams.commands import ClientCommand, Written
+from quorate.streams.commands import Append, ClientCommand, Written
 from quorate.streams.requests import FETCH_BYTES_MAX, Fetched, PartitionInfo, Read, TopicsDescribed
 from quorate.streams.topics import Partition, SettingsChange, TopicRecord, TopicSettings
 
@@ -57,6 +57,21 @@ class Broker(Protocol):
         Calls that begin in order are applied in order, unless one is retried. Without `retries`,
         commands that may have been applied are not sent again. Raises OutcomeUnknown and DiskFull.
         """
+
+    async def append(
+        self,
+        shard: int,
+        commands: Sequence[Append],
+        on_outcome: Callable[[int, Written], None],
+        *,
+        retries: bool = True,
+    ) -> None:
+        """Write to different partitions, and report each outcome with its command's place.
+
+        If partitions can fail alone, each is reported at once. An error is that of the others.
+        """
+        for place, outcome in enumerate(await self.write(shard, commands, retries=retries)):
+            on_outcome(place, outcome)
 
     async def fetch(
         self,

@@ -23,7 +23,8 @@ from quorate.streams.client.fetcher import Fetcher
 from quorate.streams.client.membership import RETRY_SECONDS, Membership, committed_offsets
 from quorate.streams.client.message import Assignment, Message
 from quorate.streams.client.outcomes import TopicGoneError
-from quorate.streams.client.positions import Start, check_start, is_earliest, offsets_at
+from quorate.streams.client.positions import Start, check_start, is_earliest
+from quorate.streams.client.starts import StartFinder
 from quorate.streams.topics import TopicRecord
 
 MISSING_SECONDS: Final = 0.25
@@ -70,6 +71,8 @@ class Consumer:
         self._is_assigned = False
         self._given: dict[Assignment, int] = {}
         """The offsets up to which `take` has given messages away."""
+        self._current: Message[Any] | None = None
+        """The one that `each` has given away."""
         self.fetcher = Fetcher(
             source.context.broker,
             self._scope,
@@ -77,6 +80,10 @@ class Consumer:
             follows=wanted.wait,
             skips_lost=wanted.skip_lost,
         )
+        self._starts = StartFinder(
+            source.context.broker, self._scope, self.news.set, waits=wanted.wait
+        )
+        self._lacks_starts = False
         self._membership: Membership | None = None
         if wanted.group is not None:
             self._membership = Membership(
@@ -95,7 +102,7 @@ class Consumer:
         for assignment, offset in self._given.items():
             if not assignment.awaited:
                 assignment.done = offset
-        self._given.clear()
+        self._given, self._current = {}, None
         await self._check_transactions()
         await self.yield_loop()
         for run in self.ready:
@@ -148,7 +155,7 @@ class Consumer:
             while run:
                 if not assignment.is_active or self._error is not None:
                     return
-                message = run.popleft()
+                message = self._current = run.popleft()
                 if not run:
                     ready.popleft()
                 yield message
@@ -169,6 +176,19 @@ class Consumer:
             messages += run
             self._given[run[-1].assignment] = run[-1].offset + 1
         return messages
+
+    def deliver_again(self) -> None:
+        """Repeat the messages that the program has now, unless a transaction consumes them."""
+        current = self._current
+        given = self._given if current is None else {current.assignment: current.offset + 1}
+        for assignment, offset in list(given.items()):
+            if assignment.owner is not None:
+                assignment.expect(offset)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it delivers nothing any more."""
+        return self._closing is not None
 
     @property
     def is_finished(self) -> bool:
@@ -224,7 +244,7 @@ class Consumer:
                     first = len(topic.shards) if topic else 0
                 if self._topic is not None and (topic is None or topic.id != self._topic.id):
                     raise TopicGoneError(f"the topic {self._source.name!r} was deleted")
-                if topic is not None and topic != self._topic:
+                if topic is not None and (topic != self._topic or self._lacks_starts):
                     await self._assign(topic, first or 0)
             except Unavailable as error:
                 if not self._wanted.wait:
@@ -236,7 +256,9 @@ class Consumer:
             self.news.set()
             if not self._wanted.wait:
                 return
-            await asyncio.sleep(REFRESH_SECONDS if topic else MISSING_SECONDS)
+            await asyncio.sleep(
+                REFRESH_SECONDS if topic and not self._lacks_starts else MISSING_SECONDS
+            )
 
     async def _assign(self, topic: TopicRecord, first: int) -> None:
         """Read a topic's partitions. Those after the `first` ones are newer than the consumer."""
@@ -257,13 +279,12 @@ class Consumer:
             new = [
                 e for e in indexes if e not in self.fetcher.assignments and (e < first) == is_old
             ]
-            offsets = await offsets_at(self._source.context.broker, topic, new, start)
-            for index, offset in zip(new, offsets, strict=True):
+            for index, offset in (await self._starts.find(topic, new, start)).items():
                 place = topic.partition(index), topic.shards[index], offset
                 assignment = Assignment(*place, self._source.codec.decode)
                 assignment.may_skip = is_earliest(start, index)
                 self.fetcher.add(assignment)
-        self._topic = topic
+        self._topic, self._lacks_starts = topic, len(self.fetcher.assignments) < len(indexes)
 
     async def close(self) -> None:
         """Commit what is done, and leave the group. That goes on if the caller is cancelled."""

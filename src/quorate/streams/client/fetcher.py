@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from quorate.codecs.kafka import batches
@@ -45,6 +45,7 @@ class Fetcher:
         """By partition. The first is the one that has waited longest for its turn."""
         self.errors: dict[Assignment, QuorateError] = {}
         """Each is raised once the messages before it are delivered."""
+        self._paused: set[Assignment] = set()
         self._broker = broker
         self._scope = scope
         self._wake = wake
@@ -66,6 +67,13 @@ class Fetcher:
         if self.assignments.get(assignment.partition.index) is assignment:
             del self.assignments[assignment.partition.index]
             self._room[assignment.shard].set()
+
+    def pause(self, assignments: Iterable[Assignment]) -> None:
+        """Set which partitions `take` skips. Their batches don't keep others from being read."""
+        paused = set(assignments)
+        for shard in sorted({each.shard for each in paused - self._paused}):
+            self._room[shard].set()
+        self._paused = paused
 
     def restart(self, shard: int) -> None:
         """Ask a shard anew, because its partitions or their offsets have changed."""
@@ -89,7 +97,8 @@ class Fetcher:
         """
         runs = []
         for index, assignment in list(self.assignments.items()):
-            if count > 0 and assignment.batches and assignment.is_active:
+            has_batches = assignment.batches and assignment not in self._paused
+            if count > 0 and has_batches and assignment.is_active:
                 run: deque[Message[Any]] = deque()
                 while assignment.batches and len(run) < count:
                     run += self._open(assignment)
@@ -97,6 +106,9 @@ class Fetcher:
                 count -= len(run)
                 self.assignments[index] = self.assignments.pop(index)
                 self._room[assignment.shard].set()
+                if assignment.is_left_out and not assignment.batches:
+                    assignment.is_left_out = False
+                    self.restart(assignment.shard)
         for assignment, error in () if runs else self.errors.items():
             if assignment.is_active:
                 raise error
@@ -108,7 +120,8 @@ class Fetcher:
         try:
             if not batches.is_intact(batch):
                 raise ValueError("its checksum is wrong")  # noqa: TRY301  one of its faults
-            records = batches.records_of(batch)
+            # A Kafka limits only the bytes of a batch.
+            records = batches.records_of(batch, most=batches.UNPACKED_BYTES_MAX)
         except ValueError as error:
             records = []
             text = (
@@ -134,10 +147,15 @@ class Fetcher:
             wanted = sorted(filter(self._wants_more, own), key=lambda each: each.partition.index)
             if not wanted:
                 return
-            if sum(sum(map(len, e.batches)) for e in own if not e.is_leaving) >= AHEAD_BYTES:
+            is_full = _bytes_of(own) >= AHEAD_BYTES
+            left_out = {each for each in own if is_full and each.batches and each in self._paused}
+            wanted = [each for each in wanted if each not in left_out]
+            if not wanted or (is_full and _bytes_of(set(own) - left_out) >= AHEAD_BYTES):
                 room.clear()
                 await room.wait()
                 continue
+            for each in own:
+                each.is_left_out = each in left_out
             turn += 1  # the first partitions of a request get the most
             await self._fetch(shard, wanted[turn % len(wanted) :] + wanted[: turn % len(wanted)])
             self._wake()
@@ -186,6 +204,10 @@ class Fetcher:
             if found := batches.split(result.batches):
                 assignment.batches += found
                 assignment.fetched = batches.place_of(found[-1], 0)[1]
+
+
+def _bytes_of(assignments: Iterable[Assignment]) -> int:
+    return sum(sum(map(len, each.batches)) for each in assignments if not each.is_leaving)
 
 
 def _skip(assignment: Assignment, offset: int) -> None:

@@ -34,6 +34,7 @@ from quorate.streams.client.fetcher import Fetcher
 from quorate.streams.client.listing import has_no_keys, offsets_elsewhere
 from quorate.streams.client.message import Assignment, Ownership
 from quorate.streams.client.positions import Start, check_reached, is_earliest, offsets_at
+from quorate.streams.client.starts import StartFinder
 from quorate.streams.client.topic_ids import counts_in, encode_offset
 from quorate.streams.topics import TopicRecord
 
@@ -51,6 +52,8 @@ logger = logging.getLogger("quorate.client")
 
 class Membership:
     """Keeps a fetcher's assignments equal to this member's share."""
+
+    _starts: StartFinder
 
     def __init__(
         self, source: Destination, fetcher: Fetcher, group: str, start: Start, ttl: float
@@ -81,6 +84,9 @@ class Membership:
     async def run(self, scope: TaskScope, topic: Callable[[], TopicRecord], *, waits: bool) -> None:
         """Take part until cancelled. It `waits` for a cluster that is away, or else raises."""
         scope.spawn(self._commit_regularly(), "group-commit")
+        # A mistake in a start must not become the group's offset, so it is checked.
+        broker = self._context.broker
+        self._starts = StartFinder(broker, scope, self.changed.set, waits=waits, checks=True)
         while True:
             self.changed.clear()
             try:
@@ -209,18 +215,17 @@ class Membership:
         starts = {e: self._start if e < self.first_partitions else "earliest" for e in keys}
         new = [index for index in keys if index not in stored]
         for start in (self._start, "earliest"):
-            if indexes := [e for e in new if e not in stored and starts[e] == start]:
-                found = await offsets_at(self._context.broker, topic, indexes, start)
-                if isinstance(start, int | Mapping):  # a mistake must not become the offset
-                    await check_reached(self._context.broker, topic, indexes, found)
-                stored.update(zip(indexes, found, strict=True))
+            indexes = [e for e in new if e not in stored and starts[e] == start]
+            stored |= await self._starts.find(topic, indexes, start)
         assignments = {}
         for index, key in keys.items():
+            if index not in stored:
+                continue  # its shard has not answered yet
             owner = Ownership(self._group, key.create_revision, self._lease)
             place = topic.partition(index), topic.shards[index], stored[index]
             assignments[index] = Assignment(*place, self._source.codec.decode, owner)
             assignments[index].may_skip = index in new and is_earliest(starts[index], index)
-        first = (assignments[index] for index in new)
+        first = (assignments[index] for index in new if index in assignments)
         await self._commit_all([Commit((e.is_owned(),), (e.commit_of(e.done),)) for e in first])
         for assignment in assignments.values():
             self._fetcher.add(assignment)

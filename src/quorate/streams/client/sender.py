@@ -2,7 +2,8 @@
 
 Each shard has one request in flight. What comes meanwhile forms the next batches, so nothing waits
 for a timer. A retry repeats the batch's sequence. After a failure, a new epoch fences that batch:
-it can't land behind later ones.
+it can't land behind later ones. In a Kafka, a partition can fail alone. So there a slow request
+holds up only those of its partitions that have no answer yet.
 
 A batch that is refused for what only some of its messages may have caused is sent again in halves.
 The refusal may be that of a retry, after a first try that was appended. So the parts keep the
@@ -13,12 +14,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.codecs.kafka.batches import HEADER_BYTES, BatchBuilder, Headers, records_of
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.tasks import TaskScope, ended
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.outcomes import error_of
 from quorate.streams.client.partitioner import partition_of
@@ -31,6 +33,7 @@ BATCH_BYTES: Final = 1024 * 1024
 REQUEST_BYTES: Final = 1024 * 1024
 STICKY_BYTES: Final = 32 * 1024
 """Messages without a key go to one partition until their batch has left, or has this size."""
+SLOW_SECONDS: Final = 0.25
 SEQUENCES: Final = 1 << 31
 EPOCH_MAX: Final = (1 << 15) - 1
 
@@ -74,6 +77,8 @@ class _Lane:
         self.partition = partition
         self.shard = shard
         self.batches: deque[_Batch] = deque()
+        self.is_busy = False
+        """Whether one of its batches is on its way."""
         self.producer = -1
         self.epoch = self.sequence = 0
         self.doubted = 0
@@ -125,14 +130,14 @@ class Sender:
         """Choose where messages without a key begin, so that short-lived programs spread them."""
         self._sticky = number
 
-    def fail_queued(self, reason: QuorateError, shard: int | None = None) -> None:
-        """Fail the batches that have not left, of one shard or of all."""
+    def fail_queued(self, reason: QuorateError, lanes: Iterable[_Lane] | None = None) -> None:
+        """Fail the batches that have not left, of some lanes or of all."""
         error = Unavailable(f"the message was not sent, because an earlier one failed: {reason}")
-        self._is_stopped |= shard is None
-        for lane in self._lanes.values():
-            if lane.doubted and shard == lane.shard:
+        self._is_stopped |= lanes is None
+        for lane in self._lanes.values() if lanes is None else lanes:
+            if lane.doubted and lanes is not None:
                 self._fence(lane)
-            while lane.batches and shard in (None, lane.shard):
+            while lane.batches:
                 is_certain = not isinstance(reason, OutcomeUnknown)
                 self._fail(lane.batches.popleft(), reason if is_certain else error)
 
@@ -149,68 +154,104 @@ class Sender:
         return lane
 
     def _new_batch(self, lane: _Lane) -> _Batch:
-        if lane.shard not in self._due:
-            self._scope.spawn(self._serve(lane.shard), "topic-send")
-            self._due[lane.shard] = {}
-        self._due[lane.shard][lane] = None
+        self._make_due(lane)
         limit = min(self._batch_bytes, self.topic.settings.batch_bytes - HEADER_BYTES)
         lane.batches.append(batch := _Batch(limit))
         return batch
 
+    def _make_due(self, lane: _Lane) -> None:
+        if lane.shard not in self._due:
+            self._scope.spawn(self._serve(lane.shard), "topic-send")
+            self._due[lane.shard] = {}
+        self._due[lane.shard][lane] = None
+
+    def _lanes_of(self, shard: int) -> list[_Lane]:
+        return [lane for lane in self._lanes.values() if lane.shard == shard]
+
     async def _serve(self, shard: int) -> None:
-        taken: list[tuple[_Lane, _Batch]] = []
+        taken: dict[int, tuple[_Lane, _Batch]] = {}
         try:
             while taken := self._take(self._due[shard]):
-                try:
-                    await self._write(shard, taken)
-                except QuorateError as error:
-                    for lane, batch in taken:
-                        self._fence(lane)
-                        self._fail(batch, error)
-                    self.fail_queued(error, shard)
-                self.progress.set()
+                if not is_in_kafka(self.topic.id):
+                    await self._request(shard, taken)
+                    continue
+                request = self._scope.spawn(self._request(shard, taken), "topic-send")
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(SLOW_SECONDS):
+                        await ended(request)
+        except BaseException:
+            self._give_up(taken, OutcomeUnknown(CLIENT_CLOSED))
+            self.fail_queued(Unavailable(CLIENT_CLOSED), self._lanes_of(shard))
+            raise
         finally:
             del self._due[shard]
-            for _, batch in taken:
-                self._fail(batch, OutcomeUnknown(CLIENT_CLOSED))
-            self.fail_queued(Unavailable(CLIENT_CLOSED), shard)
-            self.progress.set()
 
-    def _take(self, due: dict[_Lane, None]) -> list[tuple[_Lane, _Batch]]:
+    def _take(self, due: dict[_Lane, None]) -> dict[int, tuple[_Lane, _Batch]]:
         taken, size = [], 0
         for lane in list(due):
             if size >= REQUEST_BYTES:
                 break
             del due[lane]
-            if lane.batches:
+            if lane.batches and not lane.is_busy:
+                lane.is_busy = True
                 taken.append((lane, lane.batches.popleft()))
                 size += taken[-1][1].builder.size
-            if lane.batches:
-                due[lane] = None
-        return taken
+        return dict(enumerate(taken))
 
-    async def _write(self, shard: int, taken: list[tuple[_Lane, _Batch]]) -> None:
+    async def _request(self, shard: int, taken: dict[int, tuple[_Lane, _Batch]]) -> None:
+        """Send batches. Each leaves `taken` when it has its outcome."""
+        try:
+            await self._write(shard, taken)
+        except QuorateError as error:
+            self._give_up(taken, error)
+            if not is_in_kafka(self.topic.id):
+                self.fail_queued(error, self._lanes_of(shard))
+        finally:
+            if taken:
+                self._give_up(taken, OutcomeUnknown(CLIENT_CLOSED))
+
+    def _give_up(self, taken: dict[int, tuple[_Lane, _Batch]], error: QuorateError) -> None:
+        """Fail batches that have no outcome, and those behind them."""
+        failed = list(taken.values())
+        taken.clear()
+        for lane, batch in failed:
+            lane.is_busy = False
+            self._fence(lane)
+            self._fail(batch, error)
+        self.fail_queued(error, [lane for lane, _ in failed])
+        self.progress.set()
+
+    async def _write(self, shard: int, taken: dict[int, tuple[_Lane, _Batch]]) -> None:
         if self._producer < 0:
             self._producer = await self._broker.new_producer()
-        for lane, _ in taken:
+        sent = list(taken.values())
+        for lane, _ in sent:
             if lane.producer < 0:
                 lane.producer = self._producer
             elif lane.epoch > EPOCH_MAX:
                 lane.producer, lane.epoch = await self._broker.new_producer(), 0
-        commands = [Append(lane.partition, self._encode(lane, batch)) for lane, batch in taken]
+
+        def on_outcome(place: int, outcome: Written) -> None:
+            lane, batch = taken.pop(place)
+            lane.is_busy = False
+            self._settle(lane, batch, outcome)
+            if lane.batches:
+                self._make_due(lane)
+            self.progress.set()
+
+        commands = [Append(lane.partition, self._encode(lane, batch)) for lane, batch in sent]
         # Parts share a sequence, so one must not be appended and then refused at its retry.
-        retries = not any(lane.doubted for lane, _ in taken)
-        outcomes = await self._broker.write(shard, commands, retries=retries)
-        for (lane, batch), outcome in zip(taken, outcomes, strict=True):
-            if outcome.code is Code.OUT_OF_SEQUENCE and lane.sequence and not lane.doubted:
-                # A recovery has lost earlier batches. A new epoch begins without them.
-                self._fence(lane)
-                lane.batches.appendleft(batch)
-                self._due[shard][lane] = None
-                continue
-            if outcome.code is not Code.OK:
-                self._refused(lane, batch, outcome)
-                continue
+        retries = not any(lane.doubted for lane, _ in sent)
+        await self._broker.append(shard, commands, on_outcome, retries=retries)
+
+    def _settle(self, lane: _Lane, batch: _Batch, outcome: Written) -> None:
+        if outcome.code is Code.OUT_OF_SEQUENCE and lane.sequence and not lane.doubted:
+            # A recovery has lost earlier batches. A new epoch begins without them.
+            self._fence(lane)
+            lane.batches.appendleft(batch)
+        elif outcome.code is not Code.OK:
+            self._refused(lane, batch, outcome)
+        else:
             lane.doubted = 0
             lane.sequence = (lane.sequence + batch.builder.count) % SEQUENCES
             self.pending_bytes -= batch.counted
@@ -229,7 +270,6 @@ class Sender:
                 self._batch_bytes = min(self._batch_bytes, batch.builder.size // 2)
             lane.doubted = lane.doubted or count
             lane.batches.extendleft(reversed(batch.halves()))
-            self._due[lane.shard][lane] = None
             return
         error = error_of(lane.partition, code, outcome.message)
         if lane.doubted and code is Code.OUT_OF_SEQUENCE:

@@ -71,7 +71,11 @@ class Worker:
                 consumer.news.clear()
                 consumer.check()
                 has_room = self._count < limit and self._bytes < WAITING_BYTES_MAX
-                messages = self._take(limit - self._count) if has_room else []
+                # A few slow keys can fill the room. Idle handlers then serve the other partitions.
+                is_idle = not has_room and len(self._chains) < self._handling.concurrency
+                consumer.fetcher.pause(self._running if is_idle else ())
+                room = limit - self._count if has_room else int(is_idle)
+                messages = self._take(room) if room else []
                 for message in messages:
                     self._queue(message)
                 for assignment in consumer.fetcher.assignments.values():

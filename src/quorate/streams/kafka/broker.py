@@ -6,7 +6,7 @@ batch may be appended twice, and it has no cursors.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -98,15 +98,25 @@ class KafkaBroker(Broker):
             if not runs or runs[-1][0] != trims or place in runs[-1][1]:
                 runs.append((trims, {}))
             runs[-1][1][place] = (each.offset if isinstance(each, Trim) else each.batch,)
-        outcomes = []
+        outcomes: list[Written] = []
         for trims, fields in runs:
             call = LeaderCall(self._connections, fields, self._trim if trims else self._produce)
-            for code, rest in await call.write(appends=not trims, retries=retries):
-                if code in (0, codes.DUPLICATE):
-                    outcomes.append(Written(Code.OK, rest[0]))
-                else:
-                    outcomes.append(Written(codes.code_of(code), message=codes.text_of(code)))
+            outcomes += map(_written, await call.write(appends=not trims, retries=retries))
         return outcomes
+
+    async def append(
+        self,
+        shard: int,  # noqa: ARG002  leaders are looked up
+        commands: Sequence[Append],
+        on_outcome: Callable[[int, Written], None],
+        *,
+        retries: bool = True,
+    ) -> None:
+        """Report each partition when its leader has answered: others may lack their copies."""
+        fields = {each.partition: (each.batch,) for each in commands}
+        call = LeaderCall(self._connections, fields, self._produce)
+        call.on_answer = lambda place, answer: on_outcome(place, _written(answer))
+        await call.write(appends=True, retries=retries)
 
     async def _produce(self, broker: int, wanted: ByTopic, deadline: float) -> Any:
         request = ProduceRequest(None, ALL_COPIES, self._timeout_ms, wanted)
@@ -230,6 +240,13 @@ class KafkaBroker(Broker):
     async def close(self) -> None:
         """Close the connections."""
         await self._connections.close()
+
+
+def _written(answer: Answer) -> Written:
+    code, rest = answer
+    if code in (0, codes.DUPLICATE):
+        return Written(Code.OK, rest[0])
+    return Written(codes.code_of(code), message=codes.text_of(code))
 
 
 def without_aborted(data: bytes, aborted: Sequence[tuple[int, int]]) -> bytes:

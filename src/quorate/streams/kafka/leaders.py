@@ -36,6 +36,9 @@ class LeaderCall:
         self._is_unsure = False
         """Whether a write without an answer may have taken effect."""
         self._appends = False
+        self.on_answer: Callable[[int, Answer], None] | None = None
+        """Gets each final answer at once, with its partition's place. Errors concern the rest."""
+        self._unreported = {(each.topic, each.index): place for place, each in enumerate(fields)}
 
     async def read(self, wait: float = 0.0) -> list[Answer]:
         """Return a final answer for each partition, in their order. Raises Unavailable."""
@@ -47,7 +50,8 @@ class LeaderCall:
         try:
             return await self._run(self._connections.timeout, retries=retries)
         except QuorateError as failure:
-            if self._is_unsure or any(not code for code, _ in self._answers.values()):
+            unreported = (each for at, each in self._answers.items() if at in self._unreported)
+            if self._is_unsure or any(not code for code, _ in unreported):
                 raise OutcomeUnknown(str(failure)) from failure
             raise
 
@@ -64,7 +68,9 @@ class LeaderCall:
             asked = (self._ask(broker, wanted, deadline) for broker, wanted in routes.items())
             responses = await asyncio.gather(*asked, return_exceptions=True)
             # All are noted first, since one refusal says nothing about the other brokers.
-            for failure in [self._note(response) for response in responses]:
+            failures = [self._note(response) for response in responses]
+            self._report()
+            for failure in failures:
                 if failure is not None:
                     raise failure
             if len(self._answers) == len(self._fields):
@@ -72,6 +78,11 @@ class LeaderCall:
             if self._is_unsure and not retries:
                 break
         raise self._connections.unavailable(self._reason)
+
+    def _report(self) -> None:
+        if self.on_answer is not None:
+            for at in [each for each in self._unreported if each in self._answers]:
+                self.on_answer(self._unreported.pop(at), self._answers[at])
 
     def _note(self, response: ByTopic | BaseException) -> BaseException | None:
         """Note a leader's response. Return an error that no retry can help."""
