@@ -89,11 +89,11 @@ async def _delete_listed(
         deleted = await _delete(call, wanted)
     except QuorateError as raised:
         error = error_of(raised)
-        return said | {"Code": error.code, "Message": error.message}
+        return {"Code": error.code, "Message": error.message, **said}
     if deleted.has_removed:
         removed.setdefault(call.files.tree, []).append(key)
     if deleted.is_marker:
-        said |= {"DeleteMarker": True, "DeleteMarkerVersionId": deleted.version}
+        return {"DeleteMarker": True, "DeleteMarkerVersionId": deleted.version, **said}
     return said
 
 

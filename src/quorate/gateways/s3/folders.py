@@ -25,7 +25,15 @@ from quorate.files.client.tree import Path, Stage, Tree
 from quorate.files.entries import MADE, Entry, Kind, content_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.names import is_directory
-from quorate.gateways.s3.object_metadata import FOLDER, KEPT, META, OF_THE_ACL, TAGS, Notes
+from quorate.gateways.s3.object_metadata import (
+    CHECKSUMS,
+    FOLDER,
+    KEPT,
+    META,
+    OF_THE_ACL,
+    TAGS,
+    Notes,
+)
 from quorate.gateways.s3.versions import NULL, Version, Versions, with_notes
 
 AT_ONCE: Final = 32
@@ -113,7 +121,7 @@ def no_bytes() -> S3Error:
 
 
 def _is_note(name: str) -> bool:
-    return name in (FOLDER, MADE, TAGS, *OF_THE_ACL, *KEPT) or name.startswith(META)
+    return name in (FOLDER, MADE, TAGS, *OF_THE_ACL, *KEPT, *CHECKSUMS) or name.startswith(META)
 
 
 def _others(directory: Entry) -> Notes:

@@ -43,26 +43,34 @@ async def list_objects_v2(call: Call) -> web.StreamResponse:
         raise S3Error("InvalidArgument", f"list-type is 2, not {query['list-type']!r}")
     token, start = query.get("continuation-token"), query.get("start-after", "")
     with_owner = query.get("fetch-owner", "").lower() == "true"
-    page, answer = await _answer(call, _read_token(token) if token else start, owner=with_owner)
-    answer["KeyCount"] = len(page.objects) + len(page.prefixes)
-    if token is not None:
-        answer["ContinuationToken"] = token
-    if start:
-        answer["StartAfter"] = encoder_of(call)(start)
-    if page.next:
-        answer["NextContinuationToken"] = urlsafe_b64encode(page.next.encode()).decode()
-    return document("ListBucketResult", answer)
+    page, rest = await _answer(call, _read_token(token) if token else start, owner=with_owner)
+    answer: dict[str, Content] = {
+        "Name": call.bucket,
+        "Prefix": encoder_of(call)(query.get("prefix", "")),
+        "StartAfter": encoder_of(call)(start) or [],
+        "ContinuationToken": [] if token is None else token,
+        "NextContinuationToken": urlsafe_b64encode(page.next.encode()).decode() or [],
+        "KeyCount": len(page.objects) + len(page.prefixes),
+    }
+    return document("ListBucketResult", answer | rest)
 
 
 async def list_objects(call: Call) -> web.StreamResponse:
     """Answer ListObjects, the first version."""
     marker, encode = call.query.get("marker", ""), encoder_of(call)
-    page, answer = await _answer(call, marker, owner=True)
-    # Clients of this version decode all but the prefix.
-    answer |= {"Marker": encode(marker), "Prefix": call.query.get("prefix", "")}
-    if page.next:
-        answer["NextMarker"] = encode(page.next)
-    return document("ListBucketResult", answer)
+    page, rest = await _answer(call, marker, owner=True)
+    answer: dict[str, Content] = {
+        "Name": call.bucket,
+        "Prefix": call.query.get("prefix", ""),  # clients of this version decode all but this
+        "Marker": encode(marker),
+        "NextMarker": encode(page.next) or [],
+    }
+    return document("ListBucketResult", answer | rest)
+
+
+def keys_asked(call: Call) -> int:
+    """Return how many keys a client wants. It gets `KEYS_MAX` at most."""
+    return call.number("max-keys", KEYS_MAX, 2**31 - 1)
 
 
 def encoder_of(call: Call) -> Callable[[str], str]:
@@ -86,29 +94,24 @@ def group_of(key: str, prefix: str, delimiter: str) -> str:
 
 async def _answer(call: Call, after: str, *, owner: bool) -> tuple[Page, dict[str, Content]]:
     """Return the next page, and what both versions tell about it."""
-    most, encode = call.number("max-keys", KEYS_MAX, KEYS_MAX), encoder_of(call)
+    asked, encode = keys_asked(call), encoder_of(call)
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    page = await _read_page(call, prefix, delimiter, after, most)
-    answer: dict[str, Content] = {
-        "Name": call.bucket,
-        "Prefix": encode(prefix),
-        "MaxKeys": most,
+    page = await _read_page(call, prefix, delimiter, after, min(asked, KEYS_MAX))
+    return page, {
+        "MaxKeys": asked,
+        "Delimiter": encode(delimiter) or [],
         "IsTruncated": bool(page.next),
         "Contents": _contents(page.objects, encode, call.owner if owner else ""),
         "CommonPrefixes": [{"Prefix": encode(each)} for each in page.prefixes],
+        "EncodingType": call.query.get("encoding-type") or [],
     }
-    if delimiter:
-        answer["Delimiter"] = encode(delimiter)
-    if call.query.get("encoding-type"):
-        answer["EncodingType"] = "url"
-    return page, answer
 
 
 async def _read_page(call: Call, prefix: str, delimiter: str, after: str, most: int) -> Page:
     page = Page([], [], "")
     finder = KeyFinder(call.files.tree, call.bucket, prefix, after, deep=delimiter != "/")
-    if after.startswith(prefix) and after and group_of(after, prefix, delimiter) == after:
-        finder.skip(after)
+    if after.startswith(prefix) and (begun := group_of(after, prefix, delimiter)):
+        finder.skip(begun)  # it does not come after `after`
     shows_all = bool(call.query.get("encoding-type"))
     last, room, wanted = after, most, most + 1
     while most and (found := await finder.take(wanted)):

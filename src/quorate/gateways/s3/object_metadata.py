@@ -163,8 +163,8 @@ def headers_of(info: PathInfo) -> dict[str, str]:
     headers = {name: _CONTROL.sub(" ", text_in(notes, name)) for name in _fitting(notes)}
     if missing := len(notes) - len(headers):
         headers["x-amz-missing-meta"] = str(missing)
-    is_folder = info.kind is PathKind.DIRECTORY
-    headers.setdefault(TYPE, "application/x-directory" if is_folder else DEFAULT_TYPE)
+    is_directory = info.kind is PathKind.DIRECTORY and FOLDER not in info.attributes
+    headers.setdefault(TYPE, "application/x-directory" if is_directory else DEFAULT_TYPE)
     headers["ETag"] = etag_of(info)
     headers["Last-Modified"] = http_time(milliseconds_of(info))
     headers["Accept-Ranges"] = "bytes"

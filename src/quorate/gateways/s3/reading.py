@@ -91,7 +91,7 @@ async def get_object(call: Call) -> web.StreamResponse:
     if cors.CORS in call.settings.attributes:
         headers |= cors.VARY  # or a cache would give this response to pages of other origins
     if is_known(info, call.headers):
-        kept = ("ETag", "Last-Modified", "cache-control", "expires", "Vary")
+        kept = ("ETag", "Last-Modified", "cache-control", "expires", "Vary", HEADER)
         return empty(304, {name: headers[name] for name in kept if name in headers})
     if "versionId" not in call.query:
         headers |= call.expiration(entry)

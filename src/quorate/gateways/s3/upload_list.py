@@ -34,17 +34,16 @@ async def list_uploads(call: Call) -> web.StreamResponse:
         "Bucket": call.bucket,
         "KeyMarker": encode(after[0]),
         "UploadIdMarker": query.get("upload-id-marker", ""),
-        "Prefix": encode(prefix),
-        "Delimiter": encode(delimiter) or [],
-        "MaxUploads": most,
-        "IsTruncated": len(coming) > most,
         "NextKeyMarker": encode(page[-1][0]) if page else "",
         "NextUploadIdMarker": page[-1][1] if page else "",
+        "Delimiter": encode(delimiter) or [],
+        "Prefix": encode(prefix),
+        "EncodingType": query.get("encoding-type") or [],
+        "MaxUploads": most,
+        "IsTruncated": len(coming) > most,
         "Upload": [_described(call, found[place]) for place in page if place[1]],
         "CommonPrefixes": [{"Prefix": encode(key)} for key, upload in page if not upload],
     }
-    if query.get("encoding-type"):
-        content["EncodingType"] = "url"
     return document("ListMultipartUploadsResult", content)
 
 

@@ -116,6 +116,7 @@ def _ended() -> S3Error:
 
 async def upload_part(call: Call) -> web.StreamResponse:
     """Write a part, in place of an older one with the same number."""
+    _part_number(call)
     upload, body = await _find(call), call.body
     algorithm = upload.noted(ALGORITHM)
     sum_up_named(call)
@@ -133,6 +134,7 @@ async def upload_part(call: Call) -> web.StreamResponse:
 
 async def copy_part(call: Call) -> web.StreamResponse:
     """Write a part with bytes of another object."""
+    _part_number(call)
     upload = await _find(call)
     _, reader, about = await find_source(await source_of(call))
     part = range(reader.size)
@@ -150,15 +152,20 @@ async def copy_part(call: Call) -> web.StreamResponse:
     found = await call.files.tree.find(path)
     if found is None:
         raise _ended()
-    return document("CopyPartResult", _described(call.files.reader_of(path, found).info), about)
+    described = _described(call.files.reader_of(path, found).info)
+    return document("CopyPartResult", described | {"Size": []}, about)
+
+
+def _part_number(call: Call) -> int:
+    number = call.number("partNumber", 0, PARTS_MAX + 1)
+    if not 1 <= number <= PARTS_MAX:
+        raise S3Error("InvalidArgument", f"partNumber is 1 to {PARTS_MAX}")
+    return number
 
 
 @asynccontextmanager
 async def _part_writer(call: Call, upload: Upload) -> AsyncIterator[FileWriter]:
     """Give a writer for a part. Raises S3Error if the upload ends sooner."""
-    number = call.number("partNumber", 0, PARTS_MAX + 1)
-    if not 1 <= number <= PARTS_MAX:
-        raise S3Error("InvalidArgument", f"partNumber is 1 to {PARTS_MAX}")
 
     async def need_upload(stage: Stage) -> Notes:
         if await stage.find((*upload.path, ABOUT)) is None:
@@ -166,7 +173,7 @@ async def _part_writer(call: Call, upload: Upload) -> AsyncIterator[FileWriter]:
         return {}
 
     writer = call.files.writer(call.path, part=True)
-    path = (*upload.path, f"{number:05d}")
+    path = (*upload.path, f"{_part_number(call):05d}")
     writer.wanted = writer.wanted._replace(path=path, before=need_upload, replays=False)
     try:
         async with writer:
@@ -330,18 +337,17 @@ async def list_parts(call: Call) -> web.StreamResponse:
         "Bucket": call.bucket,
         "Key": call.key,
         "UploadId": upload.id,
+        "Initiator": person(upload.noted(INITIATOR) or call.owner),
+        "Owner": person(upload.noted(INITIATOR) or call.owner),
+        "StorageClass": "STANDARD",
         "PartNumberMarker": after,
         "NextPartNumberMarker": _number_of(page[-1]) if page else after,
         "MaxParts": most,
         "IsTruncated": len(there) > most,
-        "Initiator": person(upload.noted(INITIATOR) or call.owner),
-        "Owner": person(upload.noted(INITIATOR) or call.owner),
-        "StorageClass": "STANDARD",
+        "ChecksumAlgorithm": upload.noted(ALGORITHM).upper() or [],
+        "ChecksumType": upload.noted(KIND) or [],
         "Part": [{"PartNumber": _number_of(info), **_described(info)} for info in page],
     }
-    if algorithm := upload.noted(ALGORITHM):
-        content["ChecksumAlgorithm"] = algorithm.upper()
-        content["ChecksumType"] = upload.noted(KIND)
     headers = abortion_headers(call.settings.attributes, call.key, upload.begun_ms, call.calendar)
     return document("ListPartsResult", content, headers)
 

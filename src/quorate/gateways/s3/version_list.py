@@ -13,7 +13,7 @@ from quorate.gateways.s3.documents import Content
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.history import LAST, Listed, Start, all_versions
 from quorate.gateways.s3.keys import NAMES_MIN
-from quorate.gateways.s3.listing import KEYS_MAX, can_show, encoder_of, group_of
+from quorate.gateways.s3.listing import KEYS_MAX, can_show, encoder_of, group_of, keys_asked
 from quorate.gateways.s3.object_metadata import etag_of, iso_time
 from quorate.gateways.s3.versions import NULL, id_at, revision_in
 
@@ -24,7 +24,7 @@ Group: TypeAlias = str
 async def list_versions(call: Call) -> web.StreamResponse:
     """Answer ListObjectVersions: by key, and those of one key from new to old."""
     query, encode = call.query, encoder_of(call)
-    most = call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    most = min(keys_asked(call), KEYS_MAX)
     page: list[Listed | Group] = []
     if most:
         async with aclosing(_groups(call, await _start_of(call), most + 1)) as found:
@@ -34,53 +34,53 @@ async def list_versions(call: Call) -> web.StreamResponse:
                     break
     shown = page[:most]
     listed = [each for each in shown if isinstance(each, Listed)]
+    next_key = next_version = ""
+    if len(page) > most:
+        last = shown[-1]
+        next_key = last if isinstance(last, str) else last.key
+        next_version = "" if isinstance(last, str) else id_at(last.version.found.revision)
     answer: dict[str, Content] = {
         "Name": call.bucket,
         "Prefix": encode(query.get("prefix", "")),
         "KeyMarker": encode(query.get("key-marker", "")),
+        "NextKeyMarker": encode(next_key) or [],
+        "NextVersionIdMarker": next_version or [],
         "VersionIdMarker": query.get("version-id-marker", ""),
-        "MaxKeys": most,
+        "MaxKeys": keys_asked(call),
+        "Delimiter": encode(query.get("delimiter", "")) or [],
         "IsTruncated": len(page) > most,
+        "CommonPrefixes": [{"Prefix": encode(each)} for each in shown if isinstance(each, str)],
         "Version": [_described(call, each) for each in listed if not each.version.is_marker],
         "DeleteMarker": [_described(call, each) for each in listed if each.version.is_marker],
-        "CommonPrefixes": [{"Prefix": encode(each)} for each in shown if isinstance(each, str)],
+        "EncodingType": query.get("encoding-type") or [],
     }
-    if len(page) > most:
-        last = shown[-1]
-        answer["NextKeyMarker"] = encode(last if isinstance(last, str) else last.key)
-        if isinstance(last, Listed):
-            answer["NextVersionIdMarker"] = id_at(last.version.found.revision)
-    if query.get("delimiter"):
-        answer["Delimiter"] = encode(query["delimiter"])
-    if query.get("encoding-type"):
-        answer["EncodingType"] = "url"
     return document("ListVersionsResult", answer)
 
 
 def _described(call: Call, each: Listed) -> dict[str, Content]:
-    info = call.files.reader_of(*each.version).info
-    about: dict[str, Content] = {
+    info, is_marker = call.files.reader_of(*each.version).info, each.version.is_marker
+    return {
         "Key": encoder_of(call)(each.key),
-        "VersionId": each.version.id,
-        "IsLatest": each.is_latest,
         "LastModified": iso_time(info),
+        "ETag": [] if is_marker else etag_of(info),
+        "Size": [] if is_marker else info.size,
         "Owner": person(call.owner),
+        "StorageClass": [] if is_marker else "STANDARD",
+        "IsLatest": each.is_latest,
+        "VersionId": each.version.id,
     }
-    if not each.version.is_marker:
-        about |= {"ETag": etag_of(info), "Size": info.size, "StorageClass": "STANDARD"}
-    return about
 
 
 async def _start_of(call: Call) -> Start:
     key, version = call.query.get("key-marker", ""), call.query.get("version-id-marker", "")
     if version and not key:
         raise S3Error("InvalidArgument", "version-id-marker needs a key-marker")
+    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
+    if key.startswith(prefix) and (begun := group_of(key, prefix, delimiter)):
+        return Start(begun + LAST)  # it does not come after the marker
     if version == NULL:
         found = await call._replace(key=key).versions.look(NULL)
         return Start(key, found.found.revision if found else 0)
-    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    if not version and key and group_of(key, prefix, delimiter) == key:
-        return Start(key + LAST)  # this group was listed
     return Start(key, revision_in(version) if version else 0)
 
 

@@ -19,6 +19,7 @@ from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
 from quorate.files.client.writers import FileWriter
 from quorate.files.entries import Entry, Kind, Slice
+from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
 from quorate.gateways.s3.conditions import check_match, check_target, is_conditional, is_known
@@ -67,8 +68,9 @@ async def write_object(call: Call) -> dict[str, str]:
     if is_directory(call.key):
         if await body.read():
             raise no_bytes()
+        notes |= checksum_notes(body.checksums)
         await call.files.tree.change(partial(_put_empty, call, notes), [versions.path])
-        return {"ETag": f'"{body.md5.hexdigest()}"'}
+        return _about_body(body)
     async with _writer(call, versions) as writer:
         async with aclosing(body.pieces()) as pieces:
             async for piece in pieces:
@@ -76,11 +78,13 @@ async def write_object(call: Call) -> dict[str, str]:
         notes |= {ETAG: body.md5.hexdigest().encode(), **checksum_notes(body.checksums)}
         writer.wanted = writer.wanted._replace(attributes=notes)
     await versions.bind_acl(notes, writer.version)
+    about = _about_body(body) | versions.written(writer.version)
+    return about | call.expiration(_like_written(call, notes, body.size))
+
+
+def _about_body(body: Body) -> dict[str, str]:
     sums = {PREFIX + name: value for name, value in body.checksums.items()}
-    if sums:
-        sums[f"{PREFIX}type"] = FULL
-    about = {"ETag": f'"{body.md5.hexdigest()}"', **versions.written(writer.version)}
-    return about | sums | call.expiration(_like_written(call, notes, body.size))
+    return {"ETag": f'"{body.md5.hexdigest()}"', **sums} | ({f"{PREFIX}type": FULL} if sums else {})
 
 
 def sum_up_named(call: Call) -> None:
