@@ -52,6 +52,8 @@ VERSIONING: Final = "s3-versioning"
 """The attribute of a top directory in which S3 keeps versions, or has kept some."""
 MADE: Final = "made"
 """The attribute of a directory that was made for its own sake. S3 leaves it when it is empty."""
+IMPLIED: Final = "implied"
+"""The attribute of a directory that was only made on the way to something. It is no key of S3."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""
 CHUNK_BYTES: Final = 64 * 1024 * 1024

@@ -37,6 +37,7 @@ from quorate.files.client.upload import Permit, PermitEnded
 from quorate.files.entries import (
     BINDING,
     ENTRIES,
+    IMPLIED,
     KEEP_SECONDS,
     KEPT,
     OWN_COPIES,
@@ -282,6 +283,10 @@ class Stage:
             self._create(parent, path, attributes)
         elif found.entry.kind is not Kind.DIRECTORY or not exist_ok:
             raise PathExists(f"{shown(path)} exists already")
+        elif attributes and IMPLIED in found.entry.attributes:
+            noted = {name: each for name, each in found.entry.attributes.items() if name != IMPLIED}
+            made = msgspec.structs.replace(found.entry, attributes={**noted, **attributes})
+            self._written[key_of(parent, path[-1])] = made
 
     async def remove(self, path: Path) -> None:
         """Remove a file. Raises PathMissing and PathIsDirectory."""
@@ -673,7 +678,8 @@ class Stage:
         for length, name in enumerate(path, 1):
             found = await self._look(key_of(directory, name))
             if found is None:
-                directory = self._create(directory, path[:length])
+                noted = {IMPLIED: b""} if length > 1 else {}
+                directory = self._create(directory, path[:length], noted)
             elif found.entry.kind is not Kind.DIRECTORY:
                 raise PathNotDirectory(f"{shown(path[:length])} is a file, not a directory")
             else:
