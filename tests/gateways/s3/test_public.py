@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 from typing import Any
 
 import pytest
 from botocore import UNSIGNED
+from botocore.exceptions import ClientError
 from tests.gateways.s3.gateway import client_of
 from tests.gateways.s3.requests import send
+from tests.gateways.s3.test_listing import pages_of
 from tests.gateways.s3.test_objects import code_of
 from tests.teams.teams import ROOT, run_as
 
@@ -286,3 +289,40 @@ def test_a_policy_waits_until_all_nodes_would_obey_it(
     monkeypatch.setattr("tests.gateways.s3.gateway.Caller", caller)
     with pytest.raises(s3.exceptions.ClientError, match="upgrade node-2 first"):
         set_policy(s3, bucket, statement("s3:GetObject", f"{bucket}/*", "Deny"))
+
+
+def test_a_user_without_buckets_is_told_nothing_about_the_store(site: Site) -> None:
+    site.root.accounts.add_user("nobody", None)
+    key = run_as(site.url, ROOT, lambda root: add_key(root, "nobody"))
+    s3 = client_of(site.address, access_key=key.id, secret=key.secret)
+    for call in (s3.list_buckets, partial(s3.create_bucket, Bucket="new")):
+        with pytest.raises(
+            ClientError, match=r"AccessDenied.*: no role of this user allows this r"
+        ):
+            call()
+
+
+def test_a_team_lists_its_bucket_while_folders_come_and_go(site: Site) -> None:
+    name, s3 = site.team()
+    keys = [f"{number}/in/part" for number in range(60)]
+    for key in keys:
+        s3.put_object(Bucket=name, Key=key)
+    with ThreadPoolExecutor(1) as pool:
+        deleting = pool.submit(lambda: [s3.delete_object(Bucket=name, Key=each) for each in keys])
+        while not deleting.done():
+            left = pages_of(s3, name)[0]
+            assert left == sorted(keys[len(keys) - len(left) :])
+        deleting.result()
+
+
+def test_a_listing_has_metadata_only_for_those_who_may_read_it(site: Site) -> None:
+    name, s3 = site.team()
+    for key in ("open", "secret"):
+        s3.put_object(Bucket=name, Key=key, Metadata={"note": f"is-{key}"}, Tagging="a=1")
+    set_policy(
+        s3, name, statement("s3:ListBucket", name), statement("s3:GetObject", f"{name}/open")
+    )
+    listing = send("GET", f"{site.address}/{name}?list-type=2&metadata=true")[1]
+    assert b"<X-Amz-Meta-Note>is-open</" in listing
+    assert b"is-secret" not in listing
+    assert b"UserTags" not in listing

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 import pytest
 from botocore.exceptions import ClientError
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
-from tests.examples import share_of
 from tests.files.test_garbage import Kept, with_files
 from tests.gateways.s3.test_objects import code_of
 
@@ -41,7 +37,7 @@ class Shown(NamedTuple):
 
 
 def versions_of(s3: Any, bucket: str, **arguments: Any) -> list[Shown]:
-    """Return all versions, in the order of the pages. In a page, delete markers come last."""
+    """Return all versions, in the order of the pages. boto3 puts a page's delete markers last."""
     pages = s3.get_paginator("list_object_versions").paginate(Bucket=bucket, **arguments)
     return [
         Shown(each["Key"], each["VersionId"], each["IsLatest"], kind == "DeleteMarkers")
@@ -241,50 +237,3 @@ def test_a_bucket_moves_into_a_directory_only_without_versions() -> None:
         assert await files.quota("archive") == (0, 0, None, 10)
 
     with_files(body)
-
-
-STEPS = st.lists(
-    st.one_of(
-        st.sampled_from(["put", "put", "delete", "Enabled", "Suspended"]),
-        st.integers(0, 4),  # deletes this version, counted from the newest one
-    ),
-    max_size=12,
-)
-
-
-@settings(max_examples=share_of(25), suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(STEPS)
-def test_any_history_has_the_versions_that_s3_would_have(
-    s3: Any, bucket: str, steps: Sequence[str | int]
-) -> None:
-    s3.create_bucket(Bucket=f"{bucket}-history")
-    place = {"Bucket": f"{bucket}-history", "Key": "a"}
-    expected: list[tuple[str, bytes | None]] = []
-    """The newest first. Delete markers have no bytes."""
-    status = ""
-    for number, step in enumerate(steps):
-        body = b"%d" % number
-        if isinstance(step, int):
-            if step < len(expected):
-                s3.delete_object(**place, VersionId=expected.pop(step)[0])
-        elif step in ("Enabled", "Suspended"):
-            keep_versions(s3, place["Bucket"], step)
-            status = step
-        else:
-            done = s3.put_object(**place, Body=body) if step == "put" else s3.delete_object(**place)
-            new = done.get("VersionId", "null")
-            expected = [each for each in expected if each[0] != new]
-            if step == "put" or status:
-                expected.insert(0, (new, body if step == "put" else None))
-    found = [
-        (each.id, each.is_latest, each.is_marker)
-        for each in versions_of(s3, place["Bucket"], PaginationConfig={"PageSize": 1})
-    ]
-    assert found == [
-        (version, number == 0, body is None) for number, (version, body) in enumerate(expected)
-    ]
-    for version, data in expected:
-        if data is not None:
-            assert s3.get_object(**place, VersionId=version)["Body"].read() == data
-        s3.delete_object(**place, VersionId=version)
-    s3.delete_bucket(Bucket=place["Bucket"])

@@ -21,6 +21,7 @@ from quorate.gateways.s3.names import is_bucket, no_bucket
 from quorate.gateways.s3.object_metadata import text_in
 from quorate.gateways.s3.policies import AUTHOR, ON_POLICY, identity_in, policy_in
 from quorate.store.accounts import ROOT
+from quorate.store.port import Store
 
 OWNER: Final = "s3-owner"
 """The note of a bucket with the user who has created it. Without it, that is root."""
@@ -144,6 +145,17 @@ class Authorizer:
             await self.admit(["ListBucket"], name, "", "")
             return True
         return False
+
+    async def reader_of_the_past(self, user: str, name: str) -> Store | None:
+        """Return a store that reads a bucket's older revisions for a user; None: its own does.
+
+        With rights on single buckets, the cluster refuses to show a directory that is gone by now,
+        since it can't tell whose that was. It has checked the user's right to the bucket itself.
+        """
+        accounts = self.caller.accounts
+        if accounts is None or not accounts.may(user, name, write=False):
+            return None
+        return (await self._files_of(ROOT)).tree.store
 
     async def identity(self, user: str) -> str:
         """Return what to note with a user's name, so that no later user inherits from it."""

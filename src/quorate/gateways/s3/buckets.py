@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from aiohttp import web
 
-from quorate.errors import DirectoryNotEmpty, PathExists
+from quorate.errors import DirectoryNotEmpty, PathExists, PermissionDenied
 from quorate.files.client.files import PathKind
 from quorate.files.client.tree import Stage
 from quorate.gateways.s3.access import OWNER, OWNER_IDENTITY
@@ -91,8 +92,12 @@ async def head_bucket(call: Call) -> web.StreamResponse:
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
     """Delete an empty bucket, with its unfinished uploads."""
+    tree = call.files.tree
     try:
-        await call.files.tree.change(lambda stage: remove_bucket(stage, call.bucket))
+        await tree.change(partial(remove_bucket, tree, call.bucket))
+    except PermissionDenied as error:
+        # The roles allow the bucket, so this is about its quota or its number of copies.
+        raise S3Error("AccessDenied", str(error)) from None
     except DirectoryNotEmpty:
         raise S3Error(
             "BucketNotEmpty",

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
 from aiohttp import web
@@ -20,7 +21,10 @@ from quorate.gateways.s3.folders import versions_of
 from quorate.gateways.s3.lifecycle import Calendar, expiration_header
 from quorate.gateways.s3.names import path_of
 from quorate.gateways.s3.object_metadata import ACL, ACL_USER, Notes, notes_of
+from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
 from quorate.gateways.s3.versions import Versions
+
+T = TypeVar("T")
 
 
 class Call(NamedTuple):
@@ -53,6 +57,18 @@ class Call(NamedTuple):
         if expected is not None and expected != call.owner:
             raise S3Error("AccessDenied", f"the bucket does not belong to {expected!r}")
         return call
+
+    async def allows(self, action: str) -> bool:
+        """Return whether the caller may do an action on the object."""
+        with suppress(S3Error):
+            await self.admitted(action)
+            return True
+        return False
+
+    async def at_one_revision(self, read: Callable[[Snapshot], Awaitable[T]]) -> T:
+        """Return what `read` finds in the bucket as it is now. Raises S3Error."""
+        past = await self.gate.reader_of_the_past(self.author, self.bucket)
+        return await at_one_revision(self.files.tree.store, self.bucket, read, past)
 
     @property
     def files(self) -> Files:

@@ -16,7 +16,7 @@ from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.conditions import check_deletion
 from quorate.gateways.s3.documents import Content, read_document, texts_of
 from quorate.gateways.s3.errors import S3Error, error_of
-from quorate.gateways.s3.folders import remove_empty
+from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.names import ImpossibleKeyError, no_bucket
 from quorate.gateways.s3.versions import HEADER, MARKED, NULL
 

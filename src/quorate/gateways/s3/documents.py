@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
@@ -36,6 +36,14 @@ def write_document(name: str, content: Content, *, namespace: str = NAMESPACE) -
     parts = ['<?xml version="1.0" encoding="UTF-8"?>\n']
     _write(parts, name, content, f' xmlns="{namespace}"' if namespace else "")
     return "".join(parts).encode()
+
+
+def write_elements(elements: Iterable[tuple[str, Content]]) -> Markup:
+    """Return elements in this order, also if their names come several times."""
+    parts: list[str] = []
+    for name, content in elements:
+        _write(parts, name, content)
+    return Markup("".join(parts))
 
 
 def escaped(text: str) -> str:

@@ -103,7 +103,6 @@ _CODES: Final = (
     (DirectoryNotEmpty, "BucketNotEmpty"),
     (DirectoryQuotaExceeded, "QuotaExceeded"),
     (Unauthenticated, "ServiceUnavailable"),  # the gateway logs in itself: accounts have changed
-    (PermissionDenied, "AccessDenied"),
     (QuotaExceeded, "InsufficientStorage"),
     (DiskFull, "InsufficientStorage"),
     (InvalidRequest, "InvalidRequest"),
@@ -122,6 +121,9 @@ def error_of(error: QuorateError) -> S3Error:
         )
     if isinstance(error, PathIsDirectory):
         return S3Error("InvalidRequest", f"{error}: other objects have keys below this one")
+    if isinstance(error, PermissionDenied) and not isinstance(error, Unauthenticated):
+        # The cluster's own message names keys of the store, which mean nothing to S3's clients.
+        return S3Error("AccessDenied", "no role of this user allows this request")
     for kind, code in _CODES:
         if isinstance(error, kind):
             return S3Error(code, str(error))

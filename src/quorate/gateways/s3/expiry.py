@@ -15,8 +15,8 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
-from quorate.gateways.s3.folders import remove_empty
-from quorate.gateways.s3.history import Listed, Start, all_versions
+from quorate.gateways.s3.history import Listed, versions_in_pages
+from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.lifecycle import (
     NEWER_MAX,
     Calendar,
@@ -28,6 +28,7 @@ from quorate.gateways.s3.lifecycle import (
 )
 from quorate.gateways.s3.names import is_bucket
 from quorate.gateways.s3.object_metadata import VERSIONED
+from quorate.gateways.s3.snapshots import at_one_revision
 from quorate.gateways.s3.upload_records import all_uploads
 from quorate.gateways.s3.versions import Version, Versions, need_bucket
 
@@ -77,7 +78,7 @@ class _Sweep:
         latest: Listed | None = None
         newer: list[Version] = []
         key, stays = "", False
-        found = all_versions(self._tree, self._bucket, commonprefix(prefixes), Start(), PAGE)  # noqa: RUF071  keys are no paths
+        found = versions_in_pages(self._tree.store, self._bucket, commonprefix(prefixes), PAGE)  # noqa: RUF071  keys are no paths
         async with aclosing(found):
             async for each in found:
                 if each.key != key:
@@ -97,7 +98,7 @@ class _Sweep:
         """Abort unfinished uploads."""
         if not any(rule.enabled and rule.upload_days for rule in self._rules):
             return
-        for upload in await all_uploads(self._tree, self._bucket):
+        for upload in await at_one_revision(self._tree.store, self._bucket, all_uploads):
             due = abortion_of(self._rules, upload.key, upload.begun_ms, self._calendar)
             if due is not None and due[0] <= self._now_ms:
                 await self._commit(partial(_abort, upload.path), [])

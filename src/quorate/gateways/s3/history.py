@@ -6,10 +6,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final, NamedTuple, TypeVar
 
-from quorate.files.client.tree import HIDDEN, Found, Tree
-from quorate.files.entries import NAME_BYTES_MAX, encode_name
+from quorate.files.client.tree import HIDDEN, Found
+from quorate.files.entries import NAME_BYTES_MAX, Kind, encode_name
 from quorate.gateways.s3.keys import KeyFinder
+from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
 from quorate.gateways.s3.versions import Version, key_in, name_of
+from quorate.store.port import Store
 
 LAST: Final = "\U0010ffff"
 """What comes after every other character."""
@@ -32,37 +34,61 @@ class Start(NamedTuple):
 
 
 async def all_versions(
-    tree: Tree, bucket: str, prefix: str, start: Start, size: int
+    snapshot: Snapshot, prefix: str, start: Start, size: int
 ) -> AsyncGenerator[Listed, None]:
     """Iterate over the versions after `start`, and read up to `size` at once."""
-    objects, others = (each(tree, bucket, prefix, start, size) for each in (_newest, _older))
+    objects, others = (each(snapshot, prefix, start, size) for each in (_newest, _older))
     async with aclosing(objects), aclosing(others):
         newest, other = await _next(objects), await _next(others)
-        latest = start
+        latest = ""
         while newest is not None or other is not None:
             if newest is not None and (other is None or newest.key <= other.key):
                 yield newest
-                latest = Start(newest.key, newest.version.found.revision)
-                newest = await _next(objects)
+                latest, newest = newest.key, await _next(objects)
             elif other is not None:
-                # It may have moved after it was found as the newest one.
-                if (other.key, other.version.found.revision) != latest:
-                    yield other._replace(is_latest=other.is_latest and other.key != latest.key)
+                # A file that Python or a mount has written is newer than a delete marker.
+                yield other._replace(is_latest=False) if other.key == latest else other
                 other = await _next(others)
 
 
-async def _newest(
-    tree: Tree, bucket: str, prefix: str, start: Start, size: int
+async def versions_in_pages(
+    store: Store, bucket: str, prefix: str, size: int
 ) -> AsyncGenerator[Listed, None]:
-    finder = KeyFinder(tree, bucket, prefix, start.key)
+    """Iterate over all versions. Each page is read as it is then, so the reader may be slow."""
+    start = Start()
+
+    async def read(snapshot: Snapshot) -> list[Listed]:
+        return await first_of(all_versions(snapshot, prefix, start, size), size)
+
+    while page := await at_one_revision(store, bucket, read):
+        for each in page:
+            yield each
+        start = Start(page[-1].key, page[-1].version.found.revision)
+
+
+async def first_of(items: AsyncGenerator[T, None], count: int) -> list[T]:
+    """Return up to `count` items, at least 1, and close their generator."""
+    taken: list[T] = []
+    async with aclosing(items):
+        async for item in items:
+            taken.append(item)
+            if len(taken) >= count:
+                break
+    return taken
+
+
+async def _newest(
+    snapshot: Snapshot, prefix: str, start: Start, size: int
+) -> AsyncGenerator[Listed, None]:
+    finder = KeyFinder(snapshot, prefix, start.key)
     if start.revision:
         # If newer versions were deleted since the last page, one that is still to come has moved.
-        for key, entry, revision in await KeyFinder(tree, bucket, start.key).take(1):
+        for key, entry, revision in await KeyFinder(snapshot, start.key).take(1):
             if key == start.key and key.startswith(prefix) and revision < start.revision:
-                yield _listed(bucket, key, Found(entry, revision))
+                yield _listed(snapshot.bucket, key, Found(entry, revision))
     while found := await finder.take(size):
         for key, entry, revision in found:
-            yield _listed(bucket, key, Found(entry, revision))
+            yield _listed(snapshot.bucket, key, Found(entry, revision))
 
 
 def _listed(bucket: str, key: str, found: Found) -> Listed:
@@ -70,31 +96,28 @@ def _listed(bucket: str, key: str, found: Found) -> Listed:
 
 
 async def _older(
-    tree: Tree, bucket: str, prefix: str, start: Start, size: int
+    snapshot: Snapshot, prefix: str, start: Start, size: int
 ) -> AsyncGenerator[Listed, None]:
     """Iterate over what is in the hidden directory: see `versions`."""
-    hidden = (bucket, HIDDEN)
-    directory = await tree.find(hidden)
+    hidden = (snapshot.bucket, HIDDEN)
+    directory = await snapshot.find([HIDDEN])
     if directory is None or len(encode_name(prefix)) > NAME_BYTES_MAX:
         return
     after = f"{start.key}\0{LAST}"
     if start.revision:
-        after, path = name_of(start.key, start.revision), (*hidden, f"{start.key}\0")
-        marker = await tree.find(path) if start.key.startswith(prefix) else None
+        after, name = name_of(start.key, start.revision), f"{start.key}\0"
+        marker = await snapshot.find([HIDDEN, name]) if start.key.startswith(prefix) else None
         if marker is not None and marker.revision < start.revision:
-            yield Listed(start.key, Version(path, marker), is_latest=True)
-    after, is_last = max(after, prefix), False
-    while not is_last:
-        # Each page is read as it is now: a slow reader must not depend on old revisions.
-        async with aclosing(tree.pages(directory.entry.id, after=after, size=size)) as pages:
-            page = await _next(pages) or []
-        is_last = not page
-        for after, found in page:
-            if not after.startswith(prefix):
+            file = await snapshot.find(start.key.split("/"))
+            is_latest = file is None or file.entry.kind is not Kind.FILE
+            yield Listed(start.key, Version((*hidden, name), marker), is_latest)
+    async with aclosing(snapshot.names(directory.entry.id, size, max(after, prefix))) as names:
+        async for name, found in names:
+            if not name.startswith(prefix):
                 return
-            key, is_latest = key_in(after)
+            key, is_latest = key_in(name)
             if key.startswith(prefix):
-                yield Listed(key, Version((*hidden, after), found), is_latest)
+                yield Listed(key, Version((*hidden, name), found), is_latest)
 
 
 async def _next(items: AsyncGenerator[T, None]) -> T | None:

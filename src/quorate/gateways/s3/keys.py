@@ -10,15 +10,16 @@ Invariant: what is found can be read. So links are left out, and paths that are 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from quorate.errors import InvalidRequest, PathNotDirectory
-from quorate.files.client.tree import Tree
-from quorate.files.entries import ENTRIES, ID_BYTES, Entry, Kind, decode_entry, encode_name
+from quorate.errors import InvalidRequest
+from quorate.files.entries import ENTRIES, ID_BYTES, IMPLIED, Entry, Kind, decode_entry, encode_name
+from quorate.gateways.s3.leftovers import is_implied, is_leftover, is_vacant
 from quorate.gateways.s3.names import KEY_BYTES_MAX
 from quorate.gateways.s3.object_metadata import FOLDER
+from quorate.gateways.s3.snapshots import Snapshot
 from quorate.store.types import KeyValue, Range, prefix_end
 
 PLACES_MAX: Final = 512
@@ -46,7 +47,7 @@ class _Place(NamedTuple):
     only: bytes = b""
     """How the names begin that are wanted."""
     if_empty: Listed | None = None
-    """The object that the directory is, if it has no names."""
+    """The object that the directory is, if it has nothing but leftovers."""
     left: int = 0
     """How many names were not read; 0: that is unknown."""
     has_directories: bool = False
@@ -64,10 +65,9 @@ class KeyFinder:
     """
 
     def __init__(
-        self, tree: Tree, bucket: str, prefix: str = "", after: str = "", *, deep: bool = True
+        self, snapshot: Snapshot, prefix: str = "", after: str = "", *, deep: bool = True
     ) -> None:
-        self._tree = tree
-        self._bucket = bucket
+        self._snapshot = snapshot
         self._prefix = prefix
         self._after = encode_name(after)
         self._deep = deep
@@ -86,6 +86,17 @@ class KeyFinder:
         if not self._has_begun:
             self._has_begun = True
             await self._begin()
+        while taken := await self._take(most):
+            if self._deep:
+                return taken
+            doubted = [each for each in taken if is_implied(each[1])]
+            gone = await asyncio.gather(*(is_leftover(self._snapshot, e[1]) for e in doubted))
+            left = {each[0] for each, is_gone in zip(doubted, gone, strict=True) if is_gone}
+            if len(left) < len(taken):
+                return [each for each in taken if each[0] not in left]
+        return []
+
+    async def _take(self, most: int) -> list[Listed]:
         known, after = self._known, self._after
         taken: list[Listed] = []
         while known and len(taken) < most:
@@ -110,8 +121,8 @@ class KeyFinder:
         if len(encode_name(self._prefix)) > KEY_BYTES_MAX:
             return
         try:
-            found = await self._tree.find((self._bucket, *names))
-        except (PathNotDirectory, InvalidRequest):
+            found = await self._snapshot.find(names)
+        except InvalidRequest:
             return
         if found is None or found.entry.kind is not Kind.DIRECTORY:
             return
@@ -128,7 +139,7 @@ class KeyFinder:
         is_object = FOLDER in entry.attributes
         if is_object:
             self._known.append((base, folder))
-        place = _Place(base, entry.id, if_empty=None if is_object else folder)
+        place = _Place(base, entry.id, if_empty=None if is_object or is_implied(entry) else folder)
         self._known.append((base + b"\0", place))
 
     def _matters(self, place: _Place) -> bool:
@@ -136,7 +147,7 @@ class KeyFinder:
 
     async def _read(self, most: int) -> None:
         """Read at the next places, as far as they may be needed for `most` keys."""
-        known, store = self._known, self._tree.store
+        known, store = self._known, self._snapshot
         places, passed = self._next_places(most)
         earlier = [(place, key) for place, _ in places for key in self._earlier(place)]
         pages, versions = await asyncio.gather(
@@ -155,12 +166,19 @@ class KeyFinder:
                 left, is_wide = page.count - len(page.items), 2 * directories > len(page.items)
                 rest = _Place(*place[:2], start, place.only, None, max(left, 1), is_wide)
                 known.append((place.base + start, rest))
-            elif not page.items and place.if_empty is not None:
+            if place.if_empty is not None and await self._is_vacant(place.if_empty[1], page.items):
                 known.append((place.base, place.if_empty))
         if counts:
             self._usual = max(1, sum(counts) // len(counts))
         known += passed
         known.sort(key=itemgetter(0), reverse=True)
+
+    async def _is_vacant(self, directory: Entry, first: Sequence[KeyValue]) -> bool:
+        """Return whether a directory with these first names has nothing but leftovers."""
+        if not first:
+            return True
+        may_be = IMPLIED.encode() in first[0].value  # which saves a read as a rule
+        return may_be and await is_vacant(self._snapshot, directory)
 
     def _next_places(self, most: int) -> tuple[list[tuple[_Place, int]], list[_Known]]:
         """Take the next places, each with how many names to read, and the objects between them."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
@@ -12,10 +13,12 @@ from aiohttp import web
 
 from quorate.files.entries import Kind
 from quorate.gateways.s3.calls import Call, document
-from quorate.gateways.s3.documents import NOT_IN_XML, Content, Markup, escaped
+from quorate.gateways.s3.documents import NOT_IN_XML, Content, Markup, escaped, write_elements
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.keys import NAMES_MIN, KeyFinder, Listed
+from quorate.gateways.s3.listed_metadata import metadata_of, wants_metadata
 from quorate.gateways.s3.object_metadata import CHECKSUMS, NO_BYTES_ETAG, etag_in, iso_time_at
+from quorate.gateways.s3.snapshots import Snapshot
 
 KEYS_MAX: Final = 1000
 """S3's limit of one page."""
@@ -95,21 +98,25 @@ def group_of(key: str, prefix: str, delimiter: str) -> str:
 async def _answer(call: Call, after: str, *, owner: bool) -> tuple[Page, dict[str, Content]]:
     """Return the next page, and what both versions tell about it."""
     asked, encode = keys_asked(call), encoder_of(call)
-    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    page = await _read_page(call, prefix, delimiter, after, min(asked, KEYS_MAX))
+    page = await call.at_one_revision(partial(_read_page, call, after, min(asked, KEYS_MAX)))
+    more = {}
+    if wants_metadata(call):
+        for key, entry, _ in page.objects:
+            more[key] = write_elements((await metadata_of(call, key, entry)).items())
     return page, {
         "MaxKeys": asked,
-        "Delimiter": encode(delimiter) or [],
+        "Delimiter": encode(call.query.get("delimiter", "")) or [],
         "IsTruncated": bool(page.next),
-        "Contents": _contents(page.objects, encode, call.owner if owner else ""),
+        "Contents": _contents(page.objects, encode, call.owner if owner else "", more),
         "CommonPrefixes": [{"Prefix": encode(each)} for each in page.prefixes],
         "EncodingType": call.query.get("encoding-type") or [],
     }
 
 
-async def _read_page(call: Call, prefix: str, delimiter: str, after: str, most: int) -> Page:
+async def _read_page(call: Call, after: str, most: int, snapshot: Snapshot) -> Page:
+    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
     page = Page([], [], "")
-    finder = KeyFinder(call.files.tree, call.bucket, prefix, after, deep=delimiter != "/")
+    finder = KeyFinder(snapshot, prefix, after, deep=delimiter != "/")
     if after.startswith(prefix) and (begun := group_of(after, prefix, delimiter)):
         finder.skip(begun)  # it does not come after `after`
     shows_all = bool(call.query.get("encoding-type"))
@@ -136,9 +143,11 @@ async def _read_page(call: Call, prefix: str, delimiter: str, after: str, most: 
     return page
 
 
-def _contents(objects: list[Listed], encode: Callable[[str], str], owner: str) -> Markup:
+def _contents(
+    objects: list[Listed], encode: Callable[[str], str], owner: str, more: Mapping[str, str]
+) -> Markup:
     """Return the elements about objects. They are most of the work, so they are written here."""
-    end = "<StorageClass>STANDARD</StorageClass></Contents>"
+    end = "<StorageClass>STANDARD</StorageClass>"
     if owner := escaped(owner):
         end = f"<Owner><ID>{owner}</ID><DisplayName>{owner}</DisplayName></Owner>{end}"
     is_plain = _PLAIN.fullmatch("".join([each[0] for each in objects]))
@@ -154,7 +163,7 @@ def _contents(objects: list[Listed], encode: Callable[[str], str], owner: str) -
             f"<Contents><Key>{shown}</Key>"
             f"<LastModified>{iso_time_at(entry.modified_ms)}</LastModified>"
             f"<ETag>{etag_in(notes, revision) if entry.kind is file else NO_BYTES_ETAG}</ETag>"
-            f"{sums}<Size>{size}</Size>{end}"
+            f"{sums}<Size>{size}</Size>{end}{more[key] if more else ''}</Contents>"
         )
     return Markup("".join(parts))
 

@@ -81,7 +81,7 @@ _READ: Final = (
     *(reading.OVERRIDE + name for name in KEPT),
 )
 _LIST: Final = ("prefix", "delimiter", "encoding-type")
-_KEYS: Final = (*_LIST, "max-keys", "x-amz-optional-object-attributes")
+_KEYS: Final = (*_LIST, "max-keys", "metadata", "x-amz-optional-object-attributes")
 _NO_LOCKS: Final = "x-amz-bypass-governance-retention"
 """There is no lock that it would bypass."""
 

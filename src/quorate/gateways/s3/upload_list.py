@@ -24,7 +24,7 @@ async def list_uploads(call: Call) -> web.StreamResponse:
     after = query.get("key-marker", ""), query.get("upload-id-marker") or LAST
     found: dict[tuple[str, str], Upload] = {}
     """By key and id, or by a group of keys and ""."""
-    for upload in await all_uploads(call.files.tree, call.bucket):
+    for upload in await call.at_one_revision(all_uploads):
         group = group_of(upload.key, prefix, delimiter)
         if upload.key.startswith(prefix) and can_show(call, group or upload.key):
             found[(group, "") if group else (upload.key, upload.id)] = upload

@@ -6,13 +6,13 @@ Each has a hidden directory with a file for each part, and one that says what th
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
 from typing import Final, NamedTuple
 
-from quorate.files.client.tree import HIDDEN, Path, Tree
-from quorate.files.entries import Entry
+from quorate.files.client.tree import HIDDEN, PAGE, Path, Tree, found_in
+from quorate.files.entries import Entry, key_of
 from quorate.gateways.s3.names import UPLOADS
 from quorate.gateways.s3.object_metadata import text_in
+from quorate.gateways.s3.snapshots import Snapshot
 
 ABOUT: Final = "about"
 """The name of the file that has what is known of the object."""
@@ -63,13 +63,18 @@ async def find_upload(tree: Tree, bucket: str, upload: str) -> Upload | None:
     return None if found is None else Upload(upload, path, found.entry)
 
 
-async def all_uploads(tree: Tree, bucket: str) -> list[Upload]:
+async def all_uploads(snapshot: Snapshot) -> list[Upload]:
     """Return the uploads of a bucket."""
-    directory = await tree.find(uploads_in(bucket))
+    above = uploads_in(snapshot.bucket)
+    directory = await snapshot.find(above[1:])
     if directory is None:
         return []
-    found: list[Upload | None] = []
-    async with aclosing(tree.pages(directory.entry.id, size=AT_ONCE)) as pages:
-        async for page in pages:
-            found += await asyncio.gather(*(find_upload(tree, bucket, name) for name, _ in page))
-    return [each for each in found if each is not None]
+    named = [each async for each in snapshot.names(directory.entry.id, PAGE)]
+    uploads: list[Upload] = []
+    for start in range(0, len(named), AT_ONCE):
+        some = named[start : start + AT_ONCE]
+        abouts = await asyncio.gather(*(snapshot.get(key_of(e.entry.id, ABOUT)) for _, e in some))
+        for (name, _), about in zip(some, abouts, strict=True):
+            if about is not None:
+                uploads.append(Upload(name, (*above, name), found_in(about).entry))
+    return uploads

@@ -9,12 +9,14 @@ from typing import TypeAlias
 from aiohttp import web
 
 from quorate.gateways.s3.calls import Call, document, person
-from quorate.gateways.s3.documents import Content
+from quorate.gateways.s3.documents import Content, write_elements
 from quorate.gateways.s3.errors import S3Error
-from quorate.gateways.s3.history import LAST, Listed, Start, all_versions
+from quorate.gateways.s3.history import LAST, Listed, Start, all_versions, first_of
 from quorate.gateways.s3.keys import NAMES_MIN
+from quorate.gateways.s3.listed_metadata import metadata_of, wants_metadata
 from quorate.gateways.s3.listing import KEYS_MAX, can_show, encoder_of, group_of, keys_asked
 from quorate.gateways.s3.object_metadata import etag_of, iso_time
+from quorate.gateways.s3.snapshots import Snapshot
 from quorate.gateways.s3.versions import NULL, id_at, revision_in
 
 Group: TypeAlias = str
@@ -25,15 +27,14 @@ async def list_versions(call: Call) -> web.StreamResponse:
     """Answer ListObjectVersions: by key, and those of one key from new to old."""
     query, encode = call.query, encoder_of(call)
     most = min(keys_asked(call), KEYS_MAX)
-    page: list[Listed | Group] = []
-    if most:
-        async with aclosing(_groups(call, await _start_of(call), most + 1)) as found:
-            async for each in found:
-                page.append(each)
-                if len(page) > most:
-                    break
+    start = await _start_of(call)
+
+    async def read(snapshot: Snapshot) -> list[Listed | Group]:
+        return await first_of(_groups(call, snapshot, start, most + 1), most + 1) if most else []
+
+    page = await call.at_one_revision(read)
     shown = page[:most]
-    listed = [each for each in shown if isinstance(each, Listed)]
+    listed = [await _described(call, each) for each in shown if isinstance(each, Listed)]
     next_key = next_version = ""
     if len(page) > most:
         last = shown[-1]
@@ -50,22 +51,27 @@ async def list_versions(call: Call) -> web.StreamResponse:
         "Delimiter": encode(query.get("delimiter", "")) or [],
         "IsTruncated": len(page) > most,
         "CommonPrefixes": [{"Prefix": encode(each)} for each in shown if isinstance(each, str)],
-        "Version": [_described(call, each) for each in listed if not each.version.is_marker],
-        "DeleteMarker": [_described(call, each) for each in listed if each.version.is_marker],
+        # One sequence with the delete markers: clients take the first of a key for the newest.
+        "Version": write_elements(listed),
         "EncodingType": query.get("encoding-type") or [],
     }
     return document("ListVersionsResult", answer)
 
 
-def _described(call: Call, each: Listed) -> dict[str, Content]:
+async def _described(call: Call, each: Listed) -> tuple[str, Content]:
+    """Return the name and the content of the element about a version."""
     info, is_marker = call.files.reader_of(*each.version).info, each.version.is_marker
-    return {
+    more: dict[str, Content] = {}
+    if wants_metadata(call) and not is_marker:
+        more = await metadata_of(call, each.key, each.version.found.entry, each.version.id)
+    return "DeleteMarker" if is_marker else "Version", {
         "Key": encoder_of(call)(each.key),
         "LastModified": iso_time(info),
         "ETag": [] if is_marker else etag_of(info),
         "Size": [] if is_marker else info.size,
         "Owner": person(call.owner),
         "StorageClass": [] if is_marker else "STANDARD",
+        **more,
         "IsLatest": each.is_latest,
         "VersionId": each.version.id,
     }
@@ -84,14 +90,16 @@ async def _start_of(call: Call) -> Start:
     return Start(key, revision_in(version) if version else 0)
 
 
-async def _groups(call: Call, start: Start, size: int) -> AsyncGenerator[Listed | Group, None]:
+async def _groups(
+    call: Call, snapshot: Snapshot, start: Start, size: int
+) -> AsyncGenerator[Listed | Group, None]:
     """Iterate over the versions after `start`, and over groups of keys if there is a delimiter."""
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    tree, last = call.files.tree, ""
+    last = ""
     size = min(size, 8 * NAMES_MIN) if delimiter else size  # one version of a group is enough
     while True:
         repeats = 0
-        async with aclosing(all_versions(tree, call.bucket, prefix, start, size)) as versions:
+        async with aclosing(all_versions(snapshot, prefix, start, size)) as versions:
             async for each in versions:
                 group = group_of(each.key, prefix, delimiter)
                 repeats = repeats + 1 if group and group == last else 0

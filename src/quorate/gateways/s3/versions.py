@@ -22,6 +22,7 @@ from quorate.errors import PathNotDirectory
 from quorate.files.client.tree import HIDDEN, Found, Path, Stage, Tree
 from quorate.files.entries import ROOT, Entry, Kind, identity_of, key_of, parse_path
 from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.leftovers import clear_way, is_vacant, mark_above, remove_below
 from quorate.gateways.s3.names import UPLOADS, no_bucket, path_of
 from quorate.gateways.s3.object_metadata import (
     ACL,
@@ -161,6 +162,7 @@ class Versions:
     async def make_room(self, stage: Stage) -> Notes:
         """Keep the newest version as an older one. Return the notes that the next one gets."""
         self._status = await self.status(stage)
+        await clear_way(self._tree, stage, self.path)
         if not self._status:
             return {}
         replaced = None if self._status == ENABLED else await self.find(stage, NULL)
@@ -207,6 +209,7 @@ class Versions:
             await self.hide(stage)
             return True
         if await self.newest(stage) is not None:
+            await mark_above(stage, self.path)
             await stage.discard(self.path)
         return False
 
@@ -215,6 +218,7 @@ class Versions:
         notes = await self.make_room(stage)
         if (found := await _file(stage, self.path)) is not None:
             is_kept = self._status == ENABLED or Version(self.path, found).id != NULL
+            await mark_above(stage, self.path)
             await (stage.remove if is_kept else stage.discard)(self.path)
         await self.mark(stage, notes)
 
@@ -261,8 +265,11 @@ class Versions:
         if removed is None:
             return None
         is_plain = removed.path == self.path and not await self.status(stage)
+        if removed.path == self.path:
+            await mark_above(stage, self.path)
         await (stage.discard if is_plain else stage.remove)(removed.path)
         if removed.path in (self.path, self._marker) and await self.newest(stage) is None:
+            await clear_way(self._tree, stage, self.path)
             async with aclosing(self._older(stage)) as older:
                 async for each in older:
                     if not each.is_marker and not await _is_free(stage, self.path):
@@ -342,17 +349,19 @@ async def set_status(stage: Stage, bucket: str, status: str) -> None:
     await set_notes(stage, bucket, {STATUS: status.encode()})
 
 
-async def remove_bucket(stage: Stage, bucket: str) -> None:
+async def remove_bucket(tree: Tree, bucket: str, stage: Stage) -> None:
     """Remove a bucket, with its unfinished uploads.
 
     Raises DirectoryNotEmpty if it has objects, or versions of them.
     """
-    await need_bucket(stage, bucket)
+    entry = await need_bucket(stage, bucket)
     hidden: Path = (bucket, HIDDEN)
     if await stage.find((*hidden, UPLOADS)) is not None:
         await stage.remove_tree((*hidden, UPLOADS))
     if await stage.find(hidden) is not None:
         await stage.remove_directory(hidden)
+    if await is_vacant(tree.store, entry):
+        await remove_below(tree, (bucket,), entry)
     await stage.remove_directory((bucket,))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from itertools import count, zip_longest
 from random import Random
 from typing import Any
-from urllib.parse import unquote, unquote_plus
+from urllib.parse import parse_qsl, unquote, unquote_plus
 
 from tests.gateways.s3.reference.differences import overlook
 from tests.gateways.s3.reference.side import CHOSEN, TIMES, TOKENS, Answer, Node, Request, Side
@@ -113,8 +113,8 @@ class Comparison:
             answer.headers = {n: _common(side, n, value) for n, value in answer.headers.items()}
             is_encoded = bool(answer.document.get("EncodingType"))
             for node in _all_in(answer.document):
-                if node.tag == "TagSet":
-                    node.children.sort(key=lambda tag: tag.get("Key"))  # a set has no order
+                if node.tag in ("TagSet", "UserMetadata"):
+                    node.children.sort(key=lambda e: (e.tag, e.get("Key")))  # these have no order
                 # A character can be encoded in several ways.
                 text = unquote_plus(node.text) if is_encoded and node.tag in KEYS else node.text
                 node.text = _common(side, node.tag, text)
@@ -123,6 +123,8 @@ class Comparison:
 def _common(side: Side, name: str, value: str) -> str:
     if name in TIMES and re.fullmatch(TIMES[name], value):
         return "a time"
+    if name == "UserTags":
+        return str(sorted(parse_qsl(value, keep_blank_values=True)))
     if name in CHOSEN:
         return side.alias(value) or value
     if name in ("ID", "DisplayName", "Message", "RequestId"):

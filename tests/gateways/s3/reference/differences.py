@@ -70,7 +70,7 @@ def _details_of_errors(_request, ours, theirs):
 @difference("Responses have AWS's headers")
 def _headers(request, ours, theirs):
     only_ours(ours, theirs, "x-amz-bucket-region", "x-amz-checksum-type", SOURCE_VERSION)
-    names_version = "versionId" in request.query or "tagging" in request.query
+    names_version = bool(request.query.keys() & {"versionId", "tagging", "attributes"})
     if ours.status >= 400 or ours.headers.get(VERSION) == "null":
         only_ours(ours, theirs, "content-range" * (ours.status >= 400), MARKER, VERSION)
     if names_version:
@@ -94,7 +94,10 @@ def _elements(request, ours, theirs):
         node.drop("ChecksumAlgorithm")
     if request.name == "PUT object copy":
         ours.document.drop("ChecksumCRC32", "ChecksumSHA1", "ChecksumSHA256", "ChecksumType")
-    for node in ours.document.all("Deleted"):
+    deleted = (each.document.all("Deleted") for each in (ours, theirs))
+    for node, other in zip(*deleted, strict=False):
+        if node.get("VersionId") and not other.get("DeleteMarker"):
+            node.drop("DeleteMarker", "DeleteMarkerVersionId")
         node.drop("VersionId" * node.get("Key").endswith("/"))
         node.drop("DeleteMarkerVersionId" * (node.get("DeleteMarkerVersionId") == "null"))
     if ours.document.get("ObjectSize") == "0":
@@ -181,6 +184,16 @@ def _prefixes(request, _ours, theirs):
             theirs.document.children.remove(node)
             for count in theirs.document.all("KeyCount"):
                 count.text = str(int(count.text) - 1)
+
+
+@difference("Pages end exactly")
+def _empty_last_page(request, ours, theirs):
+    keys = [each.get("Key") for each in ours.document.all("Contents")]
+    wanted = [e for e in request.current or () if e.startswith(request.query.get("prefix", ""))]
+    if keys and keys[-1] == max(wanted, default=""):
+        theirs.document.drop("NextContinuationToken", "NextMarker")
+        for node in theirs.document.all("IsTruncated"):
+            node.text = "false"
 
 
 @difference("A range that is malformed")
