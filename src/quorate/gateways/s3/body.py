@@ -199,6 +199,8 @@ class Body:
         for _ in range(TRAILERS_MAX):
             line = await self._line()
             if not line:
+                if self._payload == SIGNED_TRAILER and not value:
+                    continue  # MinIO's clients send an empty line before the signature
                 break
             name, _, text = line.decode("latin-1").partition(":")
             if name.lower() == "x-amz-trailer-signature":

@@ -9,7 +9,9 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from hashlib import sha256
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -98,9 +100,17 @@ def find_signature(head: Head) -> Signature | None:
         for field in rest.split(","):
             name, _, value = field.strip().partition("=")
             fields[name] = value
-        fields["Date"] = head.headers.get("x-amz-date", "")
+        fields["Date"] = head.headers.get("x-amz-date") or _from_date(head.headers.get("Date", ""))
         return _signature(fields, algorithm, head.headers.get("x-amz-content-sha256", ""))
     return None
+
+
+def _from_date(header: str) -> str:
+    """Return the time in a header Date as x-amz-date has it, or the header if that fails."""
+    with suppress(ValueError, OverflowError):
+        time = parsedate_to_datetime(header)
+        return time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC).strftime(TIME_FORMAT)
+    return header
 
 
 def _signature(
@@ -112,6 +122,8 @@ def _signature(
     headers, value = fields.get("SignedHeaders", ""), fields.get("Signature", "")
     if scope is None or not headers or not value:
         raise S3Error("InvalidRequest", "the signature lacks its credential, headers or value")
+    if expires is not None and re.fullmatch(r"-[0-9]+", expires):
+        raise S3Error("AccessDenied", "Request has expired")
     if expires is not None and not (expires.isdecimal() and int(expires) <= EXPIRES_MAX):
         raise S3Error("InvalidArgument", f"X-Amz-Expires is a number up to {EXPIRES_MAX}")
     seconds = None if expires is None else int(expires)
