@@ -17,6 +17,8 @@ PIECE_BYTES: Final = 1024 * 1024
 """How much of a chunk a message has at most. It is a multiple of a block."""
 LOCATES: Final = 2
 """The version of the service from which nodes know `LocateFile`."""
+RETAINS: Final = 3
+"""The version from which their gateways for S3 know object lock, and conditions in policies."""
 
 
 class WriteChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=400):

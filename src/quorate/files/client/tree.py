@@ -62,6 +62,7 @@ from quorate.files.entries import (
     name_in,
 )
 from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
+from quorate.files.retention import check_locks
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.port import Store
 from quorate.store.types import (
@@ -203,6 +204,8 @@ class Stage:
         self.counting: QuotaAccounting = QuotaAccounting(store, counts)
         self.is_counted: bool = True
         """Whether quotas count the changes."""
+        self.obeys_locks: bool = True
+        """Whether files under object lock must stay. S3's gateway checks that itself."""
         self.departures: dict[str, TopDirectoryRemoval] = {}
         """The top directories that give up their names. Their removed files must follow."""
 
@@ -538,6 +541,11 @@ class Stage:
         for key, before, entry in counts:
             self._read[key], self._written[key], self._relied[key] = before, entry, None
 
+    def check_locks(self) -> None:
+        """Raise PermissionDenied if the changes break S3's object lock."""
+        if self.obeys_locks:
+            check_locks(self._read, self._written, self.now_ms)
+
     def end(self, revision: int) -> None:
         """Note the end of the commit, with its revision, or 0 if there was none."""
         self.counting.end(self._written if revision else {}, revision)
@@ -818,6 +826,7 @@ class Tree:
 
     async def _complete(self, stage: Stage) -> None:
         """Add to a stage what follows from its changes."""
+        stage.check_locks()
         if stage.makes_a_top:
             await self.need_own_files()
         await self._take_first_along(stage)

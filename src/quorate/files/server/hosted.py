@@ -19,7 +19,7 @@ from quorate.files.entries import ENTRIES, WRITERS, Entry, left_key
 from quorate.files.messages import FILE_MESSAGES, FileMessage, Piece, ReplaceEntry
 from quorate.files.requests import (
     FILE_REQUESTS,
-    LOCATES,
+    RETAINS,
     SERVICE,
     ChunkBlocks,
     ChunkRequest,
@@ -79,7 +79,7 @@ class Files(Service):
 
     name = SERVICE
     unit = "files"
-    version = LOCATES
+    version = RETAINS
     requests: ClassVar[Mapping[type, str]] = {
         **dict.fromkeys(FILE_REQUESTS, ""),
         WriteChunk: "file_write",
