@@ -246,6 +246,7 @@ WRITTEN: Final = {
         s3.lifecycle.BYTES_MAX,
         s3.lifecycle.NEWER_MAX,
     ],
+    "the default retention of a bucket": [s3.locks.YEARS_MAX],
     "CORS rules of a bucket": [s3.cors.RULES_MAX, s3.cors.BYTES_MAX],
     "tasks of one client in the line of a semaphore or read-write lock": [claim.QUEUED_MAX],
     "failed tries of an element of a queue": [queues.TRIES],

@@ -33,7 +33,15 @@ def code_of(call: Any, **arguments: Any) -> str:
 def test_buckets_are_created_listed_and_deleted(s3: Any) -> None:
     s3.create_bucket(Bucket="first.bucket")
     assert "first.bucket" in [each["Name"] for each in s3.list_buckets()["Buckets"]]
-    assert code_of(s3.create_bucket, Bucket="first.bucket") == "BucketAlreadyOwnedByYou"
+    s3.create_bucket(Bucket="first.bucket")  # as in AWS's first region
+    for other in (
+        {"ACL": "public-read"},
+        {"ObjectLockEnabledForBucket": True},
+        {"CreateBucketConfiguration": {"LocationConstraint": "eu-west-1"}},
+    ):
+        assert (
+            code_of(s3.create_bucket, Bucket="first.bucket", **other) == "BucketAlreadyOwnedByYou"
+        )
     s3.head_bucket(Bucket="first.bucket")
     s3.put_object(Bucket="first.bucket", Key="a/b", Body=b"")
     assert code_of(s3.delete_bucket, Bucket="first.bucket") == "BucketNotEmpty"

@@ -264,12 +264,12 @@ def test_the_owner_cannot_lock_itself_out(site: Site) -> None:
 @pytest.mark.parametrize(
     ("change", "named"),
     [
-        ({"Condition": {"Bool": {"aws:SecureTransport": "true"}}}, "Condition"),
+        ({"Condition": {"Bool": {"aws:ViaAWSService": "true"}}}, "aws:ViaAWSService"),
         ({"NotAction": "s3:PutObject"}, "NotAction"),
         ({"Principal": {"Service": "logs"}}, "Service"),
         ({"Principal": {"AWS": "arn:aws:iam::123456789012:root"}}, "123456789012"),
         ({"Principal": {"AWS": "arn:aws:iam:::user/ann"}}, "accounts"),
-        ({"Action": "s3:PutObjectRetention"}, "s3:PutObjectRetention"),
+        ({"Action": "s3:RestoreObject"}, "s3:RestoreObject"),
         ({"Resource": "arn:aws:s3:::*/${aws:username}"}, "variable"),
         ({"Effect": "allow"}, "Effect"),
     ],

@@ -24,6 +24,7 @@ OFFERED = {
         for setting in (
             *("ObjectAcl", "ObjectTagging", "BucketAcl", "BucketTagging", "BucketVersioning"),
             *("BucketCors", "BucketPolicy", "BucketLifecycle", "BucketLifecycleConfiguration"),
+            *("ObjectLockConfiguration", "ObjectRetention", "ObjectLegalHold"),
         )
     ),
 }
@@ -38,11 +39,13 @@ OBEYED = {
     *("x-amz-copy-source", "x-amz-copy-source-range", "x-amz-sdk-checksum-algorithm"),
     *(f"x-amz-checksum-{name}" for name in ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")),
     *("x-amz-checksum-type", "x-amz-checksum-algorithm"),
+    *("x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date"),
+    *("x-amz-object-lock-legal-hold", "x-amz-bucket-object-lock-enabled"),
+    "x-amz-bypass-governance-retention",
 }
 OBEYED_KINDS = ("If-", "Content-", "response-", "max-", "x-amz-copy-source-if-")
 WITHOUT_A_PROMISE = {
     "x-amz-request-payer",
-    "x-amz-bypass-governance-retention",
     "x-amz-transition-default-minimum-object-size",
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, NamedTuple
 
 import pytest
@@ -171,7 +172,7 @@ def test_old_versions_are_files_that_only_s3_shows(monkeypatch: pytest.MonkeyPat
         await files.tree.change(lambda stage: set_status(stage, "old", "Enabled"))
         for data in (b"1", b"2"):
             writer = files.writer("old/a")
-            writer.wanted = writer.wanted._replace(before=old.make_room)
+            writer.wanted = writer.wanted._replace(before=partial(old.make_room, given={}))
             async with writer:
                 await writer.write(data)
         await files.tree.change(old.hide)

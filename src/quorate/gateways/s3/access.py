@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from quorate.errors import PermissionDenied
 from quorate.files.client.files import Files
@@ -18,8 +18,10 @@ from quorate.gateways.s3.acls import OF_BUCKETS, OF_OBJECTS, READ, WRITE, Acl, a
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.folders import versions_of
 from quorate.gateways.s3.names import is_bucket, no_bucket
-from quorate.gateways.s3.object_metadata import text_in
-from quorate.gateways.s3.policies import AUTHOR, ON_POLICY, identity_in, policy_in
+from quorate.gateways.s3.object_metadata import tags_in, text_in
+from quorate.gateways.s3.policies import AUTHOR, ON_POLICY, Policy, identity_in, policy_in
+from quorate.gateways.s3.policy_keys import EXISTING_TAG, PREFIX, Facts
+from quorate.gateways.s3.versions import Version
 from quorate.store.accounts import ROOT
 from quorate.store.port import Store
 
@@ -28,6 +30,7 @@ OWNER: Final = "s3-owner"
 OWNER_IDENTITY: Final = "s3-owner-identity"
 WITH_A_PUT: Final = ("PutObjectAcl", "PutObjectTagging")
 """What the list of a bucket allows together with PutObject, but not for objects that exist."""
+Tags: TypeAlias = Sequence[tuple[str, str]]
 
 
 class Accounts(Protocol):
@@ -58,7 +61,7 @@ class Caller(NamedTuple):
     accounts: Accounts | None = None
     """None while accounts are off."""
     older_nodes: Callable[[], list[str]] = list
-    """Returns the members whose gateways know no policies."""
+    """Returns the members whose gateways know neither object lock nor all of a policy."""
 
 
 class Callers(Protocol):
@@ -80,6 +83,31 @@ class Permit(NamedTuple):
     bucket: Entry | None = None
     by_object: bool = False
     """Whether only the object's list allows it. Another version may have another one."""
+    tags: Tags | None = None
+    """The tags by which a policy has judged the object, if it has. They may have changed since."""
+    actions: Sequence[str] = ()
+
+
+class Question(NamedTuple):
+    """What a request is about."""
+
+    bucket: str
+    key: str = ""
+    version: str = ""
+    facts: Callable[[], Facts] = dict
+    """Returns what conditions can ask about the request. Most policies have none."""
+    tags: Tags | None = None
+    """Those of the object; None: they were not read."""
+
+    def verdict(self, policy: Policy, user: str, action: str) -> bool | None:
+        """Return False if a policy denies an action, else True if it allows it, else None."""
+        facts = dict(self.facts()) if policy.asks(action) else {}
+        facts |= {EXISTING_TAG + name: [value] for name, value in self.tags or ()}
+        return policy.verdict(user, action, self.bucket, self.key, facts)
+
+    def as_a_listing(self) -> Question:
+        """Return the question about a listing that would show the object."""
+        return Question(self.bucket, facts=lambda: {**self.facts(), PREFIX: [self.key]})
 
 
 def owner_of(bucket: Entry) -> str:
@@ -114,35 +142,42 @@ class Authorizer:
             self._buckets[name] = await self._read_bucket(name)
         return self._buckets[name]
 
-    async def admit(self, actions: Sequence[str], name: str, key: str, version: str) -> Permit:
+    async def admit(self, actions: Sequence[str], asked: Question) -> Permit:
         """Return how the caller may do all of some actions. Raises S3Error.
 
         The first action is what the request does. The others come with it.
         """
+        name, main = asked.bucket, actions[0]
         caller, (bucket, may_read) = self.caller, await self.bucket(name)
         if bucket is None:
             raise no_bucket(name) if may_read else denied()
         policy, accounts = policy_in(bucket.attributes), caller.accounts
         user = "" if accounts is None else caller.user
+        about_the_object = [main] if main == "PutObject" else actions
+        if asked.tags is None and any(policy.asks(e, EXISTING_TAG) for e in about_the_object):
+            found = await self._look(asked)
+            asked = asked._replace(tags=tags_in(found.found.entry.attributes) if found else [])
         for action in actions:
-            is_denied = policy.verdict(user, action, name, key) is False
+            is_denied = asked.verdict(policy, user, action) is False
             # The owner can't lock itself out.
             if is_denied and not (action in ON_POLICY and await self._owns(bucket)):
                 message = f"the policy of the bucket denies s3:{action}"
                 raise S3Error("AccessDenied", message) if may_read else denied()
-        write = not actions[0].startswith(("Get", "List"))
+        write = not main.startswith(("Get", "List"))
         if accounts and not (may_read and (not write or accounts.may(user, name, write=True))):
-            given = [await self._given(each, actions[0], name, key, version) for each in actions]
+            given = [await self._given(each, main, asked) for each in actions]
             if given[0] is not None and all(given):
                 author, by_object = given[0]
-                return Permit(await self._files_of(author), author, bucket, by_object)
+                files = await self._files_of(author)
+                return Permit(files, author, bucket, by_object, asked.tags, actions)
             raise denied()  # also if there is nothing to change, so that the cluster is not asked
-        return self.own()._replace(bucket=bucket)
+        files, author, *_ = self.own()
+        return Permit(files, author, bucket, tags=asked.tags, actions=actions)
 
-    async def may_list(self, name: str) -> bool:
-        """Return whether the caller may know which keys a bucket has."""
+    async def may_list(self, asked: Question) -> bool:
+        """Return whether the caller may know if a bucket has a key."""
         with suppress(S3Error):
-            await self.admit(["ListBucket"], name, "", "")
+            await self.admit(["ListBucket"], asked.as_a_listing())
             return True
         return False
 
@@ -177,45 +212,49 @@ class Authorizer:
         is_given = acl.gives(permission, is_signed=bool(self.caller.user))
         return is_given and await self._is_still(acl.author, acl.identity)
 
-    async def _given(
-        self, action: str, main: str, name: str, key: str, version: str
-    ) -> tuple[str, bool] | None:
+    async def _given(self, action: str, main: str, asked: Question) -> tuple[str, bool] | None:
         """Return the user who allows an action, and whether that is by the object's list."""
         assert self.caller.accounts is not None
         write = not action.startswith(("Get", "List"))
-        async with aclosing(self._authors(action, main, name, key, version)) as authors:
+        async with aclosing(self._authors(action, main, asked)) as authors:
             async for author, by_object in authors:
-                if self.caller.accounts.may(author, name, write=write):
+                if self.caller.accounts.may(author, asked.bucket, write=write):
                     return author, by_object
         return None
 
     async def _authors(
-        self, action: str, main: str, name: str, key: str, version: str
+        self, action: str, main: str, asked: Question
     ) -> AsyncGenerator[tuple[str, bool], None]:
-        bucket, user = (await self.bucket(name))[0], self.caller.user
+        bucket, user = (await self.bucket(asked.bucket))[0], self.caller.user
         assert bucket is not None
         notes = bucket.attributes
         author = text_in(notes, AUTHOR)
         principal = user if await self._is_still(user, identity_in(notes, user)) else ""
-        is_allowed = policy_in(notes).verdict(principal, action, name, key)
+        is_allowed = asked.verdict(policy_in(notes), principal, action)
         if is_allowed and await self._is_still(author, identity_in(notes, author)):
             yield author, False
         needed = WRITE if action in WITH_A_PUT and main == "PutObject" else OF_BUCKETS.get(action)
-        acl = acl_in(Found(bucket, 0), name)
+        acl = acl_in(Found(bucket, 0), asked.bucket)
         if needed and await self._gives(acl, needed):
             yield acl.author, False
         if action in OF_OBJECTS:
-            found = None
-            with suppress(S3Error):
-                tree = (await self._files_of(ROOT)).tree
-                found = await versions_of(tree, name, key).look(version)
-            acl = acl_in(found.found, name, key) if found else Acl()
+            found = await self._look(asked)
+            acl = acl_in(found.found, asked.bucket, asked.key) if found else Acl()
             if await self._gives(acl, READ):
                 yield acl.author, True
             # Those who may list the bucket may know that there is no such object.
             is_missing = found is None or found.is_marker
-            if is_missing and (lister := await self._given("ListBucket", main, name, "", "")):
+            if is_missing and (
+                lister := await self._given("ListBucket", main, asked.as_a_listing())
+            ):
                 yield lister[0], True
+
+    async def _look(self, asked: Question) -> Version | None:
+        """Return the version that a request is about, whatever rights its caller has."""
+        files = await self._files_of(ROOT) if self.caller.accounts else self.own().files
+        with suppress(S3Error):
+            return await versions_of(files.tree, asked.bucket, asked.key).look(asked.version)
+        return None
 
     async def _read_bucket(self, name: str) -> tuple[Entry | None, bool]:
         files = self.caller.files

@@ -10,13 +10,25 @@ from aiohttp import web
 from quorate.errors import DirectoryNotEmpty, PathExists, PermissionDenied
 from quorate.files.client.files import PathKind
 from quorate.files.client.tree import Stage
-from quorate.gateways.s3.access import OWNER, OWNER_IDENTITY
+from quorate.files.entries import Entry, Kind
+from quorate.files.retention import OBJECT_LOCK
+from quorate.gateways.s3 import locks
+from quorate.gateways.s3.access import OWNER, OWNER_IDENTITY, owner_of
 from quorate.gateways.s3.calls import Call, document, empty, person
 from quorate.gateways.s3.documents import Content, elements_of, read_document, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.names import check_new_bucket, is_bucket
-from quorate.gateways.s3.object_metadata import TAGS, Notes, iso_time, pack_tags, read_tag, text_in
-from quorate.gateways.s3.versions import remove_bucket, set_notes
+from quorate.gateways.s3.object_metadata import (
+    ACL,
+    STATUS,
+    TAGS,
+    Notes,
+    iso_time,
+    pack_tags,
+    read_tag,
+    text_in,
+)
+from quorate.gateways.s3.versions import ENABLED, remove_bucket, set_notes
 from quorate.store.accounts import ROOT
 
 BUCKETS_MAX: Final = 10_000
@@ -25,6 +37,7 @@ TAGS_MAX: Final = 50
 REGION: Final = "s3-region"
 """The note of a bucket with the region that its creator has named. It is only a label."""
 FIRST_REGION: Final = "us-east-1"
+WITH_LOCK: Final = "x-amz-bucket-object-lock-enabled"
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
@@ -59,11 +72,15 @@ async def create_bucket(call: Call) -> web.StreamResponse:
     if call.author != ROOT:
         identity = await call.gate.identity(call.author)
         notes |= {OWNER: call.author.encode(), OWNER_IDENTITY: identity.encode()}
+    notes |= _lock_notes(call)
     if body := await call.body.read():
         notes |= _read_configuration(body)
     path = (call.bucket,)
 
     async def create(stage: Stage) -> None:
+        found = await stage.find(path)
+        if found is not None and _is_created_again(call, found.entry, notes):
+            return
         await stage.make_directory(path, exist_ok=False)
         await set_notes(stage, call.bucket, notes)
 
@@ -72,6 +89,29 @@ async def create_bucket(call: Call) -> web.StreamResponse:
     except PathExists:
         raise S3Error("BucketAlreadyOwnedByYou", f"{call.bucket!r} exists already") from None
     return empty(headers={"Location": f"/{call.bucket}"})
+
+
+def _is_created_again(call: Call, bucket: Entry, wanted: Notes) -> bool:
+    """Return whether the owner asks for a private bucket in the first region, which this is.
+
+    AWS answers that with success. Other requests are refused, since they would have no effect.
+    """
+    return (
+        bucket.kind is Kind.DIRECTORY
+        and owner_of(bucket) == call.author
+        and not any(v for name, v in wanted.items() if name not in (OWNER, OWNER_IDENTITY))
+        and not bucket.attributes.keys() & {REGION, ACL}
+    )
+
+
+def _lock_notes(call: Call) -> Notes:
+    wanted = call.headers.get(WITH_LOCK, "false").lower()
+    if wanted not in ("true", "false"):
+        raise S3Error("InvalidArgument", f"{WITH_LOCK} is true or false")
+    if wanted == "false":
+        return {}
+    call.need_new_nodes("object lock")
+    return {OBJECT_LOCK: locks.ENABLED, STATUS: ENABLED.encode()}
 
 
 def _read_configuration(body: bytes) -> Notes:

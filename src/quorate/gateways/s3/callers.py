@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 from quorate.files.client.files import Files
 from quorate.files.entries import ENTRIES
-from quorate.files.requests import LOCATES
+from quorate.files.requests import RETAINS
 from quorate.files.server.hosted import Files as FileService
 from quorate.gateways.s3.access import Caller
 from quorate.gateways.s3.access_keys import find_key, identity_of
@@ -81,7 +81,6 @@ class NodeCallers:
         await self._clients.close()
 
     def _older_nodes(self) -> list[str]:
-        # Policies came with the same release as this version of the service.
         names = {each.id: each.name for each in self._node.configuration.members}
         peers = self._node.service(FileService).host.peers
-        return [names[each] for each in peers.older(names, FileService.name, LOCATES)]
+        return [names[each] for each in peers.older(names, FileService.name, RETAINS)]

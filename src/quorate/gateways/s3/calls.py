@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from aiohttp import web
-from multidict import CIMultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy
 
 from quorate.files.client.files import Files
 from quorate.files.entries import Entry
-from quorate.gateways.s3.access import Authorizer, Permit, denied, owner_of
+from quorate.gateways.s3 import locks
+from quorate.gateways.s3.access import Authorizer, Permit, Question, denied, owner_of
 from quorate.gateways.s3.acls import HEADER, PRIVATE, Acl, pack_acl
 from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.documents import NAMESPACE, Content, number_in, write_document
@@ -20,11 +22,17 @@ from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.folders import versions_of
 from quorate.gateways.s3.lifecycle import Calendar, expiration_header
 from quorate.gateways.s3.names import path_of
-from quorate.gateways.s3.object_metadata import ACL, ACL_USER, Notes, notes_of
+from quorate.gateways.s3.object_metadata import ACL, ACL_USER, Notes, notes_of, tags_in
+from quorate.gateways.s3.policies import ON_OBJECTS
+from quorate.gateways.s3.policy_keys import facts_of
 from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
 from quorate.gateways.s3.versions import Versions
 
 T = TypeVar("T")
+_OF_VERSIONS: Final = {
+    each.replace("Version", ""): each for each in ON_OBJECTS if "Version" in each
+}
+"""The actions that have another name if a request names a version."""
 
 
 class Call(NamedTuple):
@@ -50,20 +58,56 @@ class Call(NamedTuple):
         if version == "":
             raise S3Error("InvalidArgument", "a version id can't be empty")
         if version:
-            actions = tuple(each.replace("Object", "ObjectVersion") for each in actions)
-        permit = await self.gate.admit(actions, self.bucket, self.key, version or "")
+            actions = tuple(_OF_VERSIONS.get(each, each) for each in actions)
+        permit = await self.gate.admit(actions, self.question)
         expected = self.headers.get("x-amz-expected-bucket-owner")
         call = self._replace(permit=permit)
         if expected is not None and expected != call.owner:
             raise S3Error("AccessDenied", f"the bucket does not belong to {expected!r}")
         return call
 
-    async def allows(self, action: str) -> bool:
-        """Return whether the caller may do an action on the object."""
+    async def admitted_with_body(
+        self, action: str, read: Callable[[bytes], Mapping[str, str]]
+    ) -> Call:
+        """The same for a request whose body a policy may ask about.
+
+        `read` returns the headers that say the same, and the returned call has these.
+        """
+        try:
+            said = read(await self.body.read())
+        except S3Error:
+            await self.admitted(action)  # a stranger gets no other answer than a refusal
+            raise
+        headers = CIMultiDict(self.headers)
+        headers.update(said)
+        return await self._replace(headers=CIMultiDictProxy(headers)).admitted(action)
+
+    async def allows(self, action: str, entry: Entry | None = None) -> bool:
+        """Return whether the caller may do an action on the object, which may be known already."""
+        asked = self.question._replace(tags=tags_in(entry.attributes) if entry else None)
         with suppress(S3Error):
-            await self.admitted(action)
+            await self.gate.admit(
+                [_OF_VERSIONS.get(action, action) if asked.version else action], asked
+            )
             return True
         return False
+
+    async def bypasses(self) -> bool:
+        """Return whether the request asks to bypass retention in the mode GOVERNANCE, and may."""
+        is_asked = self.headers.get(locks.BYPASS, "").lower() == "true"
+        return is_asked and await self.allows("BypassGovernanceRetention")
+
+    def need_new_nodes(self, what: str) -> None:
+        """Raise S3Error if some members would not obey a setting."""
+        if older := ", ".join(self.gate.caller.older_nodes()):
+            message = f"{what} needs the new release on all nodes: upgrade {older} first"
+            raise S3Error("InvalidRequest", message)
+
+    @property
+    def question(self) -> Question:
+        """What a policy judges."""
+        facts = partial(facts_of, self.request, self.query, self.headers)
+        return Question(self.bucket, self.key, self.query.get("versionId", ""), facts)
 
     async def at_one_revision(self, read: Callable[[Snapshot], Awaitable[T]]) -> T:
         """Return what `read` finds in the bucket as it is now. Raises S3Error."""
@@ -106,7 +150,8 @@ class Call(NamedTuple):
     async def new_notes(self) -> Notes:
         """Return the notes that the request gives a new object. Raises S3Error."""
         acl = await self.acl_notes()
-        return notes_of(self.headers) | {name: value for name, value in acl.items() if value}
+        lock = locks.notes_for(self.headers, self.settings.attributes, self.files.tree.now_ms)
+        return notes_of(self.headers) | lock | {name: value for name, value in acl.items() if value}
 
     def expiration(self, entry: Entry) -> dict[str, str]:
         """Return the header that says when the object expires, if it does."""

@@ -99,13 +99,14 @@ async def _delete_listed(
 
 async def _delete(call: Call, conditions: Mapping[str, str]) -> Deleted:
     version, deleted = call.query.get("versionId", ""), Deleted()
+    bypasses = bool(version) and await call.bypasses()
 
     async def delete(stage: Stage) -> None:
         nonlocal deleted
         found = await (versions.find(stage, version) if version else versions.newest(stage))
         check_deletion(call, found, conditions)
         if version:
-            await versions.remove(stage, version)
+            await versions.remove(stage, version, bypasses=bypasses)
             deleted = Deleted(version, found is not None and found.is_marker, found is not None)
         else:
             deleted = Deleted("", await versions.delete(stage), found is not None)

@@ -7,7 +7,7 @@ versions that the rule keeps. So any number of nodes can do this at once, while 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from os.path import commonprefix
@@ -15,12 +15,12 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
+from quorate.files.retention import OBJECT_LOCK, is_locked
 from quorate.gateways.s3.history import Listed, versions_in_pages
 from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.lifecycle import (
     NEWER_MAX,
     Calendar,
-    Rule,
     abortion_of,
     expiry_of,
     rules_in,
@@ -42,8 +42,7 @@ Deletion: TypeAlias = Callable[[], Awaitable[object]]
 async def expire(tree: Tree, bucket: str, now_ms: int, day_ms: int) -> None:
     """Delete all that has expired at a time. Raises the errors of the store."""
     found = await tree.find((bucket,)) if is_bucket(bucket) else None
-    rules = rules_in(found.entry.attributes) if found else ()
-    sweep = _Sweep(tree, bucket, rules, now_ms, Calendar(day_ms))
+    sweep = _Sweep(tree, bucket, found.entry.attributes if found else {}, now_ms, Calendar(day_ms))
     await sweep.objects()
     await sweep.uploads()
 
@@ -52,11 +51,12 @@ class _Sweep:
     """One pass over a bucket."""
 
     def __init__(
-        self, tree: Tree, bucket: str, rules: tuple[Rule, ...], now_ms: int, calendar: Calendar
+        self, tree: Tree, bucket: str, notes: Mapping[str, bytes], now_ms: int, calendar: Calendar
     ) -> None:
         self._tree = tree
         self._bucket = bucket
-        self._rules = rules
+        self._rules = rules_in(notes)
+        self._has_lock = OBJECT_LOCK in notes
         self._now_ms = now_ms
         self._calendar = calendar
         self._waiting: list[Deletion] = []
@@ -110,6 +110,8 @@ class _Sweep:
             entry = each.version.found.entry
             if any(rule.covers(each.key, entry) and rule.noncurrent_days for rule in self._rules):
                 await self._later(self._last, partial(self._mark, each))
+            return False
+        if self._has_lock and is_locked(each.version.found.entry.attributes, self._now_ms):
             return False
         since, skipped = written_ms(newer[-1].found.entry), int(has_latest)
         for rule in self._rules:
@@ -172,7 +174,8 @@ class _Sweep:
         """Make a change if the rules and some versions are as they were. Return if they are."""
 
         async def checked(stage: Stage) -> None:
-            if rules_in((await need_bucket(stage, self._bucket)).attributes) != self._rules:
+            notes = (await need_bucket(stage, self._bucket)).attributes
+            if rules_in(notes) != self._rules or (OBJECT_LOCK in notes) != self._has_lock:
                 raise FileChanged("the rules have changed")
             for each in unchanged:
                 found = await stage.find(each.path)

@@ -6,6 +6,7 @@ is an object if a client of S3 has put it, or while it is empty.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 import msgspec
@@ -19,6 +20,7 @@ from quorate.files.client.tree import Stage, Tree
 from quorate.files.entries import IMPLIED, MADE, Entry, Kind
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.leftovers import is_implied, is_vacant, mark_above, remove_below
+from quorate.gateways.s3.locks import OF_THE_LOCK
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import (
     CHECKSUMS,
@@ -64,6 +66,7 @@ class Folder(Versions):
         """Let the directory be an object with the notes of a file. Raises S3Error."""
         if entry.size:
             raise no_bytes()
+        _refuse_a_lock(entry.attributes)
         await self.status(stage)
         try:
             await stage.make_directory(self.path, exist_ok=True)
@@ -82,8 +85,9 @@ class Folder(Versions):
         await self.remove(stage, NULL)
         return False
 
-    async def remove(self, stage: Stage, version: str) -> Version | None:
+    async def remove(self, stage: Stage, version: str, *, bypasses: bool = False) -> Version | None:
         """Delete the object like `delete`, and return what it was."""
+        del bypasses  # a folder has no lock
         removed = await self.find(stage, version)
         if removed is not None:
             entry = removed.found.entry
@@ -102,6 +106,7 @@ class Folder(Versions):
 
     async def note(self, stage: Stage, version: Version, changed: Notes) -> None:
         """Change some notes; empty ones are removed."""
+        _refuse_a_lock(changed)
         entry = version.found.entry
         notes = with_notes(entry.attributes, changed) | {FOLDER: b""}
         await stage.change(self.path, msgspec.structs.replace(entry, attributes=notes))
@@ -110,6 +115,11 @@ class Folder(Versions):
 def no_bytes() -> S3Error:
     """Return the refusal of bytes for a folder."""
     return S3Error("InvalidArgument", "a key with a slash at its end can't have bytes")
+
+
+def _refuse_a_lock(notes: Mapping[str, bytes]) -> None:
+    if any(notes.get(name, b"") not in (b"", b"OFF") for name in OF_THE_LOCK):
+        raise S3Error("InvalidRequest", "a key with a slash at its end is a folder: it has no lock")
 
 
 def _is_note(name: str) -> bool:

@@ -27,11 +27,11 @@ async def metadata_of(call: Call, key: str, entry: Entry, version: str = "") -> 
     """Return the elements about an object, as far as the caller could read them from that."""
     call = call._replace(key=key, query={"versionId": version} if version else {})
     notes, elements = entry.attributes, dict[str, Content]()
-    if await call.allows("GetObject"):
+    if await call.allows("GetObject", entry):
         shown = {name: text_in(notes, name) for name in notes if name in KEPT and name != "expires"}
         for name in filter(_ELEMENT.fullmatch, notes):
             shown["-".join(map(str.capitalize, name.split("-")))] = text_in(notes, name)
         elements["UserMetadata"] = {TYPE: DEFAULT_TYPE} | shown
-    if TAGS in notes and await call.allows("GetObjectTagging"):
+    if TAGS in notes and await call.allows("GetObjectTagging", entry):
         elements["UserTags"] = text_in(notes, TAGS)
     return elements

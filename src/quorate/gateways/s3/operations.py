@@ -18,6 +18,8 @@ from quorate.gateways.s3 import (
     deleting,
     forms,
     listing,
+    locking,
+    locks,
     reading,
     settings,
     tagging,
@@ -57,7 +59,6 @@ _ALWAYS: Final = {
 }
 _FIXED: Final = {
     "x-amz-storage-class": "STANDARD",
-    "x-amz-bucket-object-lock-enabled": "false",
     "x-amz-bucket-namespace": "global",
     "x-amz-confirm-remove-self-bucket-access": "false",
     "x-amz-optional-object-attributes": "RestoreStatus",  # no object is archived, so none has one
@@ -71,7 +72,10 @@ _CHECKED: Final = ("x-amz-", "if-", "range", "content-range")
 _BODY: Final = (*CHECKSUMS, *_amazon("sdk-checksum-algorithm", "trailer", "decoded-content-length"))
 _IF: Final = ("if-match", "if-none-match")
 _IF_READ: Final = (*_IF, "if-modified-since", "if-unmodified-since")
-_NEW: Final = (META, *_amazon("acl", "tagging", "storage-class", "checksum-algorithm"))
+_NEW: Final = (
+    *(META, locks.MODE, locks.UNTIL, locks.HOLD),
+    *_amazon("acl", "tagging", "storage-class", "checksum-algorithm"),
+)
 _SOURCE: Final = (
     *(f"{writing.SOURCE}-{name}" for name in _IF_READ),
     *_amazon("source-expected-bucket-owner"),
@@ -80,10 +84,9 @@ _READ: Final = (
     *("versionId", "partNumber", "range", "if-range", *_IF_READ, "x-amz-checksum-mode"),
     *(reading.OVERRIDE + name for name in KEPT),
 )
+_ABOUT_A_VERSION: Final = ("versionId", _OWNER, *_BODY)
 _LIST: Final = ("prefix", "delimiter", "encoding-type")
 _KEYS: Final = (*_LIST, "max-keys", "metadata", "x-amz-optional-object-attributes")
-_NO_LOCKS: Final = "x-amz-bypass-governance-retention"
-"""There is no lock that it would bypass."""
 
 FORM: Final = Operation(forms.post_object, "PutObject", (*_NEW, *CHECKSUMS))
 _SERVICE: Final = {
@@ -114,10 +117,14 @@ _BUCKET: Final = {
         "ListBucketMultipartUploads",
         (*_LIST, "max-uploads", "key-marker", "upload-id-marker"),
     ),
-    "POST delete": Operation(deleting.delete_objects, "", (*_BODY, _NO_LOCKS, _OWNER)),
+    "POST delete": Operation(deleting.delete_objects, "", (*_BODY, locks.BYPASS, _OWNER)),
     "GET location": Operation(settings.get_location, "GetBucketLocation"),
     "GET versioning": Operation(settings.get_versioning, "GetBucketVersioning"),
     "PUT versioning": Operation(settings.put_versioning, "PutBucketVersioning", _BODY),
+    "GET object-lock": Operation(locking.get_configuration, "GetBucketObjectLockConfiguration"),
+    "PUT object-lock": Operation(
+        locking.put_configuration, "PutBucketObjectLockConfiguration", _BODY
+    ),
     "GET acl": Operation(settings.get_acl, "GetBucketAcl"),
     "PUT acl": Operation(settings.put_acl, "PutBucketAcl", (*_BODY, "x-amz-acl")),
     "GET policy": Operation(settings.get_policy, "GetBucketPolicy"),
@@ -130,7 +137,12 @@ _BUCKET: Final = {
     "GET cors": Operation(settings.get_cors, "GetBucketCORS"),
     "PUT cors": Operation(settings.put_cors, "PutBucketCORS", _BODY),
     "DELETE cors": Operation(settings.delete_setting, "PutBucketCORS"),
-    "GET lifecycle": Operation(settings.get_lifecycle, "GetLifecycleConfiguration"),
+    "GET lifecycle": Operation(
+        # MinIO's clients ask for a header with the time of the last change, and do without it.
+        settings.get_lifecycle,
+        "GetLifecycleConfiguration",
+        ("withUpdatedAt",),
+    ),
     "PUT lifecycle": Operation(
         settings.put_lifecycle,
         "PutLifecycleConfiguration",
@@ -154,7 +166,7 @@ _OBJECT: Final = {
         (*_NEW, *_SOURCE, *_IF, *_amazon("metadata-directive", "tagging-directive")),
     ),
     "DELETE": Operation(
-        deleting.delete_object, "DeleteObject", ("versionId", _NO_LOCKS, *deleting.CONDITIONS)
+        deleting.delete_object, "DeleteObject", ("versionId", locks.BYPASS, *deleting.CONDITIONS)
     ),
     "GET attributes": Operation(
         attributes.get_attributes,
@@ -164,8 +176,12 @@ _OBJECT: Final = {
     "GET acl": Operation(tagging.get_acl, "GetObjectAcl", ("versionId",)),
     "PUT acl": Operation(tagging.put_acl, "PutObjectAcl", ("versionId", "x-amz-acl", *_BODY)),
     "GET tagging": Operation(tagging.get_tags, "GetObjectTagging", ("versionId",)),
-    "PUT tagging": Operation(tagging.put_tags, "PutObjectTagging", ("versionId", *_BODY)),
+    "PUT tagging": Operation(tagging.put_tags, "", _ABOUT_A_VERSION),
     "DELETE tagging": Operation(tagging.delete_tags, "DeleteObjectTagging", ("versionId",)),
+    "GET retention": Operation(locking.get_retention, "GetObjectRetention", ("versionId",)),
+    "PUT retention": Operation(locking.put_retention, "", (*_ABOUT_A_VERSION, locks.BYPASS)),
+    "GET legal-hold": Operation(locking.get_hold, "GetObjectLegalHold", ("versionId",)),
+    "PUT legal-hold": Operation(locking.put_hold, "", _ABOUT_A_VERSION),
     "POST uploads": Operation(uploads.create_upload, "PutObject", (*_NEW, "x-amz-checksum-type")),
     "PUT uploadId": Operation(
         uploads.upload_part, "PutObject", ("partNumber", *_BODY, "x-amz-checksum-algorithm")
@@ -252,6 +268,7 @@ def actions_of(operation: Operation, headers: Mapping[str, str]) -> list[str]:
     actions = [operation.action]
     if operation.action == "PutObject":
         needs = {"x-amz-acl": "PutObjectAcl", "x-amz-tagging": "PutObjectTagging"}
+        needs |= {locks.MODE: "PutObjectRetention", locks.HOLD: "PutObjectLegalHold"}
         actions += [action for name, action in needs.items() if headers.get(name)]
     if operation.answer is attributes.get_attributes:
         actions.append("GetObjectAttributes")

@@ -1,7 +1,7 @@
 """Bucket policies: which principals may do which actions with which resources, or must not.
 
-All other parts of AWS's language are refused by name. A policy of which a condition were ignored
-would allow more than its author wanted.
+All other parts of AWS's language are refused by name. A policy of which a part were ignored would
+allow more than its author wanted.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from urllib.parse import parse_qsl
 
 from quorate.gateways.s3.errors import S3Error, unsupported
 from quorate.gateways.s3.object_metadata import text_in
+from quorate.gateways.s3.policy_conditions import Condition, pattern_of, read_conditions
+from quorate.gateways.s3.policy_keys import Facts
 
 POLICY: Final = "s3-policy"
 AUTHOR: Final = "s3-policy-author"
@@ -37,12 +39,14 @@ ON_BUCKETS: Final = (
         for verb in ("Get", "Put")
         for setting in (
             *("BucketAcl", "BucketCORS", "BucketTagging", "BucketVersioning"),
-            "LifecycleConfiguration",
+            *("LifecycleConfiguration", "BucketObjectLockConfiguration"),
         )
     ),
 )
 ON_OBJECTS: Final = (
     *("PutObject", "AbortMultipartUpload", "ListMultipartUploadParts"),
+    *("GetObjectRetention", "PutObjectRetention", "GetObjectLegalHold", "PutObjectLegalHold"),
+    "BypassGovernanceRetention",
     *(
         f"{verb}Object{version}{part}"
         for version in ("", "Version")
@@ -64,6 +68,7 @@ class Statement(NamedTuple):
     actions: frozenset[str]
     resources: tuple[str, ...]
     """Patterns for `fnmatch`, of a bucket or of a bucket, a slash and a key."""
+    conditions: tuple[Condition, ...] = ()
 
     def patterns(self, bucket: str) -> Iterator[str]:
         """Iterate over the resources. Those of a Deny follow a bucket that was renamed."""
@@ -81,7 +86,7 @@ class Policy(NamedTuple):
 
     statements: tuple[Statement, ...] = ()
 
-    def verdict(self, user: str, action: str, bucket: str, key: str) -> bool | None:
+    def verdict(self, user: str, action: str, bucket: str, key: str, facts: Facts) -> bool | None:
         """Return False if an action is denied, else True if it is allowed, else None."""
         resource = f"{bucket}/{key}" if action in ON_OBJECTS else bucket
         effects = [
@@ -89,8 +94,18 @@ class Policy(NamedTuple):
             for each in self.statements
             if action in each.actions and (EVERYBODY in each.users or user in each.users)
             if any(fnmatchcase(resource, pattern) for pattern in each.patterns(bucket))
+            if all(condition.holds(action, facts) for condition in each.conditions)
         ]
         return all(effects) if effects else None
+
+    def asks(self, action: str, name: str = "") -> bool:
+        """Return whether a condition about an action has a key that begins with `name`."""
+        return any(
+            condition.name.startswith(name) and condition.applies_to(action)
+            for each in self.statements
+            if action in each.actions
+            for condition in each.conditions
+        )
 
     @property
     def users(self) -> list[str]:
@@ -139,9 +154,10 @@ def read_policy(text: bytes, bucket: str | None) -> Policy:
 
 
 def _statement(given: Any, bucket: str | None) -> Statement:
-    if isinstance(given, dict) and given.get("Condition") == {}:
-        del given["Condition"]
-    _check_fields(given, "a statement", ("Effect", "Principal", "Action", "Resource"), ("Sid",))
+    if isinstance(given, dict) and "NotPrincipal" in given and given.get("Effect") == "Allow":
+        raise _malformed("NotPrincipal can't be used with the Effect Allow")
+    needed = ("Effect", "Principal", "Action", "Resource")
+    _check_fields(given, "a statement", needed, ("Sid", "Condition"))
     if given["Effect"] not in ("Allow", "Deny"):
         raise _malformed("the Effect of a statement is Allow or Deny")
     allows = given["Effect"] == "Allow"
@@ -151,7 +167,8 @@ def _statement(given: Any, bucket: str | None) -> Statement:
     has_bucket = any("/" not in each for each in resources)
     if not any(has_keys if action in ON_OBJECTS else has_bucket for action in actions):
         raise _malformed("no Action of a statement applies to its Resource: objects are BUCKET/*")
-    return Statement(allows, _users(given["Principal"]), frozenset(actions), resources)
+    conditions = read_conditions(given.get("Condition", {}), actions)
+    return Statement(allows, _users(given["Principal"]), frozenset(actions), resources, conditions)
 
 
 def _users(principal: Any) -> frozenset[str]:
@@ -168,7 +185,7 @@ def _users(principal: Any) -> frozenset[str]:
 
 
 def _actions(name: str, *, allows: bool) -> list[str]:
-    pattern = _pattern(name.lower())
+    pattern = pattern_of(name.lower())
     found = [
         action
         for action in ON_BUCKETS + ON_OBJECTS
@@ -182,16 +199,11 @@ def _actions(name: str, *, allows: bool) -> list[str]:
 def _resource(name: str, bucket: str | None) -> str:
     if "${" in name:
         raise unsupported(f"the variable in the Resource {name}")
-    pattern = _pattern(name.removeprefix(RESOURCE))
+    pattern = pattern_of(name.removeprefix(RESOURCE))
     is_here = bucket is None or fnmatchcase(bucket, pattern.partition("/")[0])
     if not (name.startswith(RESOURCE) or name == "*") or not is_here:
         raise _malformed(f"the Resource {name} is not in this bucket, {RESOURCE}{bucket}")
     return pattern
-
-
-def _pattern(text: str) -> str:
-    """Return a pattern in which only * and ? have a meaning."""
-    return text.replace("[", "[[]")
 
 
 def _texts(given: Mapping[str, Any], name: str) -> list[str]:

@@ -14,6 +14,7 @@ from quorate.errors import QuorateError
 from quorate.files.client.files import FileReader, PathInfo
 from quorate.files.client.tree import Stage
 from quorate.files.entries import Entry
+from quorate.files.retention import OBJECT_LOCK
 from quorate.gateways.s3 import cors
 from quorate.gateways.s3.access import denied
 from quorate.gateways.s3.acls import READ, acl_in
@@ -21,8 +22,9 @@ from quorate.gateways.s3.calls import Call, empty
 from quorate.gateways.s3.checksums import PREFIX
 from quorate.gateways.s3.conditions import allows_range, check_match, is_known
 from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.locks import HOLD, hold_in, retention_headers
 from quorate.gateways.s3.names import ImpossibleKeyError
-from quorate.gateways.s3.object_metadata import checksum_headers, headers_of
+from quorate.gateways.s3.object_metadata import checksum_headers, headers_of, tags_in
 from quorate.gateways.s3.parts import parts_of
 from quorate.gateways.s3.versions import HEADER, MARKED, Version, status_in
 
@@ -58,14 +60,11 @@ async def find(call: Call, stage: Stage | None = None) -> Object:
             raise S3Error("OperationAborted", "the object is being changed: try again")
     if found is None:
         raise await _missing(call)
-    if call.permit is not None and call.permit.by_object and not found.is_marker:
-        # It may have been replaced since the call was admitted.
-        acl = acl_in(found.found, call.bucket, call.key)
-        if not acl.gives(READ, is_signed=bool(call.gate.caller.user)):
-            raise denied()
+    if not found.is_marker:
+        await _judge_again(call, found)
     headers = {HEADER: found.id} if status_in(call.settings.attributes) else {}
     if found.is_marker:
-        if not await call.gate.may_list(call.bucket):
+        if not await call.gate.may_list(call.question):
             raise denied()
         headers[MARKED] = "true"
         if wanted:
@@ -74,8 +73,31 @@ async def find(call: Call, stage: Stage | None = None) -> Object:
     return Object(found, call.files.reader_of(*found), headers)
 
 
+async def _judge_again(call: Call, version: Version) -> None:
+    """Raise S3Error if the call was admitted for an object that has changed since."""
+    permit = call.permit
+    if permit is not None and permit.by_object:
+        acl = acl_in(version.found, call.bucket, call.key)
+        if not acl.gives(READ, is_signed=bool(call.gate.caller.user)):
+            raise denied()
+    if permit is not None and permit.tags is not None:
+        tags = tags_in(version.found.entry.attributes)
+        if tags != permit.tags:
+            await call.gate.admit(permit.actions, call.question._replace(tags=tags))
+
+
+async def _lock_headers(call: Call, entry: Entry) -> dict[str, str]:
+    """Return the headers about the lock of a version, as far as the caller may know it."""
+    headers = retention_headers(entry.attributes)
+    if headers and not await call.allows("GetObjectRetention", entry):
+        headers = {}
+    if (hold := hold_in(entry.attributes)) and await call.allows("GetObjectLegalHold", entry):
+        headers[HOLD] = hold
+    return headers
+
+
 async def _missing(call: Call) -> S3Error:
-    if not await call.gate.may_list(call.bucket):
+    if not await call.gate.may_list(call.question):
         return denied()
     if "versionId" in call.query:
         return S3Error("NoSuchVersion", f"the object {call.key!r} has no such version")
@@ -93,6 +115,8 @@ async def get_object(call: Call) -> web.StreamResponse:
     if is_known(info, call.headers):
         kept = ("ETag", "Last-Modified", "cache-control", "expires", "Vary", HEADER)
         return empty(304, {name: headers[name] for name in kept if name in headers})
+    if OBJECT_LOCK in call.settings.attributes:
+        headers |= await _lock_headers(call, entry)
     if "versionId" not in call.query:
         headers |= call.expiration(entry)
     sums = checksum_headers(info) if "x-amz-checksum-mode" in call.headers else {}

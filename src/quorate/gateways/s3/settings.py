@@ -23,7 +23,6 @@ from quorate.gateways.s3.versions import ENABLED, SUSPENDED, set_notes, set_stat
 
 ABSENT: Final = {
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
-    "object-lock": "ObjectLockConfigurationNotFoundError",
     "ownershipControls": "OwnershipControlsNotFoundError",
     "publicAccessBlock": "NoSuchPublicAccessBlockConfiguration",
     "replication": "ReplicationConfigurationNotFoundError",
@@ -113,10 +112,7 @@ async def put_policy(call: Call) -> web.StreamResponse:
             raise S3Error("MalformedPolicy", "a Principal other than * needs accounts: enable them")
         if not accounts.has(user):
             raise S3Error("MalformedPolicy", f"the Principal {user!r} is no user")
-    if older := ", ".join(call.gate.caller.older_nodes()):
-        # They would serve what it denies.
-        message = f"a policy needs the new release on all nodes: upgrade {older} first"
-        raise S3Error("InvalidRequest", message)
+    call.need_new_nodes("a policy")
     identities = urlencode({user: await call.gate.identity(user) for user in (*users, call.author)})
     notes = {POLICY: text, AUTHOR: call.author.encode(), IDENTITIES: identities.encode()}
     await _change(call, notes)

@@ -22,6 +22,7 @@ _COVERED: Final = (
     "delete",
     "lifecycle",
     "location",
+    "object-lock",
     "partNumber",
     "policy",
     "tagging",
@@ -57,6 +58,8 @@ class SignatureV2(NamedTuple):
                 signed = parsedate_to_datetime(self.time)
             except (ValueError, OverflowError):
                 raise S3Error("AccessDenied", "the request has no valid Date") from None
+            if signed.year < 1970:
+                raise S3Error("AccessDenied", "the request has no valid Date")
             age = now - signed.replace(tzinfo=signed.tzinfo or UTC)
             if abs(age.total_seconds()) > CLOCKS_DIFFER_SECONDS:
                 raise S3Error("RequestTimeTooSkewed", "the clocks of client and server differ much")

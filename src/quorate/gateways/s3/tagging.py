@@ -31,8 +31,12 @@ def tags_document(
 
 async def put_tags(call: Call) -> web.StreamResponse:
     """Replace the tags of an object."""
-    tags = read_tags(read_document(await call.body.read(), "Tagging"))
-    return empty(200, await _change(call, {TAGS: pack_tags(tags)}))
+    call = await call.admitted_with_body("PutObjectTagging", _read_tagging)
+    return empty(200, await _change(call, {TAGS: call.headers[TAGS].encode()}))
+
+
+def _read_tagging(body: bytes) -> dict[str, str]:
+    return {TAGS: pack_tags(read_tags(read_document(body, "Tagging"))).decode()}
 
 
 async def delete_tags(call: Call) -> web.StreamResponse:

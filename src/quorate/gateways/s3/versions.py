@@ -21,8 +21,10 @@ import msgspec
 from quorate.errors import PathNotDirectory
 from quorate.files.client.tree import HIDDEN, Found, Path, Stage, Tree
 from quorate.files.entries import ROOT, Entry, Kind, identity_of, key_of, parse_path
+from quorate.files.retention import OBJECT_LOCK
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.leftovers import clear_way, is_vacant, mark_above, remove_below
+from quorate.gateways.s3.locks import check_removal, default_notes
 from quorate.gateways.s3.names import UPLOADS, no_bucket, path_of
 from quorate.gateways.s3.object_metadata import (
     ACL,
@@ -159,8 +161,13 @@ class Versions:
         found = await stage.find(path)
         return None if found is None else Version(path, found)
 
-    async def make_room(self, stage: Stage) -> Notes:
-        """Keep the newest version as an older one. Return the notes that the next one gets."""
+    async def make_room(self, stage: Stage, given: Mapping[str, bytes]) -> Notes:
+        """Keep the newest version as an older one. Return what to add to the next one's notes."""
+        bucket = await need_bucket(stage, self.path[0])
+        return await self._step_back(stage) | default_notes(bucket.attributes, given, stage.now_ms)
+
+    async def _step_back(self, stage: Stage) -> Notes:
+        stage.obeys_locks = False  # with object lock, versioning is enabled: no version is lost
         self._status = await self.status(stage)
         await clear_way(self._tree, stage, self.path)
         if not self._status:
@@ -198,7 +205,7 @@ class Versions:
 
     async def put(self, stage: Stage, entry: Entry) -> Entry:
         """Let the object be this file, whose bytes are on the nodes already."""
-        notes = {**entry.attributes, **await self.make_room(stage)}
+        notes = {**entry.attributes, **await self.make_room(stage, entry.attributes)}
         entry = msgspec.structs.replace(entry, attributes=notes)
         await stage.put_copy(self.path, entry)
         return entry
@@ -215,7 +222,7 @@ class Versions:
 
     async def hide(self, stage: Stage) -> None:
         """Delete the object, but keep its versions: a delete marker is the newest one."""
-        notes = await self.make_room(stage)
+        notes = await self._step_back(stage)
         if (found := await _file(stage, self.path)) is not None:
             is_kept = self._status == ENABLED or Version(self.path, found).id != NULL
             await mark_above(stage, self.path)
@@ -231,6 +238,7 @@ class Versions:
     async def note(self, stage: Stage, version: Version, changed: Notes) -> None:
         """Change some notes of a version; empty ones are removed. It stays the same version."""
         entry, revision = version.found
+        stage.obeys_locks = False  # who changes the notes of a lock has checked that
         if ACL in changed:
             changed = changed | {ACL_VERSION: b"%d" % revision if changed[ACL] else b""}
         notes = with_notes(entry.attributes, changed)
@@ -256,14 +264,18 @@ class Versions:
         if ACL in notes and ACL_VERSION not in notes:
             await self._tree.change(bind, [self.path])
 
-    async def remove(self, stage: Stage, version: str) -> Version | None:
+    async def remove(self, stage: Stage, version: str, *, bypasses: bool = False) -> Version | None:
         """Delete a version, and return what it was. After the newest, the next one takes its place.
 
-        It stays noncurrent if its key is taken: by a directory, or by an object above it.
+        It stays noncurrent if its key is taken: by a directory, or by an object above it. Raises
+        S3Error if it is locked; a caller that `bypasses` the mode GOVERNANCE may delete more.
         """
         removed = await self.find(stage, version)
         if removed is None:
             return None
+        if OBJECT_LOCK in (await need_bucket(stage, self.path[0])).attributes:
+            check_removal(removed.found.entry.attributes, stage.now_ms, bypasses=bypasses)
+            stage.obeys_locks = False
         is_plain = removed.path == self.path and not await self.status(stage)
         if removed.path == self.path:
             await mark_above(stage, self.path)
@@ -346,6 +358,8 @@ async def set_notes(stage: Stage, bucket: str, notes: Mapping[str, bytes]) -> No
 
 async def set_status(stage: Stage, bucket: str, status: str) -> None:
     """Let a bucket keep versions from now on, or no more of them. Raises S3Error."""
+    if status != ENABLED and OBJECT_LOCK in (await need_bucket(stage, bucket)).attributes:
+        raise S3Error("InvalidBucketState", "a bucket with object lock can't suspend versioning")
     await set_notes(stage, bucket, {STATUS: status.encode()})
 
 

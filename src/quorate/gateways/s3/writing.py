@@ -25,6 +25,7 @@ from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
 from quorate.gateways.s3.conditions import check_match, check_target, is_conditional, is_known
 from quorate.gateways.s3.errors import S3Error, unsupported
 from quorate.gateways.s3.folders import no_bytes
+from quorate.gateways.s3.locks import OF_THE_LOCK
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import (
     CHECKSUMS,
@@ -51,7 +52,7 @@ from quorate.gateways.s3.versions import HEADER, Versions
 SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
 _OF_THE_BYTES: Final = (ETAG, PARTS, *CHECKSUMS)
-_NOT_COPIED: Final = (VERSIONED, MARKER, UPLOAD, FOLDER, TAGS, *OF_THE_ACL)
+_NOT_COPIED: Final = (VERSIONED, MARKER, UPLOAD, FOLDER, TAGS, *OF_THE_ACL, *OF_THE_LOCK)
 
 
 async def put_object(call: Call) -> web.StreamResponse:
@@ -97,7 +98,7 @@ def sum_up_named(call: Call) -> None:
 def _writer(call: Call, versions: Versions) -> FileWriter:
     async def before(stage: Stage) -> Notes:
         await check_target(call, stage)
-        return await versions.make_room(stage)
+        return await versions.make_room(stage, writer.wanted.attributes)
 
     writer = call.files.writer(call.path)
     writer.wanted = writer.wanted._replace(before=before, replays=False)
@@ -240,7 +241,7 @@ async def _notes_of_copy(call: Call, source: Call, found: Object) -> Notes:
     if not has_tags and TAGS in before:
         await source.admitted("GetObjectTagging")
         await call.admitted("PutObject", "PutObjectTagging")
-    others = {name: given.get(name) for name in OF_THE_ACL}
+    others = {name: given.get(name) for name in (*OF_THE_ACL, *OF_THE_LOCK)}
     others[TAGS] = (given if has_tags else before).get(TAGS)
     return notes | {name: value for name, value in others.items() if value}
 

@@ -16,6 +16,11 @@ class BucketSteps:
     def __init__(self, both: Comparison, objects: ObjectSteps, uploads: UploadSteps) -> None:
         self.both, self.objects, self.uploads = both, objects, uploads
 
+    def create(self, *, with_lock: bool) -> None:
+        self.both.ask("PUT", "", {}, {"x-amz-bucket-object-lock-enabled": str(with_lock).lower()})
+        self.objects.has_lock, self.objects.versioning = with_lock, "Enabled" * with_lock
+        self.objects.versions.clear()
+
     def set_versioning(self, status: str = "") -> None:
         both = self.both
         status = status or both.sometimes(both.random.choice(("Enabled", "Suspended")), "On")
@@ -111,9 +116,7 @@ class BucketSteps:
     def delete_if_empty(self) -> None:
         self.uploads.abort_all()
         if self.both.ask("DELETE").status == 204:
-            self.both.ask("PUT")
-            self.objects.versioning = ""
-            self.objects.versions.clear()
+            self.create(with_lock=self.objects.has_lock)
 
 
 def _next_page(page: Node) -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from itertools import count, zip_longest
 from random import Random
 from typing import Any
@@ -123,6 +124,10 @@ class Comparison:
 def _common(side: Side, name: str, value: str) -> str:
     if name in TIMES and re.fullmatch(TIMES[name], value):
         return "a time"
+    if name.lower().endswith(("untildate", "until-date")):
+        # A default retention counts from each server's own time.
+        days = (datetime.fromisoformat(value) - datetime.now(UTC)) / timedelta(days=1)
+        return value[:19] if value.startswith("22") else f"in {round(days)} days"
     if name == "UserTags":
         return str(sorted(parse_qsl(value, keep_blank_values=True)))
     if name in CHOSEN:

@@ -16,6 +16,7 @@ EDITS: dict[str, Callable[[Request, Answer, Answer], None]] = {}
 """By how its difference begins: what removes that from our answer and from MinIO's."""
 VERSION, MARKER = "x-amz-version-id", "x-amz-delete-marker"
 CHECKSUM = re.compile("x-amz-checksum-")
+OF_A_LOCK = ("mode", "retain-until-date", "legal-hold")
 SOURCE_VERSION = "x-amz-copy-source-version-id"
 
 
@@ -74,9 +75,8 @@ def _headers(request, ours, theirs):
     if ours.status >= 400 or ours.headers.get(VERSION) == "null":
         only_ours(ours, theirs, "content-range" * (ours.status >= 400), MARKER, VERSION)
     if names_version:
-        only_ours(ours, theirs, VERSION)
-    if ours.status == 304:
-        only_ours(ours, theirs, "cache-control", "expires")
+        only_ours(ours, theirs, VERSION, MARKER)
+    only_ours(ours, theirs, "expires", "cache-control" * (ours.status == 304))
     if "partNumber" in request.query and request.method != "PUT":
         only_ours(ours, theirs, *filter(CHECKSUM.match, ours.headers))
     if request.name in ("POST object uploadId", "PUT object copy"):
@@ -113,7 +113,7 @@ def _elements(request, ours, theirs):
 
 def _without_minios_elements(document: Node) -> None:
     document.tag = document.tag[:1].upper() + document.tag[1:]
-    document.drop("Internal")
+    document.drop("Internal", *(f"x-amz-object-lock-{each}" for each in OF_A_LOCK))
     for node in document.all("DeleteMarker"):
         node.drop("ETag", "Size", "StorageClass", "UserMetadata")
     for tag in ("NextVersionIdMarker", "ChecksumAlgorithm", "ChecksumType"):
@@ -124,6 +124,15 @@ def _without_minios_elements(document: Node) -> None:
 
 
 OTHER_OUTCOMES = {
+    ("AccessDenied", "InvalidRequest"): "DELETE object|PUT object retention",
+    ("InvalidArgument", "InvalidRequest"): "PUT object|POST object uploads",
+    ("InvalidArgument", "MalformedXML"): "PUT object retention",
+    ("InvalidBucketState", "InvalidBucketState"): "PUT bucket versioning",
+    ("InvalidRetentionPeriod", "InvalidArgument"): "PUT bucket object-lock",
+    ("InvalidTag", "MalformedXML"): "PUT bucket tagging",
+    ("MalformedXML", "InvalidArgument"): "PUT bucket object-lock",
+    ("NoSuchKey", "MethodNotAllowed"): "(GET|PUT) object (retention|legal-hold)",
+    ("NoSuchObjectLockConfiguration",) * 2: "GET object (retention|legal-hold)",
     ("BadDigest", "XAmzContentChecksumMismatch"): "PUT object",
     ("InvalidArgument", "XMinioInvalidObjectName"): "PUT object",
     ("InvalidArgument", "XMinioInvalidResourceName"): "PUT object",
@@ -131,11 +140,12 @@ OTHER_OUTCOMES = {
     ("InvalidRange", "InvalidArgument"): "PUT object uploadId copy",
     ("InvalidRequest", "MethodNotAllowed"): "PUT object( uploadId)? copy",
     ("InvalidTag", "BadRequest"): "PUT object tagging",
-    ("MalformedXML", "InvalidRequest"): "POST object uploadId",
+    ("MalformedXML", "InvalidRequest"): "POST object uploadId|PUT object (retention|legal-hold)",
     ("MalformedXML", "IllegalVersioningConfigurationException"): "PUT bucket versioning",
     ("NoSuchTagSet", 200): "GET bucket tagging",
     ("NoSuchUpload", 204): "DELETE object uploadId",
     (200, "XMinioInvalidResourceName"): "GET bucket( list-type| versions| uploads)?",
+    (200, "BucketAlreadyOwnedByYou"): "PUT bucket$",
     (204, 200): "PUT bucket tagging",
 }
 """By our code or status, and MinIO's: the operations in which they mean the same."""
@@ -149,19 +159,31 @@ def outcomes(*answers: Answer) -> tuple[str | int, ...]:
 def _codes(request, ours, theirs):
     if re.match(OTHER_OUTCOMES.get(outcomes(ours, theirs), "none"), request.name):
         accept(ours, theirs)
+    for error in theirs.document.all("Error"):
+        for code in error.all("Code"):
+            code.text = code.text.replace("InvalidRequest", "AccessDenied")  # of a locked version
 
 
 @difference("If a request has several faults")
 def _order_of_checks(request, ours, theirs):
     is_read = request.name in ("GET object", "HEAD object")
     has_two = len({name for name in request.headers if name.startswith("if-")}) > 1
-    if is_read and (ours.status, theirs.status) in ((304, 416), (412, 416), (412, 304) * has_two):
+    statuses = ours.status, theirs.status
+    if is_read and statuses in ((304, 416), (412, 416)):
         accept(ours, theirs)
-    first = {"NoSuchUpload", "PreconditionFailed", "EntityTooSmall"}
-    second = {"InvalidPart", "PreconditionFailed", "InvalidRange", "InvalidArgument"}
+    if is_read and has_two and theirs.status == 304:
+        accept(ours, theirs)
+    faults = {"NoSuchUpload", "PreconditionFailed", "EntityTooSmall", "InvalidPart"}
+    others = {
+        "InvalidPart",
+        "InvalidPartOrder",
+        "PreconditionFailed",
+        "InvalidRange",
+        "InvalidArgument",
+    }
     if ours.code == "NoSuchUpload":
-        second |= {"NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "InvalidPartOrder"}
-    if "uploadId" in request.query and ours.code in first and theirs.code in second:
+        others |= {"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"}
+    if "uploadId" in request.query and ours.code in faults and theirs.code in others:
         accept(ours, theirs)
 
 

@@ -61,6 +61,9 @@ CONTENT_HEADERS = {
 }
 TAGS = [[], [("a", "1")], [("b", "x y"), ("a", "")], [("k:/@", "+-=._")]]
 BAD_TAGS = [[("a", "1"), ("a", "2")], [("a" * 129, "")], [(f"k{n}", "") for n in range(11)]]
+MODES = ["GOVERNANCE", "GOVERNANCE", "COMPLIANCE"]
+DATES = [f"{year}-01-01T00:00:00.000Z" for year in (2200, 2200, 2201, 2202, 2202, 2000)]
+BYPASS = "x-amz-bypass-governance-retention"
 CHECKSUMS = {
     "crc32": lambda data: zlib.crc32(data).to_bytes(4),
     "sha1": lambda data: sha1(data).digest(),  # noqa: S324  S3's
@@ -80,6 +83,7 @@ class ObjectSteps:
         self.versions: dict[str, list[str]] = defaultdict(list)
         self.etags: dict[str, str] = {}
         self.versioning = ""
+        self.has_lock = False
 
     def _new_key(self) -> str:
         both = self.both
@@ -126,9 +130,19 @@ class ObjectSteps:
         values = {name: [PAST, FUTURE] if "since" in name else etags for name in names}
         return {before + name: value for name, value in self.both.some(share, values).items()}
 
-    def new_headers(self) -> dict[str, str]:
-        tags = ["a=1", "a=1&b=x%20y", "a="]
-        return self.both.some(0.2, {**CONTENT_HEADERS, "x-amz-tagging": tags})
+    def new_headers(self, key: str) -> dict[str, str]:
+        both, tags = self.both, ["a=1", "a=1&b=x%20y", "a="]
+        headers = both.some(0.2, {**CONTENT_HEADERS, "x-amz-tagging": tags})
+        if key.endswith("/") and differs("A folder has no bytes"):
+            return headers
+        share = 0.3 if self.has_lock else 0.01
+        if both.random.random() < share:
+            headers["x-amz-object-lock-mode"] = both.random.choice(MODES)
+            headers["x-amz-object-lock-retain-until-date"] = both.random.choice(DATES)
+        return headers | both.some(share / 2, {"x-amz-object-lock-legal-hold": ["ON", "OFF"]})
+
+    def bypass(self) -> dict[str, str]:
+        return self.both.some(0.5 * self.has_lock, {BYPASS: ["true", "true", "false"]})
 
     def checksum(self, body: bytes, algorithm: str) -> dict[str, str]:
         summed = self.both.sometimes(body, b"other bytes", share=0.05)
@@ -138,7 +152,7 @@ class ObjectSteps:
         both, key = self.both, self.key()
         size = 0 if key.endswith("/") else both.random.choice((0, 1, 6, 6, 40, 200_000))
         body = b"." + both.random.randbytes(size - 1) if size else b""
-        headers = self.new_headers() | self.conditions(key, ["if-match", "if-none-match"], 0.08)
+        headers = self.new_headers(key) | self.conditions(key, ["if-match", "if-none-match"], 0.08)
         if algorithm := both.sometimes("", *CHECKSUMS, share=0.2):
             headers |= self.checksum(body, algorithm)
         elif both.random.random() < 0.04:
@@ -191,7 +205,8 @@ class ObjectSteps:
         return {"x-amz-copy-source": place + version, **conditions}
 
     def copy(self) -> None:
-        key, headers = self.key(), self.source() | self.new_headers()
+        key = self.key()
+        headers = self.source() | self.new_headers(key)
         directives = ["COPY", "REPLACE", "REPLACE"]
         headers |= self.both.some(
             0.4, {"x-amz-metadata-directive": directives, "x-amz-tagging-directive": directives}
@@ -215,7 +230,7 @@ class ObjectSteps:
         key = self.key()
         version = self.version(key, 0.5)
         if self._is_deleted_alike(key, version):
-            self.learn(key, self.both.ask("DELETE", key, version))
+            self.learn(key, self.both.ask("DELETE", key, version, self.bypass()))
 
     def _is_deleted_alike(self, key: str, version: dict[str, str]) -> bool:
         marks_nothing = self.versioning and not version and (key, True) not in self.stored(key)
@@ -232,7 +247,9 @@ class ObjectSteps:
             if self._is_deleted_alike(key, version)
         ]
         quiet = both.some(0.3, {"Quiet": ["true", "false"]})
-        answer = both.ask("POST", "", {"delete": ""}, {}, element("Delete", *listed, **quiet))
+        answer = both.ask(
+            "POST", "", {"delete": ""}, self.bypass(), element("Delete", *listed, **quiet)
+        )
         for each in answer.document.all("Deleted"):
             if (marker := each.get("DeleteMarkerVersionId")).startswith("@"):
                 self.versions[each.get("Key")].append(marker)

@@ -8,6 +8,7 @@ from random import Random
 
 from tests.gateways.s3.reference.bucket_steps import BucketSteps
 from tests.gateways.s3.reference.comparison import Comparison
+from tests.gateways.s3.reference.lock_steps import LockSteps
 from tests.gateways.s3.reference.object_steps import ObjectSteps
 from tests.gateways.s3.reference.upload_steps import UploadSteps
 
@@ -37,6 +38,10 @@ WEIGHTS = {
     "uploads.list_uploads": 1,
     "uploads.complete": 3,
     "uploads.abort": 0.5,
+    "locks.configure": 1,
+    "locks.retain": 3,
+    "locks.hold": 2,
+    "locks.describe": 2,
 }
 
 
@@ -48,8 +53,9 @@ class Example:
         self.objects = ObjectSteps(both, remove_file)
         self.uploads = UploadSteps(both, self.objects)
         self.bucket = BucketSteps(both, self.objects, self.uploads)
-        both.ask("PUT")
-        if both.random.random() < 0.5:
+        self.locks = LockSteps(both, self.objects)
+        self.bucket.create(with_lock=both.random.random() < 0.3)
+        if both.random.random() < 0.4:
             self.bucket.set_versioning("Enabled")
 
     def take(self, step, seed):

@@ -42,6 +42,7 @@ def test_fifty_thousand_drawn_steps_get_the_same_answers(run):
         *(200, 204, 206, 304, "BadDigest", "BucketNotEmpty", "EntityTooSmall", "InvalidPart"),
         *("InvalidPartOrder", "InvalidRange", "InvalidTag", "MethodNotAllowed", "NoSuchBucket"),
         *("NoSuchKey", "NoSuchUpload", "NoSuchVersion", "PreconditionFailed"),
+        *("AccessDenied", "InvalidBucketState", "InvalidRetentionPeriod"),
     }
 
 

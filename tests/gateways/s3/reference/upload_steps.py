@@ -30,7 +30,7 @@ class UploadSteps:
         key = self.objects.key()
         if key.endswith("/") and differs("A folder has no bytes"):
             return
-        answer = self.both.ask("POST", key, {"uploads": ""}, self.objects.new_headers())
+        answer = self.both.ask("POST", key, {"uploads": ""}, self.objects.new_headers(key))
         if answer.status == 200:
             self.open.append(Upload(key, answer.document.get("UploadId")))
 
@@ -89,6 +89,8 @@ class UploadSteps:
         )
         listed = (element("Part", PartNumber=number, ETag=etag) for number, etag in parts)
         headers = self.objects.conditions(upload.key, ["if-match", "if-none-match"], 0.08)
+        if upload in self.ended and differs("Completing an upload again"):
+            headers = {}
         if self.objects.matches_nothing(upload.key, headers):
             del headers["if-match"]
         body = element("CompleteMultipartUpload", *listed)
