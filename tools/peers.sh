@@ -100,33 +100,35 @@ take_conda kubectl kubernetes-client=1.34
 # The oldest PostgreSQL that is supported as an engine, and a current one.
 take_conda postgres postgresql=14 /usr/local/lib/postgresql/14
 take_conda postgres postgresql=18 /usr/local/lib/postgresql/18
-# S3 for the bytes of files.
+# S3 for the bytes of files, and the reference for our own gateway; and its client.
 take_conda minio minio-server
+take_conda mc minio-client
 # An engine for maps.
 take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
 # The other versions of Python that are supported, where every user can run them.
 take_conda python3.12 python=3.12 /usr/local/lib/pythons/3.12
 take_conda python3.13 python=3.13 /usr/local/lib/pythons/3.13
 
-# Two programs with Kafka's clients for Go. Debian's Go is too old for them. They are built each
+# Programs with clients of Kafka and S3 for Go. Debian's Go is too old for them. They are built each
 # time, since their source may have changed.
 build_go_clients() {
     go=$(command -v go || true)
-    source=$(dirname "$0")/../tests/gateways/kafka/programs/go
+    source=$(dirname "$0")/../tests/gateways/$1/programs/go
     if [ -z "$go" ] || ! (cd "$source" && "$go" list -m) >/dev/null 2>&1; then
         take_conda go go-nocgo=1.26
         go=/usr/local/lib/go/bin/go
     fi
-    CGO_ENABLED=0 "$go" build -C "$source" -buildvcs=false -o /usr/local/lib/kafka-go/ ./... ||
-        echo "no franz-go and no sarama: their tests will be skipped" >&2
+    CGO_ENABLED=0 "$go" build -C "$source" -buildvcs=false -o "/usr/local/lib/$1-go/" ./... ||
+        echo "no clients of $1 for Go: their tests will be skipped" >&2
 }
-build_go_clients
+build_go_clients kafka
+build_go_clients s3
 
-# HDFS, Cassandra, Kafka, Spark's connector for it, Dubbo and Spring Cloud have no package in Debian.
-# Maven Central has their jars.
+# HDFS, Cassandra, Kafka, Spark's connectors for it and for S3, Dubbo and Spring Cloud have no package
+# in Debian. Maven Central has their jars.
 command -v mvn >/dev/null 2>&1 || missing="$missing maven"
 take_jars() {
-    for project in hadoop cassandra kafka spark-kafka dubbo spring-cloud; do
+    for project in hadoop cassandra kafka spark-kafka spark-s3a dubbo spring-cloud; do
         place=/usr/local/lib/$project
         [ -d "$place" ] || mvn --quiet --batch-mode --file "$(dirname "$0")/$project.xml" \
             dependency:copy-dependencies -DoutputDirectory="$place" ||

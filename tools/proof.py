@@ -116,10 +116,11 @@ def parts() -> Iterator[Part]:
 
 def parts_of_gateways() -> Iterator[Part]:
     """Return the parts that test the protocols of other projects."""
-    zookeeper, kafka = "gateways/zookeeper", "gateways/kafka"
+    zookeeper, kafka, s3 = "gateways/zookeeper", "gateways/kafka", "gateways/s3"
     gateways = sorted(f"gateways/{each.name}" for each in ROOT.glob("tests/gateways/[a-z]*"))
-    rest = (each for each in gateways if each not in (zookeeper, kafka))
-    yield soak("etcd's API and S3", 13, *rest, *directly_in(kafka))
+    rest = (each for each in gateways if each not in (zookeeper, kafka, s3))
+    yield soak("etcd's API and S3", 13, *rest, *directly_in(s3), *directly_in(kafka))
+    yield soak("S3 beside MinIO", 5, f"{s3}/reference")
     yield soak("topics beside Kafka", 6, f"{kafka}/reference")
     # One at a time, since each starts several programs in Java.
     yield soak("Kafka's programs", 8, f"{kafka}/programs", processes=1)
