@@ -218,6 +218,12 @@ def _empty_last_page(request, ours, theirs):
             node.text = "false"
 
 
+@difference("A folder has no bytes")
+def _folders(request, _ours, theirs):
+    if request.key.endswith("/"):
+        drop_headers(theirs, *(f"x-amz-object-lock-{each}" for each in OF_A_LOCK))
+
+
 @difference("A range that is malformed")
 def _ranges(request, ours, theirs):
     wanted = request.headers.get("range")

@@ -160,7 +160,7 @@ class ObjectSteps:
         if self.is_in_the_way(key):
             return
         if self.matches_nothing(key, headers):
-            both.ask_only_us("NoSuchKey", "PUT", key, {}, headers, body)
+            both.ask_only_us("NoSuchKey", "PUT", key, {}, {"if-match": headers["if-match"]})
         else:
             self.learn(key, both.ask("PUT", key, {}, headers, body))
 
@@ -202,6 +202,10 @@ class ObjectSteps:
         names = ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"]
         place = f"{self.both.sometimes('', '/', share=0.5)}{self.both.bucket}/{quote(key)}"
         conditions = self.conditions(key, names, 0.06, "x-amz-copy-source-")
+        if "x-amz-copy-source-if-match" in conditions and differs("If a request has several"):
+            conditions.pop("x-amz-copy-source-if-unmodified-since", None)
+        if "x-amz-copy-source-if-none-match" in conditions and differs("If a request has several"):
+            conditions.pop("x-amz-copy-source-if-modified-since", None)
         return {"x-amz-copy-source": place + version, **conditions}
 
     def copy(self) -> None:
@@ -216,6 +220,9 @@ class ObjectSteps:
         source, _, version = headers["x-amz-copy-source"].partition("?versionId=")
         request = self.both.request("HEAD", unquote(source).lstrip("/").partition("/")[2])
         request.query = {"versionId": version} if version else {}
+        is_in_place = request.key == key and self.versioning == "Suspended"
+        if is_in_place and differs("A copy onto its own key is a new version"):
+            return
         has_parts = "-" in self.both.theirs.ask(request).headers.get("etag", "")
         if has_parts and differs("A copy keeps the ETag"):
             return
