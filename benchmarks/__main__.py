@@ -27,6 +27,7 @@ BENCHMARKS: Final = {
     "database": ("--seconds", "0.7"),
     "files": ("--size", "256", "--files", "2000", "--seconds", "1"),
     "files.engines": (),
+    "files.minio": (),
     "backup": (),
     "transactions": ("--seconds", "1"),
     "postgresql": ("--seconds", "1"),

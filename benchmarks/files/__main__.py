@@ -9,26 +9,21 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Iterator
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import aiohttp
-import boto3
 import psutil
 import uvloop
-from botocore.config import Config
-from yarl import URL
 
 from benchmarks import report
+from benchmarks.files import s3_load
 from benchmarks.files.peers import AT_ONCE, BLOCK, Floor, JuiceFs, OneCopy, Peer, Quorate, available
 
-MIB: Final = 1 << 20
 KIB: Final = 1 << 10
 SMALL: Final = 4 * KIB
-S3_AT_ONCE: Final = 16
 CACHES: Final = Path("/proc/sys/vm/drop_caches")
 
 
@@ -56,8 +51,6 @@ GOALS: Final = {
 ONE_NODE_GOALS: Final = dict.fromkeys(
     ("S3 put 1 MiB, objects/s", "S3 put 64 MiB, objects/s", "S3 get 64 MiB, objects/s"), 1.5
 )
-PAGE: Final = 1_000
-SIZES: Final = {"4 KiB": SMALL, "1 MiB": MIB, "64 MiB": 64 * MIB}
 
 
 def main() -> int:
@@ -120,11 +113,16 @@ async def _measured(peer: Peer, turn: int, options: argparse.Namespace):  # noqa
     yield "read 4 KiB, files/s", count / await _seconds(_together(reads, AT_ONCE))
     yield "list, names/s", count / await _seconds(peer.list(files))
     if peer.s3:
-        yield "S3 list, keys/s", await _s3_list(peer.s3, files, count, options.seconds)
-    for size, bytes_of in SIZES.items() if peer.s3 else ():
-        put, get = await _s3(peer.s3, block, bytes_of, options.seconds)
-        yield f"S3 put {size}, objects/s", put
-        yield f"S3 get {size}, objects/s", get
+        yield (
+            "S3 list, keys/s",
+            await s3_load.keys_listed(s3_load.client_of(peer.s3), files, count, options.seconds),
+        )
+    for size, bytes_of in s3_load.SIZES.items() if peer.s3 else ():
+        client = s3_load.client_of(peer.s3)
+        async for verb, done, seconds in s3_load.puts_and_gets(
+            client, block, bytes_of, options.seconds
+        ):
+            yield f"S3 {verb} {size}, objects/s", done / seconds
 
 
 async def _seconds(work: Awaitable[object]) -> float:
@@ -141,89 +139,6 @@ async def _together(calls: Iterator[Awaitable[object]], at_once: int) -> None:
             await call
 
     await asyncio.gather(*(work() for _ in range(at_once)))
-
-
-def _s3_client(address: str) -> Any:
-    return boto3.client(
-        "s3",
-        endpoint_url=address,
-        region_name="us-east-1",
-        aws_access_key_id="benchmark",
-        aws_secret_access_key="benchmark",
-        config=Config(signature_version="s3v4", s3={"addressing_style": "path"}),
-    )
-
-
-async def _s3_list(address: str, directory: str, count: int, seconds: float) -> float:
-    """Return how many keys one client gets in a second, without parsing them."""
-    client, (bucket, prefix) = _s3_client(address), directory.split("/")
-    keys = sorted(f"{prefix}/{each}" for each in range(count))
-    urls = [
-        client.generate_presigned_url(
-            "list_objects_v2", {"Bucket": bucket, "Prefix": f"{prefix}/", "StartAfter": after}
-        )
-        for after in ("", *keys[PAGE - 1 : -1 : PAGE])
-    ]
-    begin, listed = time.perf_counter(), 0
-    async with aiohttp.ClientSession() as session:
-        while time.perf_counter() - begin < seconds:
-            found = 0
-            for url in urls:
-                async with session.get(URL(url, encoded=True)) as page:
-                    found += (await page.read()).count(b"<Key>")
-            # JuiceFS also lists the directory, which pushes a key off the first page.
-            assert found >= count, "the listing lacks keys"
-            listed += count
-    return listed / (time.perf_counter() - begin)
-
-
-async def _s3(address: str, block: bytes, size: int, seconds: float) -> tuple[float, float]:
-    """Return how many objects were put in a second, and how many were read.
-
-    The requests are signed before, since that takes a client longer than some servers need.
-    """
-    key, client = "benchmark", _s3_client(address)
-    buckets = await asyncio.to_thread(client.list_buckets)
-    if not any(found["Name"] == key for found in buckets["Buckets"]):
-        await asyncio.to_thread(client.create_bucket, Bucket=key)
-    body = (block * -(-size // BLOCK))[:size]
-    urls = {
-        verb: [
-            client.generate_presigned_url(verb, {"Bucket": key, "Key": f"{size}/{number}"})
-            for number in range(S3_AT_ONCE)
-        ]
-        for verb in ("put_object", "get_object")
-    }
-    async with aiohttp.ClientSession() as session:
-
-        async def put(number: int) -> None:
-            async with session.put(
-                URL(urls["put_object"][number], encoded=True), data=body
-            ) as done:
-                assert done.status == 200, await done.text()
-
-        async def get(number: int) -> None:
-            async with session.get(URL(urls["get_object"][number], encoded=True)) as done:
-                assert sum([len(part) async for part in done.content.iter_any()]) == size
-
-        return await _rate(put, seconds), await _rate(get, seconds)
-
-
-async def _rate(call: Callable[[int], Awaitable[None]], seconds: float) -> float:
-    """Keep some calls in flight; return how many ended in a second."""
-    begin = time.perf_counter()
-    done = 0
-
-    async def work(number: int) -> None:
-        nonlocal done
-        while True:
-            await call(number)
-            done += 1
-            if time.perf_counter() - begin > seconds:
-                return
-
-    await asyncio.gather(*map(work, range(S3_AT_ONCE)))
-    return done / (time.perf_counter() - begin)
 
 
 def _cpu_seconds() -> float:
