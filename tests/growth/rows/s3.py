@@ -67,6 +67,18 @@ async def listing_and_deleting_objects_in_folders(run: Run, ask: Ask) -> None:
     assert not await run.client.files.list("bucket")
 
 
+@grows(30)
+@with_bucket
+async def listing_and_deleting_a_bucket_that_python_has_emptied(run: Run, ask: Ask) -> None:
+    keys = await fill(run, "jobs/{}/object")
+    await at_once(run.client.files.remove(f"bucket/{each}") for each in keys)
+    with run.measured():
+        await list_all(ask)
+        await list_all(ask, "&delimiter=/")
+        await ask("DELETE", "")
+    assert not await run.client.files.list()
+
+
 @stays(200)
 @with_bucket
 async def using_one_object_of_many(run: Run, ask: Ask) -> None:
