@@ -48,7 +48,13 @@ async def read_pieces(
     good copy, and Unavailable if none that has one can be reached.
     """
     end = entry.size if end is None else end
-    async with aclosing(fetch(router, _places(entry, start, end))) as pieces:
+    places = list(_places(entry, start, end))
+    if len(places) == 1 and end - start <= BLOCK_BYTES:
+        # Nothing needs to be fetched ahead, so it takes no task.
+        for place in _ranges(places, router.read_bytes):
+            yield await _read(router, *place)
+        return
+    async with aclosing(fetch(router, places)) as pieces:
         async for piece in pieces:
             yield piece
 

@@ -63,6 +63,8 @@ class _Chunk:
         """The nodes that have all its pieces so far."""
         self.enough = 1
         """How many nodes must have it."""
+        self.wanted = 0
+        """The number of copies that was in force when its nodes were chosen."""
         self.is_complete = False
         """Whether its last piece was given."""
         self.sending: deque[asyncio.Task[None]] = deque()
@@ -131,7 +133,7 @@ class Upload:
 
     async def finish(self) -> tuple[Extent, ...]:
         """Wait until all is on the disks, and return what the file consists of."""
-        self.is_closed = True
+        self.is_closed, is_placed_now = True, not self._chunks
         if self._held:
             await self._send()
         await self._wait_for_disks(0)
@@ -141,7 +143,9 @@ class Upload:
         if self.own_copies is not None:
             self._copies = await self.own_copies()
         for chunk in self._chunks:
-            if len(chunk.holders) <= self._wanted // 2:
+            # In a cluster with fewer nodes than copies, that would ask for the nodes a second time.
+            is_judged = is_placed_now and self._wanted == chunk.wanted
+            if len(chunk.holders) <= self._wanted // 2 and not is_judged:
                 await self._widen(chunk)
         return (self._extent(),)
 
@@ -270,7 +274,7 @@ class Upload:
         # A silent node would delay every write. It gets its copy later, as a dead one does.
         silent = tuple(filter(self._router.is_silent, nodes[:wanted]))
         chunk.holders = {node: None for node in nodes[:wanted] if node not in silent}
-        chunk.enough = wanted // 2 + 1
+        chunk.enough, chunk.wanted = wanted // 2 + 1, self._wanted
         return (*nodes[wanted:], *silent)
 
     async def _nodes_for(self, chunk: int) -> tuple[tuple[int, ...], int]:

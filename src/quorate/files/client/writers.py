@@ -266,7 +266,8 @@ async def _publish(
             await writer.put(stage)
 
     try:
-        await asyncio.gather(*(writer.finish() for writer in writers))
+        finishing = [writer.finish() for writer in writers]
+        await (finishing[0] if len(finishing) == 1 else asyncio.gather(*finishing))  # saves a task
         return await tree.change(put_all, [writer.wanted.path for writer in writers], publish)
     except QuorateError as error:
         # If it is unknown whether they appeared, the nodes find out.

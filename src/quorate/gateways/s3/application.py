@@ -8,7 +8,7 @@ import secrets
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from typing import Final
-from urllib.parse import parse_qsl, unquote_plus
+from urllib.parse import unquote_plus
 
 from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -113,11 +113,11 @@ class _Exchange:
             raise S3Error("InvalidRequest", "the address of a request begins with a slash")
         self._in_host = application.hosts.bucket_in(request.headers.get("Host", ""))
         before = f"/{self._in_host}" if self._in_host else ""
-        whole = unquote_plus(before + path, errors="surrogateescape")
+        whole = _decoded(before + path)
         self._bucket, _, self._key = whole[1:].partition("/")
         in_path = "" if self._in_host else f"/{self._bucket}"
         self._url = f"{request.scheme}://{request.host}{in_path}"
-        parameters = parse_qsl(query, keep_blank_values=True, errors="surrogateescape")
+        parameters = _parameters_in(query)
         self._head = Head(request.method, path, parameters, request.headers, before)
 
     async def answer(self) -> web.StreamResponse:
@@ -212,6 +212,16 @@ async def _run(operation: Operation, call: Call) -> web.StreamResponse:
     if operation.action:
         call = await call.admitted(*actions_of(operation, call.headers))
     return await operation.answer(call)
+
+
+def _parameters_in(query: str) -> list[tuple[str, str]]:
+    """Return what `parse_qsl` does. Most names and values need no decoding, which is slow."""
+    pairs = (each.partition("=") for each in query.split("&") if each)
+    return [(_decoded(name), _decoded(value)) for name, _, value in pairs]
+
+
+def _decoded(text: str) -> str:
+    return unquote_plus(text, errors="surrogateescape") if "%" in text or "+" in text else text
 
 
 def _all_headers(head: Head) -> CIMultiDictProxy[str]:

@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Awaitable, Iterable
 from contextlib import aclosing
 from typing import Final, Protocol
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http_exceptions import LineTooLong
 from multidict import CIMultiDictProxy
 
@@ -54,6 +54,11 @@ async def arrival(reading: Awaitable[bytes]) -> bytes:
             return await reading
     except TimeoutError:
         raise S3Error("RequestTimeout", f"no bytes came for {STALL_SECONDS:g} seconds") from None
+
+
+async def _as_it_came(content: StreamReader) -> bytes:
+    """Return the next bytes of a connection, or none. `read` would copy several pieces into one."""
+    return (await content.readchunk())[0]
 
 
 async def ask_for_body(request: web.BaseRequest) -> None:
@@ -163,10 +168,17 @@ class Body:
 
     async def _plain(self) -> AsyncGenerator[bytes, None]:
         file, content = self._file, self._content
-        while piece := await (
-            file.read(PIECE_BYTES) if file else arrival(content.read(PIECE_BYTES))
-        ):
-            yield piece
+        if file is not None:
+            while piece := await file.read(PIECE_BYTES):
+                yield piece
+            return
+        while not content.at_eof():
+            reading = _as_it_came(content)
+            # A body that is here already needs no timer.
+            if piece := await (reading if content.is_eof() else arrival(reading)):
+                yield piece
+        if (error := content.exception()) is not None:
+            raise error
 
     async def _chunks(self) -> AsyncGenerator[bytes, None]:
         seal = None if self._payload == UNSIGNED_TRAILER else self._seal

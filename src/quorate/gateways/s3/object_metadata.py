@@ -231,4 +231,9 @@ def _iso_second(second: int) -> str:
 
 def http_time(milliseconds: int) -> str:
     """Return a time as headers have it."""
-    return formatdate(min(max(milliseconds, 0), LAST_MS) // 1000, usegmt=True)
+    return _http_second(min(max(milliseconds, 0), LAST_MS) // 1000)
+
+
+@lru_cache(maxsize=1024)
+def _http_second(second: int) -> str:
+    return formatdate(second, usegmt=True)

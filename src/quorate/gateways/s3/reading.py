@@ -33,6 +33,8 @@ logger: Final = logging.getLogger("quorate.gateway")
 _RANGE: Final = re.compile(r"bytes=([0-9]*)-([0-9]*)", re.IGNORECASE)
 OVERRIDE: Final = "response-"
 """How the parameters begin that replace a header of the response."""
+WITH_THE_HEADERS_BYTES: Final = 64 * 1024
+"""So many bytes are read first, and sent in one write with the headers."""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
@@ -129,8 +131,13 @@ async def get_object(call: Call) -> web.StreamResponse:
     start, end = part or (0, info.size)
     if is_partial := part is not None and start < end:
         headers["Content-Range"] = f"bytes {start}-{end - 1}/{info.size}"
-    response = web.StreamResponse(status=206 if is_partial else 200, headers=headers)
-    return await _send(call, reader, response, start, end)
+    status = 206 if is_partial else 200
+    if call.request.method == "GET" and 0 < end - start <= WITH_THE_HEADERS_BYTES:
+        try:
+            return web.Response(status=status, headers=headers, body=await reader.read(start, end))
+        finally:
+            reader.release()
+    return await _send(call, reader, web.StreamResponse(status=status, headers=headers), start, end)
 
 
 def _part_of(

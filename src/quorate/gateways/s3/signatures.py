@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
 from hashlib import sha256
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -32,6 +33,7 @@ SCOPE: Final = re.compile(r"([^/]+)/(\d{8}/[^/]+/[^/]+/aws4_request)")
 """The access key may have slashes nowhere; the rest is date, region and service."""
 TRACING: Final = ("x-amz-cf-", "x-amz-trace-", "x-amz-request-id", "x-amz-id-2")
 """How the headers begin that CDNs and proxies add on the way. They have no effect."""
+_UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]*")
 
 
 class Head(NamedTuple):
@@ -67,7 +69,7 @@ class Signature(NamedTuple):
     def check_time(self, now: datetime) -> None:
         """Raise S3Error if the signature is not valid at this time."""
         try:
-            signed = datetime.strptime(self.time, TIME_FORMAT).replace(tzinfo=UTC)
+            signed = _time_of(self.time)
         except ValueError:
             raise S3Error("AccessDenied", "the request has no valid X-Amz-Date") from None
         age = (now - signed).total_seconds()
@@ -137,9 +139,7 @@ class SigningKey:
 
     def __init__(self, signature: Signature, secret: str) -> None:
         self._signature = signature
-        self._key = f"AWS4{secret}".encode()
-        for part in signature.scope.split("/"):
-            self._key = hmac.digest(self._key, part.encode(), "sha256")
+        self._key = _derived(secret, signature.scope)
         self._previous = signature.value
 
     def check_request(self, head: Head) -> None:
@@ -181,19 +181,37 @@ class SigningKey:
         self._previous = value
 
     def _check(self, text: str, value: str) -> None:
-        expected = hmac.digest(self._key, text.encode(), "sha256").hex()
-        if not hmac.compare_digest(expected.encode(), value.encode()):
+        expected = self._key.copy()
+        expected.update(text.encode())
+        if not hmac.compare_digest(expected.hexdigest().encode(), value.encode()):
             raise S3Error(
                 "SignatureDoesNotMatch", "the secret key does not make the signature of the request"
             )
 
 
+@lru_cache(maxsize=1024)
+def _derived(secret: str, scope: str) -> hmac.HMAC:
+    """Return what signs within a scope. It stays the same for a day, and takes four rounds."""
+    key = f"AWS4{secret}".encode()
+    for part in scope.split("/"):
+        key = hmac.digest(key, part.encode(), "sha256")
+    return hmac.new(key, digestmod="sha256")
+
+
+@lru_cache(maxsize=256)
+def _time_of(text: str) -> datetime:
+    """Return the time of a signature. Many requests have the same, and parsing is slow."""
+    return datetime.strptime(text, TIME_FORMAT).replace(tzinfo=UTC)
+
+
+def _quoted(text: str) -> str:
+    return text if _UNRESERVED.fullmatch(text) else quote(text, safe="")
+
+
 def _canonical(head: Head, signature: Signature) -> str:
     """Return the request in the form that is signed."""
     query = sorted(
-        (quote(name, safe=""), quote(value, safe=""))
-        for name, value in head.query
-        if name != "X-Amz-Signature"
+        (_quoted(name), _quoted(value)) for name, value in head.query if name != "X-Amz-Signature"
     )
     headers = []
     for name in signature.signed_headers:
