@@ -101,4 +101,4 @@ def _content(entry: Entry) -> object:
     """Return what a lock keeps. Where the bytes are, and who shares them, may change."""
     notes = entry.attributes
     extents = [each.id for each in entry.extents]
-    return extents, entry.slices, notes.get(RETENTION), notes.get(LEGAL_HOLD)
+    return extents, entry.slices, entry.modified_ms, notes.get(RETENTION), notes.get(LEGAL_HOLD)

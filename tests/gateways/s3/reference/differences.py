@@ -76,7 +76,9 @@ def _headers(request, ours, theirs):
         only_ours(ours, theirs, "content-range" * (ours.status >= 400), MARKER, VERSION)
     if names_version:
         only_ours(ours, theirs, VERSION, MARKER)
-    only_ours(ours, theirs, "expires", "cache-control" * (ours.status == 304))
+    only_ours(ours, theirs, "expires")
+    if ours.status == 304 and "response-cache-control" in request.query:
+        theirs.headers["cache-control"] = request.query["response-cache-control"]  # as with 200
     if "partNumber" in request.query and request.method != "PUT":
         only_ours(ours, theirs, *filter(CHECKSUM.match, ours.headers))
     if request.name in ("POST object uploadId", "PUT object copy"):
