@@ -72,7 +72,7 @@ class Comparison:
         self.seen[request.name, ours.code or ours.status] += 1
         self.note(f"  -> {ours.status} {ours.code} {ours.headers.get('x-amz-version-id', '')}")
         self._name_what_was_chosen(request, ours, theirs)
-        compared = overlook(request, ours, theirs, self.seen)
+        compared = overlook(request, ours, theirs)
         if compared[0].lines() != compared[1].lines():
             raise DifferenceError(request, *compared)
         return ours
@@ -124,7 +124,7 @@ class Comparison:
 def _common(side: Side, name: str, value: str) -> str:
     if name in TIMES and re.fullmatch(TIMES[name], value):
         return "a time"
-    if name.lower().endswith(("untildate", "until-date")):
+    if value and name.lower().endswith(("untildate", "until-date")):
         # A default retention counts from each server's own time.
         days = (datetime.fromisoformat(value) - datetime.now(UTC)) / timedelta(days=1)
         return value[:19] if value.startswith("22") else f"in {round(days)} days"

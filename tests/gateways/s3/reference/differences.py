@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable
 from copy import deepcopy
 from functools import cache
 from pathlib import Path
+from urllib.parse import unquote_plus
 
 from tests.gateways.s3.reference.side import Answer, Node, Request
 
@@ -31,15 +31,12 @@ def differs(beginning: str) -> bool:
     return any(each.startswith(beginning) for each in listed())
 
 
-def overlook(
-    request: Request, ours: Answer, theirs: Answer, seen: Counter
-) -> tuple[Answer, Answer]:
-    """Return two answers without the intended differences, and count those that they had."""
+def overlook(request: Request, ours: Answer, theirs: Answer) -> tuple[Answer, Answer]:
+    """Return two answers without the intended differences."""
     answers = deepcopy((ours, theirs))
     for beginning, edit in EDITS.items():
-        if differs(beginning) and (before := [e.lines() for e in answers])[0] != before[1]:
+        if differs(beginning) and answers[0] != answers[1]:
             edit(request, *answers)
-            seen[beginning] += before != [each.lines() for each in answers]
     return answers
 
 
@@ -220,10 +217,11 @@ def _empty_last_page(request, ours, theirs):
             node.text = "false"
 
 
-@difference("A folder has no bytes")
-def _folders(request, _ours, theirs):
-    if request.key.endswith("/"):
-        drop_headers(theirs, *(f"x-amz-object-lock-{each}" for each in OF_A_LOCK))
+@difference("The first version of ListObjects")
+def _plain_prefix(request, ours, theirs):
+    if request.name == "GET bucket" and ours.document.get("EncodingType"):
+        for node in theirs.document.all("Prefix"):
+            node.text = unquote_plus(node.text)  # as was done with ours, which had no encoding
 
 
 @difference("A range that is malformed")

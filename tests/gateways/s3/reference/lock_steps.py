@@ -5,26 +5,30 @@ from __future__ import annotations
 from tests.gateways.s3.reference.comparison import Comparison
 from tests.gateways.s3.reference.differences import differs
 from tests.gateways.s3.reference.object_steps import DATES, MODES, ObjectSteps, element
+from tests.gateways.s3.reference.upload_steps import UploadSteps
 
 PERIODS = [{"Days": 1}, {"Days": 30}, {"Years": 1}, {"Years": 5}]
 BAD_PERIODS = [{"Days": 0}, {"Days": 1, "Years": 1}, {}, {"Years": 101}]
 
 
 class LockSteps:
-    def __init__(self, both: Comparison, objects: ObjectSteps) -> None:
-        self.both, self.objects = both, objects
+    def __init__(self, both: Comparison, objects: ObjectSteps, uploads: UploadSteps) -> None:
+        self.both, self.objects, self.uploads = both, objects, uploads
 
     def configure(self) -> None:
         both, objects = self.both, self.objects
         is_late = objects.versioning == "Enabled" and not objects.has_lock
         if is_late and differs("Object lock can be switched on later"):
             return
+        if differs("An upload in parts becomes a version"):
+            self.uploads.abort_all()
         period = both.sometimes(both.random.choice(PERIODS), *BAD_PERIODS)
         mode = both.sometimes(both.random.choice(MODES), "STRICT")
         rule = element("Rule", element("DefaultRetention", Mode=mode, **period))
         rule = both.sometimes(rule, "", share=0.4)
         body = element("ObjectLockConfiguration", rule, ObjectLockEnabled="Enabled")
-        both.ask("PUT", "", {"object-lock": ""}, {}, body)
+        if both.ask("PUT", "", {"object-lock": ""}, {}, body).status == 200:
+            objects.has_default = bool(rule)
 
     def _ask(self, method: str, what: str, headers: dict[str, str], body: str = "") -> None:
         key = self.objects.key()

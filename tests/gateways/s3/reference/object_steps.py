@@ -83,7 +83,7 @@ class ObjectSteps:
         self.versions: dict[str, list[str]] = defaultdict(list)
         self.etags: dict[str, str] = {}
         self.versioning = ""
-        self.has_lock = False
+        self.has_lock = self.has_default = False
 
     def _new_key(self) -> str:
         both = self.both
@@ -139,6 +139,8 @@ class ObjectSteps:
         if both.random.random() < share:
             headers["x-amz-object-lock-mode"] = both.random.choice(MODES)
             headers["x-amz-object-lock-retain-until-date"] = both.random.choice(DATES)
+        elif self.has_default and differs("The default retention applies"):
+            return headers
         return headers | both.some(share / 2, {"x-amz-object-lock-legal-hold": ["ON", "OFF"]})
 
     def bypass(self) -> dict[str, str]:
@@ -157,7 +159,8 @@ class ObjectSteps:
             headers |= self.checksum(body, algorithm)
         elif both.random.random() < 0.04:
             headers["content-md5"] = b64encode(md5(b"other").digest()).decode()  # noqa: S324  S3's
-        if self.is_in_the_way(key):
+        is_locked = key.endswith("/") and self.has_lock  # in MinIO, by the default retention
+        if (is_locked and differs("A folder has no bytes")) or self.is_in_the_way(key):
             return
         if self.matches_nothing(key, headers):
             both.ask_only_us("NoSuchKey", "PUT", key, {}, {"if-match": headers["if-match"]})

@@ -53,7 +53,7 @@ class Example:
         self.objects = ObjectSteps(both, remove_file)
         self.uploads = UploadSteps(both, self.objects)
         self.bucket = BucketSteps(both, self.objects, self.uploads)
-        self.locks = LockSteps(both, self.objects)
+        self.locks = LockSteps(both, self.objects, self.uploads)
         self.bucket.create(with_lock=both.random.random() < 0.3)
         if both.random.random() < 0.4:
             self.bucket.set_versioning("Enabled")
