@@ -76,7 +76,7 @@ def _headers(request, ours, theirs):
     only_ours(ours, theirs, "expires")
     if ours.status == 304 and "response-cache-control" in request.query:
         theirs.headers["cache-control"] = request.query["response-cache-control"]  # as with 200
-    if "partNumber" in request.query and request.method != "PUT":
+    if request.method in ("GET", "HEAD"):  # of a part, or of a copy
         only_ours(ours, theirs, *filter(CHECKSUM.match, ours.headers))
     if request.name in ("POST object uploadId", "PUT object copy"):
         drop_headers(theirs, "etag", *filter(CHECKSUM.match, theirs.headers))

@@ -246,6 +246,10 @@ class ObjectSteps:
         marks_nothing = self.versioning and not version and (key, True) not in self.stored(key)
         if marks_nothing and differs("Every deletion in a bucket with versions adds"):
             return False
+        if version == {"versionId": "null"} and self.versioning == "Enabled":
+            is_marker = self.both.theirs.ask(self.both.request("HEAD", key, version)).status == 405
+            if is_marker and differs("A delete marker with the id `null`"):
+                return False
         return not self.is_in_the_way(key)
 
     def delete_many(self) -> None:
