@@ -50,6 +50,12 @@ async def read_pieces(
     good copy, and Unavailable if none that has one can be reached.
     """
     end = entry.size if end is None else end
+    if not entry.layout and len(entry.extents) == 1 and end - start <= BLOCK_BYTES:
+        # Nothing needs to be fetched ahead, so it takes no task.
+        whole = Place(entry.extents[0], start, min(end, entry.size))
+        for place in _ranges([whole], router.read_bytes):
+            yield await _read(router, *place)
+        return
     async with aclosing(_places(router, entry, start, end)) as windows:
         async for places in windows:
             async with aclosing(fetch(router, places)) as pieces:

@@ -37,6 +37,7 @@ from quorate.files.client.upload import Permit, PermitEnded
 from quorate.files.entries import (
     BINDING,
     ENTRIES,
+    IMPLIED,
     KEEP_SECONDS,
     KEPT,
     OWN_COPIES,
@@ -61,6 +62,7 @@ from quorate.files.entries import (
     name_in,
 )
 from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
+from quorate.files.retention import check_locks
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.port import Store
 from quorate.store.types import (
@@ -202,6 +204,8 @@ class Stage:
         self.counting: QuotaAccounting = QuotaAccounting(store, counts)
         self.is_counted: bool = True
         """Whether quotas count the changes."""
+        self.obeys_locks: bool = True
+        """Whether files under object lock must stay. S3's gateway checks that itself."""
         self.departures: dict[str, TopDirectoryRemoval] = {}
         """The top directories that give up their names. Their removed files must follow."""
 
@@ -282,6 +286,10 @@ class Stage:
             self._create(parent, path, attributes)
         elif found.entry.kind is not Kind.DIRECTORY or not exist_ok:
             raise PathExists(f"{shown(path)} exists already")
+        elif attributes and IMPLIED in found.entry.attributes:
+            noted = {name: each for name, each in found.entry.attributes.items() if name != IMPLIED}
+            made = msgspec.structs.replace(found.entry, attributes={**noted, **attributes})
+            self._written[key_of(parent, path[-1])] = made
 
     async def remove(self, path: Path) -> None:
         """Remove a file. Raises PathMissing and PathIsDirectory."""
@@ -533,6 +541,11 @@ class Stage:
         for key, before, entry in counts:
             self._read[key], self._written[key], self._relied[key] = before, entry, None
 
+    def check_locks(self) -> None:
+        """Raise PermissionDenied if the changes break S3's object lock."""
+        if self.obeys_locks:
+            check_locks(self._read, self._written, self.now_ms)
+
     def end(self, revision: int) -> None:
         """Note the end of the commit, with its revision, or 0 if there was none."""
         self.counting.end(self._written if revision else {}, revision)
@@ -673,7 +686,8 @@ class Stage:
         for length, name in enumerate(path, 1):
             found = await self._look(key_of(directory, name))
             if found is None:
-                directory = self._create(directory, path[:length])
+                noted = {IMPLIED: b""} if length > 1 else {}
+                directory = self._create(directory, path[:length], noted)
             elif found.entry.kind is not Kind.DIRECTORY:
                 raise PathNotDirectory(f"{shown(path[:length])} is a file, not a directory")
             else:
@@ -812,6 +826,7 @@ class Tree:
 
     async def _complete(self, stage: Stage) -> None:
         """Add to a stage what follows from its changes."""
+        stage.check_locks()
         if stage.makes_a_top:
             await self.need_own_files()
         await self._take_first_along(stage)

@@ -16,7 +16,7 @@ from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.conditions import check_deletion
 from quorate.gateways.s3.documents import Content, read_document, texts_of
 from quorate.gateways.s3.errors import S3Error, error_of
-from quorate.gateways.s3.folders import remove_empty
+from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.names import ImpossibleKeyError, no_bucket
 from quorate.gateways.s3.versions import HEADER, MARKED, NULL
 
@@ -89,23 +89,24 @@ async def _delete_listed(
         deleted = await _delete(call, wanted)
     except QuorateError as raised:
         error = error_of(raised)
-        return said | {"Code": error.code, "Message": error.message}
+        return {"Code": error.code, "Message": error.message, **said}
     if deleted.has_removed:
         removed.setdefault(call.files.tree, []).append(key)
     if deleted.is_marker:
-        said |= {"DeleteMarker": True, "DeleteMarkerVersionId": deleted.version}
+        return {"DeleteMarker": True, "DeleteMarkerVersionId": deleted.version, **said}
     return said
 
 
 async def _delete(call: Call, conditions: Mapping[str, str]) -> Deleted:
     version, deleted = call.query.get("versionId", ""), Deleted()
+    bypasses = bool(version) and await call.bypasses()
 
     async def delete(stage: Stage) -> None:
         nonlocal deleted
         found = await (versions.find(stage, version) if version else versions.newest(stage))
         check_deletion(call, found, conditions)
         if version:
-            await versions.remove(stage, version)
+            await versions.remove(stage, version, bypasses=bypasses)
             deleted = Deleted(version, found is not None and found.is_marker, found is not None)
         else:
             deleted = Deleted("", await versions.delete(stage), found is not None)

@@ -39,12 +39,14 @@ STATUSES: Final = {
     "InvalidAccessKeyId": 403,
     "InvalidArgument": 400,
     "InvalidBucketName": 400,
+    "InvalidBucketState": 409,
     "InvalidDigest": 400,
     "InvalidPart": 400,
     "InvalidPartOrder": 400,
     "InvalidPolicyDocument": 400,
     "InvalidRange": 416,
     "InvalidRequest": 400,
+    "InvalidRetentionPeriod": 400,
     "InvalidTag": 400,
     "KeyTooLongError": 400,
     "MalformedPOSTRequest": 400,
@@ -103,7 +105,6 @@ _CODES: Final = (
     (DirectoryNotEmpty, "BucketNotEmpty"),
     (DirectoryQuotaExceeded, "QuotaExceeded"),
     (Unauthenticated, "ServiceUnavailable"),  # the gateway logs in itself: accounts have changed
-    (PermissionDenied, "AccessDenied"),
     (QuotaExceeded, "InsufficientStorage"),
     (DiskFull, "InsufficientStorage"),
     (InvalidRequest, "InvalidRequest"),
@@ -122,6 +123,9 @@ def error_of(error: QuorateError) -> S3Error:
         )
     if isinstance(error, PathIsDirectory):
         return S3Error("InvalidRequest", f"{error}: other objects have keys below this one")
+    if isinstance(error, PermissionDenied) and not isinstance(error, Unauthenticated):
+        # The cluster's own message names keys of the store, which mean nothing to S3's clients.
+        return S3Error("AccessDenied", "no role of this user allows this request")
     for kind, code in _CODES:
         if isinstance(error, kind):
             return S3Error(code, str(error))

@@ -7,7 +7,7 @@ versions that the rule keeps. So any number of nodes can do this at once, while 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from os.path import commonprefix
@@ -15,12 +15,12 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
-from quorate.gateways.s3.folders import remove_empty
-from quorate.gateways.s3.history import Listed, Start, all_versions
+from quorate.files.retention import OBJECT_LOCK, is_locked
+from quorate.gateways.s3.history import Listed, versions_in_pages
+from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.lifecycle import (
     NEWER_MAX,
     Calendar,
-    Rule,
     abortion_of,
     expiry_of,
     rules_in,
@@ -28,6 +28,7 @@ from quorate.gateways.s3.lifecycle import (
 )
 from quorate.gateways.s3.names import is_bucket
 from quorate.gateways.s3.object_metadata import VERSIONED
+from quorate.gateways.s3.snapshots import at_one_revision
 from quorate.gateways.s3.upload_records import all_uploads
 from quorate.gateways.s3.versions import Version, Versions, need_bucket
 
@@ -41,8 +42,7 @@ Deletion: TypeAlias = Callable[[], Awaitable[object]]
 async def expire(tree: Tree, bucket: str, now_ms: int, day_ms: int) -> None:
     """Delete all that has expired at a time. Raises the errors of the store."""
     found = await tree.find((bucket,)) if is_bucket(bucket) else None
-    rules = rules_in(found.entry.attributes) if found else ()
-    sweep = _Sweep(tree, bucket, rules, now_ms, Calendar(day_ms))
+    sweep = _Sweep(tree, bucket, found.entry.attributes if found else {}, now_ms, Calendar(day_ms))
     await sweep.objects()
     await sweep.uploads()
 
@@ -51,11 +51,12 @@ class _Sweep:
     """One pass over a bucket."""
 
     def __init__(
-        self, tree: Tree, bucket: str, rules: tuple[Rule, ...], now_ms: int, calendar: Calendar
+        self, tree: Tree, bucket: str, notes: Mapping[str, bytes], now_ms: int, calendar: Calendar
     ) -> None:
         self._tree = tree
         self._bucket = bucket
-        self._rules = rules
+        self._rules = rules_in(notes)
+        self._has_lock = OBJECT_LOCK in notes
         self._now_ms = now_ms
         self._calendar = calendar
         self._waiting: list[Deletion] = []
@@ -77,7 +78,7 @@ class _Sweep:
         latest: Listed | None = None
         newer: list[Version] = []
         key, stays = "", False
-        found = all_versions(self._tree, self._bucket, commonprefix(prefixes), Start(), PAGE)  # noqa: RUF071  keys are no paths
+        found = versions_in_pages(self._tree.store, self._bucket, commonprefix(prefixes), PAGE)  # noqa: RUF071  keys are no paths
         async with aclosing(found):
             async for each in found:
                 if each.key != key:
@@ -97,7 +98,7 @@ class _Sweep:
         """Abort unfinished uploads."""
         if not any(rule.enabled and rule.upload_days for rule in self._rules):
             return
-        for upload in await all_uploads(self._tree, self._bucket):
+        for upload in await at_one_revision(self._tree.store, self._bucket, all_uploads):
             due = abortion_of(self._rules, upload.key, upload.begun_ms, self._calendar)
             if due is not None and due[0] <= self._now_ms:
                 await self._commit(partial(_abort, upload.path), [])
@@ -109,6 +110,8 @@ class _Sweep:
             entry = each.version.found.entry
             if any(rule.covers(each.key, entry) and rule.noncurrent_days for rule in self._rules):
                 await self._later(self._last, partial(self._mark, each))
+            return False
+        if self._has_lock and is_locked(each.version.found.entry.attributes, self._now_ms):
             return False
         since, skipped = written_ms(newer[-1].found.entry), int(has_latest)
         for rule in self._rules:
@@ -171,7 +174,8 @@ class _Sweep:
         """Make a change if the rules and some versions are as they were. Return if they are."""
 
         async def checked(stage: Stage) -> None:
-            if rules_in((await need_bucket(stage, self._bucket)).attributes) != self._rules:
+            notes = (await need_bucket(stage, self._bucket)).attributes
+            if rules_in(notes) != self._rules or (OBJECT_LOCK in notes) != self._has_lock:
                 raise FileChanged("the rules have changed")
             for each in unchanged:
                 found = await stage.find(each.path)

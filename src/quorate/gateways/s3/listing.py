@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
@@ -12,10 +13,12 @@ from aiohttp import web
 
 from quorate.files.entries import Kind
 from quorate.gateways.s3.calls import Call, document
-from quorate.gateways.s3.documents import NOT_IN_XML, Content, Markup, escaped
+from quorate.gateways.s3.documents import NOT_IN_XML, Content, Markup, escaped, write_elements
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.keys import NAMES_MIN, KeyFinder, Listed
+from quorate.gateways.s3.listed_metadata import metadata_of, wants_metadata
 from quorate.gateways.s3.object_metadata import CHECKSUMS, NO_BYTES_ETAG, etag_in, iso_time_at
+from quorate.gateways.s3.snapshots import Snapshot
 
 KEYS_MAX: Final = 1000
 """S3's limit of one page."""
@@ -43,26 +46,34 @@ async def list_objects_v2(call: Call) -> web.StreamResponse:
         raise S3Error("InvalidArgument", f"list-type is 2, not {query['list-type']!r}")
     token, start = query.get("continuation-token"), query.get("start-after", "")
     with_owner = query.get("fetch-owner", "").lower() == "true"
-    page, answer = await _answer(call, _read_token(token) if token else start, owner=with_owner)
-    answer["KeyCount"] = len(page.objects) + len(page.prefixes)
-    if token is not None:
-        answer["ContinuationToken"] = token
-    if start:
-        answer["StartAfter"] = encoder_of(call)(start)
-    if page.next:
-        answer["NextContinuationToken"] = urlsafe_b64encode(page.next.encode()).decode()
-    return document("ListBucketResult", answer)
+    page, rest = await _answer(call, _read_token(token) if token else start, owner=with_owner)
+    answer: dict[str, Content] = {
+        "Name": call.bucket,
+        "Prefix": encoder_of(call)(query.get("prefix", "")),
+        "StartAfter": encoder_of(call)(start) or [],
+        "ContinuationToken": [] if token is None else token,
+        "NextContinuationToken": urlsafe_b64encode(page.next.encode()).decode() or [],
+        "KeyCount": len(page.objects) + len(page.prefixes),
+    }
+    return document("ListBucketResult", answer | rest)
 
 
 async def list_objects(call: Call) -> web.StreamResponse:
     """Answer ListObjects, the first version."""
     marker, encode = call.query.get("marker", ""), encoder_of(call)
-    page, answer = await _answer(call, marker, owner=True)
-    # Clients of this version decode all but the prefix.
-    answer |= {"Marker": encode(marker), "Prefix": call.query.get("prefix", "")}
-    if page.next:
-        answer["NextMarker"] = encode(page.next)
-    return document("ListBucketResult", answer)
+    page, rest = await _answer(call, marker, owner=True)
+    answer: dict[str, Content] = {
+        "Name": call.bucket,
+        "Prefix": call.query.get("prefix", ""),  # clients of this version decode all but this
+        "Marker": encode(marker),
+        "NextMarker": encode(page.next) or [],
+    }
+    return document("ListBucketResult", answer | rest)
+
+
+def keys_asked(call: Call) -> int:
+    """Return how many keys a client wants. It gets `KEYS_MAX` at most."""
+    return call.number("max-keys", KEYS_MAX, 2**31 - 1)
 
 
 def encoder_of(call: Call) -> Callable[[str], str]:
@@ -86,29 +97,28 @@ def group_of(key: str, prefix: str, delimiter: str) -> str:
 
 async def _answer(call: Call, after: str, *, owner: bool) -> tuple[Page, dict[str, Content]]:
     """Return the next page, and what both versions tell about it."""
-    most, encode = call.number("max-keys", KEYS_MAX, KEYS_MAX), encoder_of(call)
-    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    page = await _read_page(call, prefix, delimiter, after, most)
-    answer: dict[str, Content] = {
-        "Name": call.bucket,
-        "Prefix": encode(prefix),
-        "MaxKeys": most,
+    asked, encode = keys_asked(call), encoder_of(call)
+    page = await call.at_one_revision(partial(_read_page, call, after, min(asked, KEYS_MAX)))
+    more = {}
+    if wants_metadata(call):
+        for key, entry, _ in page.objects:
+            more[key] = write_elements((await metadata_of(call, key, entry)).items())
+    return page, {
+        "MaxKeys": asked,
+        "Delimiter": encode(call.query.get("delimiter", "")) or [],
         "IsTruncated": bool(page.next),
-        "Contents": _contents(page.objects, encode, call.owner if owner else ""),
+        "Contents": _contents(page.objects, encode, call.owner if owner else "", more),
         "CommonPrefixes": [{"Prefix": encode(each)} for each in page.prefixes],
+        "EncodingType": call.query.get("encoding-type") or [],
     }
-    if delimiter:
-        answer["Delimiter"] = encode(delimiter)
-    if call.query.get("encoding-type"):
-        answer["EncodingType"] = "url"
-    return page, answer
 
 
-async def _read_page(call: Call, prefix: str, delimiter: str, after: str, most: int) -> Page:
+async def _read_page(call: Call, after: str, most: int, snapshot: Snapshot) -> Page:
+    prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
     page = Page([], [], "")
-    finder = KeyFinder(call.files.tree, call.bucket, prefix, after, deep=delimiter != "/")
-    if after.startswith(prefix) and after and group_of(after, prefix, delimiter) == after:
-        finder.skip(after)
+    finder = KeyFinder(snapshot, prefix, after, deep=delimiter != "/")
+    if after.startswith(prefix) and (begun := group_of(after, prefix, delimiter)):
+        finder.skip(begun)  # it does not come after `after`
     shows_all = bool(call.query.get("encoding-type"))
     last, room, wanted = after, most, most + 1
     while most and (found := await finder.take(wanted)):
@@ -133,9 +143,11 @@ async def _read_page(call: Call, prefix: str, delimiter: str, after: str, most: 
     return page
 
 
-def _contents(objects: list[Listed], encode: Callable[[str], str], owner: str) -> Markup:
+def _contents(
+    objects: list[Listed], encode: Callable[[str], str], owner: str, more: Mapping[str, str]
+) -> Markup:
     """Return the elements about objects. They are most of the work, so they are written here."""
-    end = "<StorageClass>STANDARD</StorageClass></Contents>"
+    end = "<StorageClass>STANDARD</StorageClass>"
     if owner := escaped(owner):
         end = f"<Owner><ID>{owner}</ID><DisplayName>{owner}</DisplayName></Owner>{end}"
     is_plain = _PLAIN.fullmatch("".join([each[0] for each in objects]))
@@ -151,7 +163,7 @@ def _contents(objects: list[Listed], encode: Callable[[str], str], owner: str) -
             f"<Contents><Key>{shown}</Key>"
             f"<LastModified>{iso_time_at(entry.modified_ms)}</LastModified>"
             f"<ETag>{etag_in(notes, revision) if entry.kind is file else NO_BYTES_ETAG}</ETag>"
-            f"{sums}<Size>{size}</Size>{end}"
+            f"{sums}<Size>{size}</Size>{end}{more[key] if more else ''}</Contents>"
         )
     return Markup("".join(parts))
 

@@ -24,7 +24,7 @@ async def list_uploads(call: Call) -> web.StreamResponse:
     after = query.get("key-marker", ""), query.get("upload-id-marker") or LAST
     found: dict[tuple[str, str], Upload] = {}
     """By key and id, or by a group of keys and ""."""
-    for upload in await all_uploads(call.files.tree, call.bucket):
+    for upload in await call.at_one_revision(all_uploads):
         group = group_of(upload.key, prefix, delimiter)
         if upload.key.startswith(prefix) and can_show(call, group or upload.key):
             found[(group, "") if group else (upload.key, upload.id)] = upload
@@ -34,17 +34,16 @@ async def list_uploads(call: Call) -> web.StreamResponse:
         "Bucket": call.bucket,
         "KeyMarker": encode(after[0]),
         "UploadIdMarker": query.get("upload-id-marker", ""),
-        "Prefix": encode(prefix),
-        "Delimiter": encode(delimiter) or [],
-        "MaxUploads": most,
-        "IsTruncated": len(coming) > most,
         "NextKeyMarker": encode(page[-1][0]) if page else "",
         "NextUploadIdMarker": page[-1][1] if page else "",
+        "Delimiter": encode(delimiter) or [],
+        "Prefix": encode(prefix),
+        "EncodingType": query.get("encoding-type") or [],
+        "MaxUploads": most,
+        "IsTruncated": len(coming) > most,
         "Upload": [_described(call, found[place]) for place in page if place[1]],
         "CommonPrefixes": [{"Prefix": encode(key)} for key, upload in page if not upload],
     }
-    if query.get("encoding-type"):
-        content["EncodingType"] = "url"
     return document("ListMultipartUploadsResult", content)
 
 

@@ -19,11 +19,13 @@ from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
 from quorate.files.client.writers import FileWriter
 from quorate.files.entries import Entry, Kind, Slice
+from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
 from quorate.gateways.s3.conditions import check_match, check_target, is_conditional, is_known
 from quorate.gateways.s3.errors import S3Error, unsupported
 from quorate.gateways.s3.folders import no_bytes
+from quorate.gateways.s3.locks import OF_THE_LOCK
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import (
     CHECKSUMS,
@@ -50,7 +52,7 @@ from quorate.gateways.s3.versions import HEADER, Versions
 SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
 _OF_THE_BYTES: Final = (ETAG, PARTS, *CHECKSUMS)
-_NOT_COPIED: Final = (VERSIONED, MARKER, UPLOAD, FOLDER, TAGS, *OF_THE_ACL)
+_NOT_COPIED: Final = (VERSIONED, MARKER, UPLOAD, FOLDER, TAGS, *OF_THE_ACL, *OF_THE_LOCK)
 
 
 async def put_object(call: Call) -> web.StreamResponse:
@@ -67,8 +69,9 @@ async def write_object(call: Call) -> dict[str, str]:
     if is_directory(call.key):
         if await body.read():
             raise no_bytes()
+        notes |= checksum_notes(body.checksums)
         await call.files.tree.change(partial(_put_empty, call, notes), [versions.path])
-        return {"ETag": f'"{body.md5.hexdigest()}"'}
+        return _about_body(body)
     async with _writer(call, versions) as writer:
         async with aclosing(body.pieces()) as pieces:
             async for piece in pieces:
@@ -76,11 +79,13 @@ async def write_object(call: Call) -> dict[str, str]:
         notes |= {ETAG: body.md5.hexdigest().encode(), **checksum_notes(body.checksums)}
         writer.wanted = writer.wanted._replace(attributes=notes)
     await versions.bind_acl(notes, writer.version)
+    about = _about_body(body) | versions.written(writer.version)
+    return about | call.expiration(_like_written(call, notes, body.size))
+
+
+def _about_body(body: Body) -> dict[str, str]:
     sums = {PREFIX + name: value for name, value in body.checksums.items()}
-    if sums:
-        sums[f"{PREFIX}type"] = FULL
-    about = {"ETag": f'"{body.md5.hexdigest()}"', **versions.written(writer.version)}
-    return about | sums | call.expiration(_like_written(call, notes, body.size))
+    return {"ETag": f'"{body.md5.hexdigest()}"', **sums} | ({f"{PREFIX}type": FULL} if sums else {})
 
 
 def sum_up_named(call: Call) -> None:
@@ -93,7 +98,7 @@ def sum_up_named(call: Call) -> None:
 def _writer(call: Call, versions: Versions) -> FileWriter:
     async def before(stage: Stage) -> Notes:
         await check_target(call, stage)
-        return await versions.make_room(stage)
+        return await versions.make_room(stage, writer.wanted.attributes)
 
     writer = call.files.writer(call.path)
     writer.wanted = writer.wanted._replace(before=before, replays=False)
@@ -236,7 +241,7 @@ async def _notes_of_copy(call: Call, source: Call, found: Object) -> Notes:
     if not has_tags and TAGS in before:
         await source.admitted("GetObjectTagging")
         await call.admitted("PutObject", "PutObjectTagging")
-    others = {name: given.get(name) for name in OF_THE_ACL}
+    others = {name: given.get(name) for name in (*OF_THE_ACL, *OF_THE_LOCK)}
     others[TAGS] = (given if has_tags else before).get(TAGS)
     return notes | {name: value for name, value in others.items() if value}
 
