@@ -68,6 +68,7 @@ WHOLE_MAPS: Final = frozenset((AskMaps, ListMaps, DropMap))
 REPLAYING: Final = Refusal(
     RefusalCode.UNAVAILABLE, "the node does not know yet where the maps are: try again"
 )
+JUST_ELECTED: Final = Refusal(RefusalCode.UNAVAILABLE, "the leader was just elected: try again")
 
 
 class Maps(Service):
@@ -117,6 +118,8 @@ class Maps(Service):
             writes = type(request) in WRITES
             reply = partial(self._acknowledge, request, caller) if writes else caller.reply
             self.lifecycle.serve(request, reply)
+        elif isinstance(request, DropMap) and self._is_just_elected():
+            caller.reply(Failed(request.id, JUST_ELECTED))
         elif message := self._upgrade_blocker(request):
             caller.reply(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
@@ -140,6 +143,10 @@ class Maps(Service):
                 self.host.store.propose([Delete(key)])
             response = unless_moved(request, response, self.host.machine.history.live)
         caller.reply(response)
+
+    def _is_just_elected(self) -> bool:
+        """Return whether this node would commit a drop, but can't tell yet whether it may."""
+        return self.host.store.leader == self.host.node_id and not self.host.store.leads
 
     def _upgrade_blocker(self, request: MapRequest) -> str:
         """Return why the members' releases don't allow a request, or ""."""
