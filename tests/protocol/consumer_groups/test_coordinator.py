@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.protocol.consumer_groups import (
@@ -267,6 +268,21 @@ def test_a_rebalance_goes_on_while_only_silent_static_members_are_left() -> None
     assert (host.members, host.group.record.phase) == (["b"], Phase.JOINING)
     host.wait(REBALANCE)
     assert host.stored.phase is Phase.EMPTY
+
+
+def test_a_restarted_static_leader_is_told_to_skip_the_assignment_if_it_can() -> None:
+    host = Host()
+    host.join("a", new=True, instance="pod")
+    host.sync("a", a=b"all")
+    member = replace(host.group.record.members[0], id="", assignment=b"")
+    reply = host.ask("a2", lambda ticket: Join(ticket, member, "consumer", "a2", can_skip=True))
+    assert (reply.leader, reply.is_assigned, reply.generation) == ("a2", True, 1)
+
+
+def test_a_member_that_believes_in_another_protocol_gets_no_assignment() -> None:
+    host = stable()
+    reply = host.ask("b", Sync, host.who("b"), {}, ("consumer", "sticky"))
+    assert reply.error == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 def test_a_restarted_static_leader_is_not_asked_for_an_assignment() -> None:

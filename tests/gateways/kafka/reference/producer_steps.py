@@ -40,6 +40,7 @@ class ProducerSteps:
     def __init__(self, both: Comparison, groups: GroupSteps) -> None:
         self.both, self.groups, self.topics = both, groups, groups.topics
         self.producers: list[Producer] = []
+        self._ended_in_old_epoch = set()
         for name in (None, *NAMES[:2]):
             self.start(name and name + both.suffix, "root")
 
@@ -229,7 +230,15 @@ class ProducerSteps:
         if producer.last_end:  # a retry, or a request that the network has delayed
             request = both.sometimes(request, producer.last_end, share=0.2)
         producer.last_end = request
-        answer = both.ask("EndTxn", self._version("EndTxn", producer, 5), both.user(), **request)
+        version = self._version("EndTxn", producer, 5)
+        if version == 5 and producer.name in self._ended_in_old_epoch:
+            current = self.describe_transaction(producer.name)["producer_epoch"]
+            if request["producer_epoch"] == current - 1 and differs("A fenced producer"):
+                return
+        answer = both.ask("EndTxn", version, both.user(), **request)
+        if not answer["error_code"]:
+            ended = self._ended_in_old_epoch
+            (ended.discard if version == 5 else ended.add)(producer.name)
         if "producer_epoch" in answer:
             producer.renew(answer)
         if not producer.is_new and differs("A batch that is sent again after its transaction"):
