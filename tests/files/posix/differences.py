@@ -1,0 +1,133 @@
+"""All that a mount does on purpose unlike a local directory. `docs/how-to/mount.md` shows this list.
+
+Whatever is not here must be the same, or the tests fail.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tests.files.posix.calls import RENAME_EXCHANGE, Call
+
+
+class Refusal(NamedTuple):
+    """Calls that fail on a mount, and change nothing."""
+
+    what: str
+    error: str
+    instead: str
+    covers: Callable[[Call], bool]
+
+
+def _has_flag(name: str, place: int, flag: int) -> Callable[[Call], bool]:
+    return lambda call: call.name == name and call.arguments[place] & flag == flag
+
+
+REFUSALS = (
+    Refusal("hard links", "EPERM", "symbolic links, or copies", lambda call: call.name == "link"),
+    Refusal(
+        "devices",
+        "EPERM",
+        "a local directory",
+        lambda call: (
+            call.name == "mknod" and stat.S_IFMT(call.arguments[1]) in (stat.S_IFCHR, stat.S_IFBLK)
+        ),
+    ),
+    Refusal(
+        "extended attributes other than `user.`, and access control lists",
+        "ENOTSUP",
+        "permissions",
+        lambda call: call.name.endswith("xattr") and not call.arguments[1].startswith("user."),
+    ),
+    Refusal("`O_TMPFILE`", "ENOTSUP", "create and rename", _has_flag("open", 2, os.O_TMPFILE)),
+    Refusal(
+        "`fallocate` with any flag",
+        "ENOTSUP",
+        "write zeros",
+        lambda call: call.name == "fallocate" and call.arguments[1] != 0,
+    ),
+    Refusal(
+        "`RENAME_EXCHANGE`, `RENAME_WHITEOUT`",
+        "EINVAL",
+        "two renames",
+        _has_flag("rename", 2, RENAME_EXCHANGE),
+    ),
+)
+
+
+class Seen(NamedTuple):
+    """Something whose status is compared."""
+
+    mode: int
+    mounts: int
+
+
+class Blur(NamedTuple):
+    """Fields of a status that may differ."""
+
+    what: str
+    fields: tuple[str, ...]
+    covers: Callable[[Seen], bool] = lambda _: True
+
+
+BLURS = (
+    Blur("The time of the last access is not kept: it shows that of the last write.", ("atime",)),
+    Blur("`fallocate` reserves no space, and `st_blocks` counts only written bytes.", ("blocks",)),
+    Blur("A directory has the size 0.", ("size",), lambda seen: stat.S_ISDIR(seen.mode)),
+    Blur(
+        "The times and the link count of a directory follow another mount's changes a moment later.",
+        ("mtime", "ctime", "links"),
+        lambda seen: stat.S_ISDIR(seen.mode) and seen.mounts > 1,
+    ),
+    Blur(
+        "Bytes that pass through a named pipe don't change its times.",
+        ("mtime", "ctime"),
+        lambda seen: stat.S_ISFIFO(seen.mode),
+    ),
+    Blur(
+        "A file that its group can't execute keeps its setgid bit when it is written or given away.",
+        ("setgid",),
+        lambda seen: not stat.S_ISDIR(seen.mode) and not seen.mode & stat.S_IXGRP,
+    ),
+)
+
+
+class LateError(NamedTuple):
+    """Calls that may fail if another mount has been faster."""
+
+    what: str
+    calls: tuple[str, ...]
+    error: str
+
+
+LOST_FILE = LateError(
+    "Writing to a file that another mount has removed or replaced may fail with `ESTALE`.",
+    ("write", "write_mapped", "truncate", "fallocate", "fsync", "close"),
+    "ESTALE",
+)
+
+
+def is_refused(call: Call, error: str) -> bool:
+    return any(each.error == error and each.covers(call) for each in REFUSALS)
+
+
+def is_offered(call: Call) -> bool:
+    return not any(each.covers(call) for each in REFUSALS)
+
+
+def blurred(seen: Seen) -> set[str]:
+    return {field for each in BLURS if each.covers(seen) for field in each.fields}
+
+
+def is_late(call: Call, error: str, mounts: int) -> bool:
+    is_by_slot = isinstance(call.arguments[0], int)
+    return mounts > 1 and is_by_slot and call.name in LOST_FILE.calls and error == LOST_FILE.error
+
+
+def manual() -> list[str]:
+    """Return the lines of the manual."""
+    rows = [f"| {each.what} | `{each.error}` | {each.instead} |" for each in REFUSALS]
+    return [*rows, *(f"- {each.what}" for each in (*BLURS, LOST_FILE))]

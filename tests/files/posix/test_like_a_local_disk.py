@@ -1,0 +1,104 @@
+"""A mount gives the errors, times, modes and names of a local directory, also when processes race.
+
+`differences.py` lists the exceptions. For the long form:
+
+    sudo pytest -m "soak and root" tests/files/posix
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import ExitStack
+from multiprocessing.pool import Pool
+from pathlib import Path
+from tempfile import TemporaryDirectory, mkdtemp
+from typing import NamedTuple
+
+import pytest
+from tests.files.mount_process import NEEDS_FUSE, Mount
+from tests.files.posix.differences import manual
+from tests.files.posix.machine import Machine
+from tests.files.posix.races import Races, racers
+from tests.seeds import rest_in_soak, seeds_of_run
+from tests.system import ordinary_user
+
+import quorate
+from quorate.cli.local_cluster import LocalCluster
+
+MANUAL = Path(__file__).parents[3] / "docs/how-to/mount.md"
+
+
+class Directories(NamedTuple):
+    """An empty local directory, and an empty one of the cluster on each mount."""
+
+    local: Path
+    mounted: list[Path]
+
+
+@pytest.fixture(scope="module")
+def places() -> Iterator[Path]:
+    """Has a local directory and two mounts, which all users can reach."""
+    with ExitStack() as stack:
+        nodes = stack.enter_context(ordinary_user.directory())
+        cluster = ordinary_user.drop_root(LocalCluster(nodes, 1, 0))
+        cluster.start()
+        stack.callback(cluster.stop)
+        asyncio.run(cluster.ready())
+        with quorate.Client(cluster.url, timeout=60) as client:
+            client.files.make_directory("top")
+        places = Path(stack.enter_context(TemporaryDirectory()))
+        places.chmod(0o755)
+        (places / "local").mkdir(0o755)
+        options = ("--allow-other", "--publish-delay", "0", "--timeout", "60")
+        for name in ("one", "two"):
+            (places / name).mkdir()
+            stack.callback(Mount(cluster.url, places / name, "top", *options).end)
+        yield places
+
+
+@pytest.fixture(params=[("one",), ("one", "two")], ids=["one mount", "two mounts"])
+def directories(places: Path, request: pytest.FixtureRequest) -> Directories:
+    local = Path(mkdtemp(dir=places / "local"))
+    mounted = [places / name / local.name for name in request.param]
+    mounted[0].mkdir()
+    for each in (local, mounted[0]):
+        each.chmod(0o777)
+    return Directories(local, mounted)
+
+
+@pytest.fixture(scope="module")
+def pool() -> Iterator[Pool]:
+    with racers() as pool:
+        yield pool
+
+
+@NEEDS_FUSE
+@pytest.mark.system
+@pytest.mark.root
+class TestAMount:
+    @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(30), 2))
+    def test_calls_have_the_results_of_local_ones(self, directories: Directories, seed: int) -> None:
+        Machine(*directories, seed).run(steps=120)
+
+    @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(12), 1))
+    def test_two_racing_calls_act_one_after_the_other(
+        self, directories: Directories, pool: Pool, seed: int
+    ) -> None:
+        races = Races(pool, *directories, seed)
+        for _ in range(60):
+            races.duel()
+
+    @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(12), 1))
+    def test_racing_processes_get_only_the_errors_of_local_ones(
+        self, directories: Directories, pool: Pool, seed: int
+    ) -> None:
+        races = Races(pool, *directories, seed)
+        for _ in range(12):
+            races.crowd(repeats=25)
+
+
+def test_the_manual_shows_each_difference_and_no_other() -> None:
+    section = MANUAL.read_text().partition("## Differences from a local disk\n")[2]
+    lines = section.partition("\n#")[0].splitlines()
+    assert [each for each in lines if each.startswith(("| ", "- "))][1:] == manual()
