@@ -6,6 +6,7 @@ import asyncio
 import fcntl
 import random
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from itertools import pairwise
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from quorate.errors import (
     DirectoryNotEmpty,
     FileChanged,
     InvalidRequest,
+    LimitExceeded,
     PathExists,
     PathIsDirectory,
     PathMissing,
@@ -296,3 +298,40 @@ def test_other_engines_have_no_files() -> None:
                 _ = client.files
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("count", "refusal"), [(650, None), (900, LimitExceeded)])
+def test_files_in_many_new_directories_appear_together_or_leave_nothing(
+    count: int, refusal: type[Exception] | None
+) -> None:
+    async def publish(files: Files) -> None:
+        async with files.transaction() as together:
+            for day in range(count):
+                await together.write(f"t/day={day}/part", b"")
+
+    async def body(files: Files) -> None:
+        await files.make_directory("t")
+        with pytest.raises(refusal) if refusal else nullcontext():
+            await publish(files)
+        found = [each async for each in files.walk("t")]
+        versions = [each.version for each in found if each.kind is PathKind.FILE]
+        assert (len(found), len(set(versions))) == ((0, 0) if refusal else (2 * count, 1))
+
+    with_files("memory:", body)
+
+
+def test_a_refused_commit_takes_back_the_directories_that_were_made_for_it() -> None:
+    refusals = iter([LimitExceeded("too many"), PathExists("another part has refused")])
+
+    async def refuse(*_: object) -> int:
+        raise next(refusals)
+
+    async def body(files: Files) -> None:
+        together = files.open_transaction()
+        for day in range(520):
+            await together.write(f"t/day={day}/part", b"")
+        with pytest.raises(PathExists):
+            await together.publish(refuse)
+        assert not await files.exists("t")
+
+    with_files("memory:", body)

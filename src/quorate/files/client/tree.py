@@ -22,6 +22,7 @@ from quorate.errors import (
     FileChanged,
     FileRefused,
     InvalidRequest,
+    LimitExceeded,
     OutcomeUnknown,
     PathExists,
     PathIsDirectory,
@@ -91,6 +92,8 @@ KNOWN_MAX: Final = 10_000
 """How many directories a client remembers."""
 DIRECTORIES_MAX: Final = 900
 """How many directories can be counted in one step, as a commit has 1,024 conditions."""
+COMMIT_KEYS: Final = 1_010
+"""How many keys a commit can change, or depend on, besides its permits and nodes."""
 HIDDEN: Final = "\0"
 """A name that no path can have. It belongs to its directory, but no listing shows it."""
 
@@ -193,6 +196,10 @@ class Stage:
         """Directories in which nothing may be newer than a revision."""
         self._written: dict[bytes, Entry | None] = {}
         self._has_empty = False
+        self._created: set[bytes] = set()
+        """The ids of new directories. Nobody else knows them, so they are empty."""
+        self._implied: list[Path] = []
+        """Those of them that are only created because a path leads through them, parents first."""
         self.permits: dict[Permit, None] = {}
         """Without their keys, the commit must not happen."""
         self._staying: dict[int, None] = {}
@@ -214,6 +221,16 @@ class Stage:
     def makes_a_top(self) -> bool:
         """Whether it creates a name in the directory that has all others."""
         return any(directory_in(key) == ROOT and not self._read.get(key) for key in self._written)
+
+    @property
+    def surplus_directories(self) -> list[Path]:
+        """The new directories that have to exist beforehand, if the commit is too large with them.
+
+        Empty if that would not help: each one then adds a condition on a name in it.
+        """
+        count = len(self._written) + len(self.operations) - COMMIT_KEYS
+        is_enough = 0 < count <= len(self._implied) and len(self._relied) + count <= COMMIT_KEYS
+        return self._implied[:count] if is_enough else []
 
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, with this stage's changes, or None."""
@@ -647,6 +664,9 @@ class Stage:
         if key in self._written:
             entry = self._written[key]
             return None if entry is None else Found(entry, entry.written)
+        if directory_in(key) in self._created:
+            self._read[key] = None
+            return None
         if key not in self._read:
             self._read[key] = await self._store.get(key)
         self._relied[key] = None
@@ -674,6 +694,7 @@ class Stage:
             found = await self._look(key_of(directory, name))
             if found is None:
                 directory = self._create(directory, path[:length])
+                self._implied.append(path[:length])
             elif found.entry.kind is not Kind.DIRECTORY:
                 raise PathNotDirectory(f"{shown(path[:length])} is a file, not a directory")
             else:
@@ -688,6 +709,7 @@ class Stage:
         directory = self._chance.bits(64).to_bytes(8)
         entry = Entry(Kind.DIRECTORY, directory, self.now_ms, attributes=attributes or {})
         self._written[key_of(parent, path[-1])] = entry
+        self._created.add(directory)
         self.counting.enter(parent, path[-1], entry, 0)
         return directory
 
@@ -714,6 +736,28 @@ class Stage:
         if left or created:
             raise DirectoryNotEmpty(f"the directory {shown(path)} is not empty")
         self._settled[entry.id] = page.revision
+
+
+class _TooLargeError(Exception):
+    """A commit was refused, but would fit if some of its new `directories` existed."""
+
+    def __init__(self, directories: list[Path]) -> None:
+        super().__init__()
+        self.directories = directories
+
+
+async def _commit(stage: Stage, publish: Publish | None, *, may_split: bool) -> int:
+    try:
+        return await stage.commit(publish)
+    except LimitExceeded as error:
+        if may_split and (ahead := stage.surplus_directories):
+            raise _TooLargeError(ahead) from error
+        raise
+
+
+async def _make_all(directories: list[Path], stage: Stage) -> None:
+    for path in directories:
+        await stage.make_directory(path, exist_ok=True)
 
 
 class Tree:
@@ -777,8 +821,35 @@ class Tree:
 
         `make` puts them on a stage. It is called again if others were faster. What leads to `paths`
         is read at once. `publish` makes the changes part of a larger commit. Raises the errors of
-        both.
+        both. If new directories make the commit too large, some of them appear before it, empty.
         """
+        try:
+            return await self._change(make, paths, publish)
+        except _TooLargeError as error:
+            ahead = error.directories
+        await self._change(partial(_make_all, ahead), ahead, None, may_split=False)
+        try:
+            return await self._change(make, paths, publish, may_split=False)
+        except QuorateError as error:
+            if not error.may_have_happened:
+                await self._remove_empty(ahead)
+            raise
+
+    async def _remove_empty(self, directories: list[Path]) -> None:
+        """Remove the directories that a refused change has made, unless others use them by now."""
+        with suppress(QuorateError):  # the refusal is the error to see
+            for path in reversed(directories):
+                with suppress(FileRefused):
+                    await self.change(partial(Stage.remove_directory, path=path), [path])
+
+    async def _change(
+        self,
+        make: Callable[[Stage], Awaitable[None]],
+        paths: Sequence[Path],
+        publish: Publish | None,
+        *,
+        may_split: bool = True,
+    ) -> int:
         left: set[int] = set()
         for tried in range(TRIES):
             if tried > EAGER_TRIES:
@@ -791,7 +862,7 @@ class Tree:
                 await make(stage)
                 is_made = True
                 await self._complete(stage)
-                revision = await stage.commit(publish)
+                revision = await _commit(stage, publish, may_split=may_split)
             except (FileRefused, InvalidRequest, PermissionDenied) as error:
                 if not stage.may_be_old:
                     if isinstance(error, PathMissing):
