@@ -9,6 +9,7 @@ import logging
 import pickle
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -376,7 +377,26 @@ def _write_elsewhere(fs: Any, path: str) -> None:
     fsspec.asyn.sync(fs.loop, write)
 
 
+@pytest.mark.parametrize("letters", ["r+b", "w+b", "a+b", "ab", "wb", "r+t", "a+"])
+def test_the_letters_of_a_mode_may_come_in_any_order(fs: Any, tmp_path: Path, letters: str) -> None:
+    for mode in map("".join, permutations(letters)):
+        fs.pipe("bucket/file", b"old")
+        (tmp_path / "file").write_bytes(b"old")
+        with fs.open("bucket/file", mode) as file, (tmp_path / "file").open(mode) as local:
+            for each in (file, local):
+                each.write(b"x" if "b" in mode else "x")
+        assert fs.cat("bucket/file") == (tmp_path / "file").read_bytes(), mode
+
+
 # Libraries.
+
+
+def test_pyarrow_takes_a_url_with_its_prefix_for_fsspec(
+    shared_servers: SharedServers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("QUORATE_URL", shared_servers.cluster())
+    pq.write_table(pa.table(FRAME), "fsspec+quorate://arrow/table.parquet")
+    assert pq.read_table("fsspec+quorate://arrow/table.parquet").num_rows == len(FRAME)
 
 
 def test_pandas_pyarrow_and_polars_share_parquet_files(shared_servers: SharedServers) -> None:

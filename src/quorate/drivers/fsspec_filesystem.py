@@ -476,6 +476,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         self, path: Any, mode: str = "rb", *arguments: Any, compression: Any = None, **options: Any
     ) -> Any:
         """Open a file. One that is written appears when it is closed, and not after an error."""
+        mode = _usual(mode)
         if compression is None or "b" not in mode or "r" in mode:
             return super().open(path, mode, *arguments, compression=compression, **options)
         file = super().open(path, mode, *arguments, **options)
@@ -484,6 +485,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
 
     async def open_async(self, path: str, mode: str = "rb", **_: Any) -> Any:
         """Open a file for async code, to read or write bytes."""
+        mode = _usual(mode)
         if mode == "rb":
             return AsyncInputFile(await self._reader(path))
         _check_mode(mode)
@@ -505,6 +507,11 @@ def _in_safe_order(moves: Mapping[str, str]) -> list[tuple[str, str]]:
         for old, _ in free:
             del left[old]
     return ordered
+
+
+def _usual(mode: str) -> str:
+    """Return a mode in the order of "r+b". Python takes its letters in any order."""
+    return "".join(sorted(mode, key="+tb".find))
 
 
 def _check_mode(mode: str, more: tuple[str, ...] = ()) -> None:
