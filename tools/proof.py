@@ -86,9 +86,11 @@ def parts() -> Iterator[Part]:
     history = "tests/system/test_real_history.py"
     yield soak_as_root("partitions and full disks", 11, history)
     drawn = "tests/files/test_like_a_directory.py"
-    ignored = (f"--ignore={each}" for each in (history, drawn))
+    posix = "tests/files/posix"
+    ignored = (f"--ignore={each}" for each in (history, drawn, posix))
     yield soak_as_root("containers and mounts", 9, "tests", *ignored)
     yield soak_as_root("files beside a local directory", 8, drawn)
+    yield soak_as_root("mounts beside a local disk", 9, posix)
     yield soak("services, alerts and commands", 7, "packaging", "monitoring", "cli")
     # One at a time, since they measure memory: beside others, Arrow gives it back late.
     yield soak("sorting", 5, "sorting", processes=1)

@@ -13,11 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
 
+import psutil
 import pytest
 from tests.files import test_mount
 from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
 from tests.waiting import until
 
+from quorate.drivers.mount.directories import WATCHED_MAX
 from quorate.drivers.mount.listings import LISTED_MIN
 from quorate.drivers.mount.write_back import BUSY_DELAYS, STREAM_BYTES, WriteBack
 
@@ -436,3 +438,58 @@ def test_a_restore_creates_directories_with_the_modes_that_they_had(with_trash: 
     with_trash.client.files.restore(f"{with_trash.path}/private/inner/a")
     modes = [(with_trash.there / name).stat().st_mode for name in ("private", "private/inner")]
     assert list(map(stat.S_IMODE, modes)) == [0o700, 0o750]
+
+
+def test_the_name_of_a_directory_is_free_once_another_mount_has_removed_it(two: Machines) -> None:
+    for name in map(str, range(50)):
+        (two.here / name).mkdir()
+        assert (two.there / name).is_dir()
+        (two.here / name).rmdir()
+        (two.there / name).write_bytes(b"")
+
+
+def test_opening_to_write_never_fails_while_another_mount_creates_and_removes(
+    two: Machines,
+) -> None:
+    def create_and_remove(directory: Path) -> None:
+        for _ in range(100):
+            (directory / "marker").write_bytes(b"")
+            (directory / "marker").unlink(missing_ok=True)
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(create_and_remove, (two.here, two.here, two.there)))
+
+
+def test_a_directory_without_a_watch_costs_only_what_has_changed(
+    two: Machines, tmp_path: Path
+) -> None:
+    with two.client.files.transaction() as together:
+        for number in range(300):
+            together.write(f"{two.path}/large/{number}", b"")
+        for number in range(WATCHED_MAX):
+            together.write(f"{two.path}/{number}/0", b"")
+    mount = two.mount(tmp_path)
+
+    def look_at(name: str) -> tuple[os.stat_result, int]:
+        """Return a status and the bytes that it has cost, once all other directories were used."""
+        for number in range(1, WATCHED_MAX):
+            (tmp_path / str(number)).stat()
+        before = psutil.Process(mount.process.pid).io_counters().read_chars
+        status = (tmp_path / name).stat()
+        return status, psutil.Process(mount.process.pid).io_counters().read_chars - before
+
+    try:
+        first, _ = look_at("large")
+        look_at("0")
+        same, large = look_at("large")
+        _, small = look_at("0")
+        assert large < 3 * small
+        (two.here / "large/inner").mkdir()
+        grown, _ = look_at("large")
+        look_at("0")
+        (two.here / "large/inner").rmdir()
+        shrunk, _ = look_at("large")
+    finally:
+        mount.end()
+    assert [each.st_nlink for each in (first, same, grown, shrunk)] == [2, 2, 3, 2]
+    assert first.st_mtime_ns == same.st_mtime_ns < grown.st_mtime_ns < shrunk.st_mtime_ns

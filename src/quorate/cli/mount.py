@@ -22,10 +22,12 @@ from quorate.cli.connection import credentials_of
 from quorate.cli.options import DEADLINE_SECONDS, add_cluster, add_files, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.client.portal import LoopThread
+from quorate.drivers.mount.outages import ENDLESS_SECONDS
 from quorate.drivers.mount.session import serve
 from quorate.drivers.mount.write_back import DELAY_SECONDS
 from quorate.errors import ConfigurationError, PathNotDirectory
 from quorate.files.client.files import PathKind
+from quorate.files.objects.files import ObjectFiles
 from quorate.store.credentials import Credentials
 
 Result = TypeVar("Result")
@@ -54,6 +56,11 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         help="publish an open file after this time without writes; 0 turns that off "
         "(default: %(default)s)",
+    )
+    parser.add_argument(
+        "--hard",
+        action="store_true",
+        help="let calls wait until the cluster is back, instead of failing after the timeout",
     )
     add_cluster(parser)
     add_files(parser)
@@ -92,6 +99,7 @@ def run(arguments: list[str]) -> int:
         return asyncio.run_coroutine_threadsafe(coroutine, thread.loop).result()
 
     client = call(_connect(parsed, credentials))
+    patient = call(_patient_client(parsed, credentials)) if parsed.hard else None
     try:
         serve(
             client.files,
@@ -102,23 +110,49 @@ def run(arguments: list[str]) -> int:
             lambda: print(f"{directory} is mounted. Ctrl-C unmounts it.", flush=True),
             allow_other=parsed.allow_other,
             publish_delay=parsed.publish_delay,
+            patient=None if patient is None else patient.files,
         )
     finally:
+        if patient is not None:
+            call(_close(patient, parsed.timeout))
         call(client.close())
         thread.loop.call_soon_threadsafe(thread.loop.stop)
         thread.thread.join()
     return 0
 
 
-async def _connect(arguments: argparse.Namespace, credentials: Credentials | None) -> AsyncClient:
-    """Return a client that has reached the cluster. Raises PathMissing and PathNotDirectory."""
-    client = AsyncClient(
+def _client(
+    arguments: argparse.Namespace, credentials: Credentials | None, seconds: float
+) -> AsyncClient:
+    return AsyncClient(
         arguments.url,
         tls=tls_of(arguments),
         credentials=credentials,
-        timeout=arguments.timeout,
+        timeout=seconds,
         files=arguments.files_url,
     )
+
+
+async def _patient_client(
+    arguments: argparse.Namespace, credentials: Credentials | None
+) -> AsyncClient:
+    """Return the client by which a hard mount changes names."""
+    client = _client(arguments, credentials, ENDLESS_SECONDS)
+    if isinstance(client.files, ObjectFiles):
+        await client.files.stop_collecting()  # that is for the client with a timeout
+    return client
+
+
+async def _close(client: AsyncClient, seconds: float) -> None:
+    """Close a client that would wait for the end of an outage."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await client.close()
+
+
+async def _connect(arguments: argparse.Namespace, credentials: Credentials | None) -> AsyncClient:
+    """Return a client that has reached the cluster. Raises PathMissing and PathNotDirectory."""
+    client = _client(arguments, credentials, arguments.timeout)
     try:
         found = await client.files.info(arguments.path)
     except BaseException:

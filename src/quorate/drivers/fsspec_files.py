@@ -15,8 +15,9 @@ from fsspec.spec import AbstractBufferedFile
 from fsspec.transaction import Transaction
 
 from quorate.errors import InvalidRequest
-from quorate.files.client.files import FileReader, PathInfo
+from quorate.files.client.files import FileReader, PathInfo, PathKind
 from quorate.files.client.writers import FileTransaction, FileWriter
+from quorate.files.entries import SPECIAL
 from quorate.files.file_objects import Caller
 
 Result = TypeVar("Result")
@@ -205,10 +206,11 @@ async def _leave(
 
 def details_of(info: PathInfo) -> dict[str, Any]:
     """Return what is known about a path, under fsspec's names."""
+    is_special = SPECIAL in info.attributes
     return {
         "name": info.path,
         "size": info.size,
-        "type": info.kind.value,
+        "type": "other" if info.kind is PathKind.LINK and is_special else info.kind.value,
         "mtime": info.modified,
         "version": info.version,
     }

@@ -44,6 +44,9 @@ INDEXED: Final = 1 << 31
 """Added to the place of an extent that is an index, so that older releases fail to read it."""
 TARGET: Final = "target"
 """The attribute of a symbolic link that has its path."""
+SPECIAL: Final = "special"
+"""The attribute of a link that mounts show as a named pipe or a socket. To all other clients, and
+to older releases, it is a link that leads nowhere: they keep it, and can't take it for a file."""
 KEEP_SECONDS: Final = "keep.seconds"
 """The attribute of a top directory that says how long removed files can be restored."""
 REMOVED_FROM: Final = "removed.from"

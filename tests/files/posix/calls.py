@@ -1,4 +1,6 @@
-"""The calls that POSIX and Linux have for files, and a process that makes them below a directory."""
+"""The calls of POSIX and Linux for files, and a process that makes them below a directory."""
+
+# ruff: noqa: FBT001  a call has only positional arguments
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All that a mount does on purpose unlike a local directory. `docs/how-to/mount.md` shows this list.
+"""The intended differences from a local directory. `docs/how-to/mount.md` shows this list.
 
 Whatever is not here must be the same, or the tests fail.
 """
@@ -78,7 +78,7 @@ BLURS = (
     Blur("`fallocate` reserves no space, and `st_blocks` counts only written bytes.", ("blocks",)),
     Blur("A directory has the size 0.", ("size",), lambda seen: stat.S_ISDIR(seen.mode)),
     Blur(
-        "The times and the link count of a directory follow another mount's changes a moment later.",
+        "A directory's times and link count follow another mount's changes a moment later.",
         ("mtime", "ctime", "links"),
         lambda seen: stat.S_ISDIR(seen.mode) and seen.mounts > 1,
     ),
@@ -88,7 +88,7 @@ BLURS = (
         lambda seen: stat.S_ISFIFO(seen.mode),
     ),
     Blur(
-        "A file that its group can't execute keeps its setgid bit when it is written or given away.",
+        "A write or `chown` leaves the setgid bit of a file that its group can't execute.",
         ("setgid",),
         lambda seen: not stat.S_ISDIR(seen.mode) and not seen.mode & stat.S_IXGRP,
     ),

@@ -1,4 +1,4 @@
-"""Draws calls: all that POSIX has, with any flags, modes and users, whether the mount has them or not."""
+"""Draws calls with any flags, modes and users, whether the mount offers them or not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lets processes race for the same names. Each outcome must be one that a local directory can give."""
+"""Lets processes race for names. Each outcome must be one that a local directory can give."""
 
 from __future__ import annotations
 
@@ -143,7 +143,9 @@ class Races:
         processes = [Process(root) for _ in programs]
         errors: Errors = [[] for _ in programs]
         for number in order:
-            errors[number].append(processes[number].run(programs[number][len(errors[number])]).error)
+            errors[number].append(
+                processes[number].run(programs[number][len(errors[number])]).error
+            )
         tree = _tree(root)
         shutil.rmtree(root)
         return errors, tree

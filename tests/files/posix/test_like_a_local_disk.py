@@ -78,7 +78,9 @@ def pool() -> Iterator[Pool]:
 @pytest.mark.root
 class TestAMount:
     @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(30), 2))
-    def test_calls_have_the_results_of_local_ones(self, directories: Directories, seed: int) -> None:
+    def test_calls_have_the_results_of_local_ones(
+        self, directories: Directories, seed: int
+    ) -> None:
         Machine(*directories, seed).run(steps=120)
 
     @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(12), 1))

@@ -1,7 +1,7 @@
 """The times and link counts of directories, which follow from the names in them.
 
 The store keeps neither: all writers in a directory would conflict at its entry. So a directory is
-read once, and then watched.
+read once, and then watched. After a time without a watch, only what has changed is read.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ from quorate.store.types import Event, EventKind, RangeResult, WatchDetail, Watc
 COUNTED_MAX: Final = 10_000
 """A directory with more names has one link, which tells programs that the number is unknown."""
 WATCHED_MAX: Final = 256
-"""How many directories are watched. The least recently used one is read again when needed."""
+"""How many directories are watched. The least recently used one catches up when it is needed."""
+FIRST_PAGE: Final = 1_000
+"""How many names are read before it is known that there are few enough to count them."""
 
 
 class NameChange(NamedTuple):
@@ -52,8 +54,13 @@ class Summary:
         """The last change of a name."""
         self.set_revision = inode.found.revision
         """When the time in the directory's entry was set."""
+        self.renamed_ns = 0
+        """When this mount has renamed the directory itself."""
         self.seen = inode.found
         self.watched_revision = 0
+        """Up to where `count` is right."""
+        self.asked_until = 0.0
+        """Until when the watch alone is trusted."""
         self.count = -1
         """The number of names; -1 before they were read."""
 
@@ -82,7 +89,26 @@ class Summary:
             newest = max(status_of(each, 0, Owner(0, 0)).changed_ns for _, each in added)
             self.changed_ns = max(min(newest, time.time_ns()), written_ns(self.seen.entry) + 1)
             self.changed_revision = max(item.create_revision for item, _ in added)
-        self.count = page.count
+        self.count, self.watched_revision = page.count, page.revision
+
+    def catch_up(self, changed: RangeResult) -> bool:
+        """Take the names that were written since the watch ended. False: a listing is needed."""
+        added = [each for each in changed.items if each.create_revision > self.watched_revision]
+        has_lost = changed.count != self.count + len(added)
+        if (changed.more or has_lost) and self.subdirectories:
+            return False  # nothing tells which names have gone
+        if changed.more and changed.count <= COUNTED_MAX:
+            return False
+        if self.subdirectories is None and changed.count <= COUNTED_MAX:
+            return False
+        for item in changed.items:
+            self.enter(name_in(item.key), is_directory=found_in(item).entry.kind is Kind.DIRECTORY)
+        if changed.count > COUNTED_MAX:
+            self.subdirectories = None
+        self.touch(max((each.create_revision for each in added), default=0))
+        self.touch(changed.revision if has_lost else 0)
+        self.count, self.watched_revision, self.own = changed.count, changed.revision, {}
+        return True
 
 
 class Directories:
@@ -100,19 +126,51 @@ class Directories:
 
     async def follow(self, inode: Inode) -> None:
         """Read a directory and watch it. If that was done, only ask for names that are new."""
-        names = content_of(inode.found.entry.id, HIDDEN, COUNTED_MAX)
-        if not self.is_followed(inode):
-            page = await self._store.range(names)
-            if not self.is_followed(inode) and not inode.is_removed:
-                self.begin(inode, page)
-            return
-        summary = self._summaries[inode]
-        if summary.subdirectories is not None:
+        summary = self._summaries.get(inode)
+        if summary is None or summary.id != inode.found.entry.id:
+            await self._read(inode)
+        elif inode not in self._watches:
+            await self._catch_up(inode, summary)
+        elif summary.subdirectories is not None and time.monotonic() >= summary.asked_until:
             # The watch may be a moment late, and programs look for what others have just written.
             known = max(summary.set_revision, summary.changed_revision)
+            names = content_of(summary.id, HIDDEN, COUNTED_MAX)
             newer = msgspec.structs.replace(names, min_create_revision=known + 1)
             for item in (await self._store.range(newer)).items:
                 summary.touch(item.create_revision)
+            summary.asked_until = time.monotonic() + CACHE_SECONDS
+
+    def was_listed(self, inode: Inode) -> None:
+        """Note that a program has read the names: the next `stat` has to tell if they are old."""
+        inode.fresh_until = 0.0
+        if (summary := self._summaries.get(inode)) is not None:
+            summary.asked_until = 0.0
+
+    async def _read(self, inode: Inode) -> None:
+        directory = inode.found.entry.id
+        page = await self._store.range(content_of(directory, HIDDEN, FIRST_PAGE))
+        if page.more and page.count <= COUNTED_MAX:
+            page = await self._store.range(content_of(directory, HIDDEN, COUNTED_MAX))
+        if not self.is_followed(inode) and not inode.is_removed:
+            self.begin(inode, page)
+
+    async def _catch_up(self, inode: Inode, summary: Summary) -> None:
+        since = summary.watched_revision
+        if summary.subdirectories is None:
+            # To find the changed ones among so many names, the store would visit them all.
+            counted = await self._store.range(content_of(summary.id, HIDDEN, 1))
+            changed = RangeResult((), counted.count, counted.revision)
+        else:
+            names = content_of(summary.id, HIDDEN, FIRST_PAGE)
+            newer = msgspec.structs.replace(names, min_mod_revision=since + 1)
+            changed = await self._store.range(newer)
+        is_same = self._summaries.get(inode) is summary and summary.watched_revision == since
+        if not is_same or inode in self._watches:
+            return  # another call was faster
+        if summary.catch_up(changed):
+            self._start_watch(inode, summary)
+        else:
+            await self._read(inode)
 
     def begin(self, inode: Inode, page: RangeResult) -> None:
         """Watch a directory from a listing on."""
@@ -121,7 +179,12 @@ class Directories:
             self.forget(inode)
             summary = self._summaries[inode] = Summary(inode)
         summary.read(page)
-        self._watches[inode] = asyncio.create_task(self._watch(inode, summary, page.revision))
+        self._start_watch(inode, summary)
+
+    def _start_watch(self, inode: Inode, summary: Summary) -> None:
+        summary.asked_until = time.monotonic() + CACHE_SECONDS
+        watching = self._watch(inode, summary, summary.watched_revision)
+        self._watches[inode] = asyncio.create_task(watching)
         if len(self._watches) > WATCHED_MAX:
             self._watches.popitem(last=False)[1].cancel()
 
@@ -140,13 +203,18 @@ class Directories:
         return status._replace(
             links=1 if summary.subdirectories is None else 2 + len(summary.subdirectories),
             written_ns=status.written_ns if is_set else summary.changed_ns,
-            changed_ns=max(status.changed_ns, summary.changed_ns),
+            changed_ns=max(status.changed_ns, summary.changed_ns, summary.renamed_ns),
         )
 
     def time_was_set(self, inode: Inode) -> None:
         """Note that this mount has set the time of a directory, maybe to the same as before."""
         if (summary := self._summaries.get(inode)) is not None:
             summary.set_revision = max(inode.found.revision, summary.changed_revision)
+
+    def was_renamed(self, inode: Inode) -> None:
+        """Note that this mount has renamed something. A directory's entry keeps no time of that."""
+        if (summary := self._summaries.get(inode)) is not None:
+            summary.renamed_ns = time.time_ns()
 
     def changed(self, inode: Inode, name: str, revision: int, *, is_directory: bool) -> None:
         """Note that this mount has added, replaced or removed a name."""

@@ -1,11 +1,11 @@
 """The names and metadata in a mounted directory, with the rules of POSIX.
 
 Each change is one commit, made before its call returns. It is applied to the newest entry, so it
-never writes old values back. Each lookup of a file asks the cluster.
+never writes old values back. Each lookup asks the cluster.
 
-The kernel caches the names of directories. If another client has moved one meanwhile, a call fails
-with ESTALE, and the kernel retries it once with new lookups. It is also shown the new place,
-which `..` and `getcwd` need.
+A call acts on the files and directories that its lookups have found. If another client has moved a
+directory since, the call is made again at the new place. The kernel is also shown that place, which
+`..` and `getcwd` need.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import stat
 import time
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -26,23 +28,25 @@ from quorate.drivers.mount.metadata import (
     Change,
     Owner,
     Status,
-    after_write,
     error,
     new_posix,
+    posix_of,
+    privileges_of,
     status_of,
+    surely_may_open,
     with_posix,
     with_time,
 )
-from quorate.drivers.mount.open_files import OpenFiles
+from quorate.drivers.mount.open_files import OpenFile, OpenFiles
+from quorate.drivers.mount.outages import once
 from quorate.errors import FileChanged, PathExists, PathMissing, PathNotDirectory, QuorateError
 from quorate.files.client.editor import Access
 from quorate.files.client.locating import locate
-from quorate.files.client.tree import Found, Path, Stage, shown
+from quorate.files.client.tree import Found, Path, Stage, Tree, shown
 from quorate.files.entries import (
     NAME_BYTES_MAX,
     PATH_BYTES_MAX,
     ROOT,
-    TARGET,
     Entry,
     Kind,
     encode_name,
@@ -51,14 +55,19 @@ from quorate.files.entries import (
 from quorate.store.types import RangeResult
 
 
+class DirectoryMoved(FileChanged):
+    """A call has changed nothing, and can be made again: the new path is known now."""
+
+
 class FileSystem:
-    """The files below `root`. `owner` has those that no mounted directory has written."""
+    """The files below `root`. Names are changed through `names`, which may have another timeout."""
 
     def __init__(
-        self, access: Access, root: Path, owner: Owner, channel: Channel, delay: float
+        self, access: Access, names: Tree, root: Path, channel: Channel, delay: float
     ) -> None:
-        self.owner = owner
-        self._tree, self._router = access.tree, access.router
+        self.owner = Owner(os.getuid(), os.getgid())
+        """Who has the files that no mounted directory has written."""
+        self._tree, self._router, self._names = access.tree, access.router, names
         self._channel = channel
         self.inodes = Inodes(root, Found(Entry(Kind.DIRECTORY, ROOT, self._tree.now_ms), 0))
         self.files = OpenFiles(access, self.inodes, channel, delay)
@@ -79,15 +88,8 @@ class FileSystem:
 
     def status(self, inode: Inode) -> Status:
         """Return what `stat` shows, as far as it is known."""
-        entry, file = inode.found.entry, self.files.of(inode)
-        if file is not None and file.editor.is_changed:
-            written = file.editor.shown()
-            entry = msgspec.structs.replace(
-                after_write(entry),
-                modified_ms=written.modified_ms,
-                extents=(),
-                layout=written.layout,
-            )
+        file = self.files.of(inode)
+        entry = inode.found.entry if file is None else file.show()
         status = status_of(entry, inode.number, self.owner)
         if inode.is_directory:
             status = self._directories.shown(inode, status)
@@ -137,6 +139,8 @@ class FileSystem:
     async def _read_name(self, parent: Inode, path: Path) -> Found | None:
         stage = self._tree.stage()
         await stage.prepare([path])
+        if parent.is_removed:
+            return None
         if path[:-1] and not parent.matches(await _find(stage, path[:-1])):
             # The kernel does not retry the lookup of a mkdir. If the name is neither in the moved
             # directory nor at the old path, the answer is the same, and it retries the mkdir.
@@ -165,23 +169,32 @@ class FileSystem:
 
     async def verify(self, inode: Inode) -> None:
         """Read the entry of an inode again. Raises FileChanged if it has left its path."""
-        if not inode.is_removed and not await self._is_in_place(inode):
-            raise FileChanged(f"{shown(inode.path)} was moved, replaced or removed")
+        try:
+            await self._read_entry(inode)
+        except PathMissing:
+            if not inode.is_removed:
+                raise
 
     async def _is_in_place(self, inode: Inode) -> bool:
-        stage, tick = self._tree.stage(), self.inodes.tick
-        await stage.prepare([inode.path])
         try:
-            found = await self._entry_of(inode, stage)
+            await self._read_entry(inode)
         except (FileChanged, PathMissing):
             return False
+        return True
+
+    async def _read_entry(self, inode: Inode) -> None:
+        stage, tick = self._tree.stage(), self.inodes.tick
+        await stage.prepare([inode.path])
+        found = await self._entry_of(inode, stage)
         if inode is self.inodes.root and found.entry.id != inode.found.entry.id:
             inode.found = found
         self.inodes.saw(inode, found, tick)
-        return True
 
     async def _entry_of(self, inode: Inode, stage: Stage) -> Found:
-        """Return the entry of an inode on a stage. Raises FileChanged if it has left its path."""
+        """Return the entry of an inode on a stage.
+
+        Raises FileChanged if it has left its path, and PathMissing if it is known to be removed.
+        """
         path = inode.path
         if not path:
             return inode.found  # the store has no entry for the directory with all others
@@ -194,10 +207,30 @@ class FileSystem:
             return await self._entry_of(inode, stage)
         self.listings.clear()  # the kernel's retry must get the newest
         if inode.is_directory and not stage.may_be_old:
-            dropped = self._drop_name(inode)
-            if await self._locate(inode):
-                self._track_soon(inode, dropped)
+            await self._follow_move(inode)
         raise FileChanged(f"{shown(path)} was moved, replaced or removed")
+
+    async def _follow_move(self, directory: Inode) -> None:
+        """Find a directory that has left its path. Raises DirectoryMoved or PathMissing.
+
+        Returns only if its name came from a listing, and so may have been outdated before the call.
+        """
+        was_listed, directory.is_from_listing = directory.is_from_listing, False
+        dropped = self._drop_name(directory)
+        if await self._locate(directory):
+            self._track_soon(directory, dropped)
+            if not was_listed:
+                raise DirectoryMoved(f"{shown(directory.path)} was moved")
+        elif not was_listed:
+            self.inodes.remove(directory)
+            self._directories.forget(directory)
+            raise PathMissing(f"there is no {shown(directory.path)}")
+
+    async def listing(self, directory: Inode, thread: int) -> dict[str, Found]:
+        """Return what is in a directory."""
+        listed = {} if directory.is_removed else await self.listings.read(directory, thread)
+        self._directories.was_listed(directory)
+        return listed
 
     def _drop_name(self, inode: Inode) -> asyncio.Future[None] | None:
         parent, name = inode.parent, inode.path[-1]
@@ -252,11 +285,16 @@ class FileSystem:
 
     # Changes of names.
 
+    def _change_names(
+        self, make: Callable[[Stage], Awaitable[None]], paths: Sequence[Path]
+    ) -> Awaitable[int]:
+        return once(self._names.change(make, paths))
+
     async def create(
-        self, parent: Inode, name: str, kind: Kind, mode: int, caller: Owner, target: bytes = b""
+        self, parent: Inode, name: str, entry: Entry, mode: int, caller: Owner
     ) -> Inode:
-        """Create a file, a directory, or a symbolic link to `target`. Raises PathExists."""
-        entry = Entry(kind, attributes={TARGET: target} if kind is Kind.LINK else {})
+        """Create something like `entry`. Raises PathExists."""
+        kind = entry.kind
 
         async def make(stage: Stage) -> None:
             nonlocal entry
@@ -274,7 +312,7 @@ class FileSystem:
             entry = msgspec.structs.replace(entry, id=made.entry.id)
             await stage.change(path, entry)
 
-        revision = await self._tree.change(make, [_path_in(parent, name)])
+        revision = await self._change_names(make, [_path_in(parent, name)])
         found = Found(entry, revision)
         inode = self.inodes.of(found) or self.inodes.add(found)
         inode.references += 1
@@ -283,10 +321,41 @@ class FileSystem:
             self._directories.begin(inode, RangeResult((), 0, revision))
         return inode
 
+    async def create_or_find(
+        self, parent: Inode, name: str, mode: int, caller: Owner, flags: int
+    ) -> tuple[Inode, bool]:
+        """Return the file for an `open` with O_CREAT, and whether it is new.
+
+        Raises FileChanged if another client was faster, and the kernel has to judge what it has
+        made. The kernel looks again only once, so that is left to it only when necessary.
+        """
+        while True:
+            try:
+                return await self.create(parent, name, Entry(Kind.FILE), mode, caller), True
+            except PathExists:
+                if flags & os.O_EXCL:
+                    raise
+            self.listings.changed(parent, name)
+            with suppress(PathMissing):
+                inode = await self.lookup(parent, name, 0)
+                break
+        entry, posix = inode.found.entry, posix_of(inode.found.entry, self.owner)
+        is_sticky = posix_of(parent.found.entry, self.owner).mode & stat.S_ISVTX
+        is_guarded = is_sticky and posix.user != caller.user  # as by `fs.protected_regular`
+        may_open = not caller.user or (
+            surely_may_open(posix, caller, flags) and not privileges_of(entry)
+        )
+        if entry.kind is Kind.FILE and may_open and not is_guarded:
+            return inode, False
+        self.forget(inode, 1)
+        if inode.is_directory:
+            raise error(errno.EISDIR)
+        raise FileChanged(f"another client has created {shown(inode.path)}")
+
     async def remove(self, parent: Inode, name: str, *, is_directory: bool) -> None:
         """Remove a file, a link, or an empty directory. What is open goes on."""
         removed: Found | None = None
-        is_kept = False
+        inode, is_kept = self.inodes.at(parent, name), False
 
         async def remove(stage: Stage) -> None:
             nonlocal removed, is_kept
@@ -295,8 +364,9 @@ class FileSystem:
             removed, is_kept = await stage.find(path), await stage.kept_seconds(path) > 0
             await (stage.remove_directory(path) if is_directory else stage.discard(path))
 
-        revision = await self._tree.change(remove, [_path_in(parent, name)])
-        self._unname(parent, name, removed, is_kept=is_kept)
+        revision = await self._change_names(remove, [_path_in(parent, name)])
+        self.listings.changed(parent, name)
+        self._unname(inode, removed, is_kept=is_kept)
         self._directories.changed(parent, name, revision, is_directory=False)
 
     async def rename(
@@ -306,6 +376,7 @@ class FileSystem:
         source, target = _path_in(parent, name), _path_in(new_parent, new_name)
         moved: Found | None = None
         replaced: Found | None = None
+        inode, other = self.inodes.at(parent, name), self.inodes.at(new_parent, new_name)
 
         async def rename(stage: Stage) -> None:
             nonlocal moved, replaced, source, target
@@ -321,14 +392,16 @@ class FileSystem:
 
         # Programs replace a file by renaming a new one, and not all close that first.
         await self.files.publish_below(source)
-        revision = await self._tree.change(rename, [source, target])
+        revision = await self._change_names(rename, [source, target])
         assert moved is not None
-        found, inode = Found(moved.entry, revision), self.inodes.at(parent, name)
-        self._unname(new_parent, new_name, replaced, is_kept=False)
+        found = Found(moved.entry, revision)
+        self._unname(other, replaced, is_kept=False)
+        self.listings.changed(new_parent, new_name)
         self.listings.changed(parent, name)
         self._directories.changed(parent, name, revision, is_directory=False)
         if inode is not None and inode.matches(found):
             self._name(inode, new_parent, new_name, found)
+            self._directories.was_renamed(inode)
             if (file := self.files.of(inode)) is not None:
                 file.editor.path = target
                 await self.files.show_newer(file)
@@ -340,14 +413,14 @@ class FileSystem:
         self.inodes.changed(inode, found)
         self._directories.changed(parent, name, found.revision, is_directory=inode.is_directory)
 
-    def _unname(self, parent: Inode, name: str, removed: Found | None, *, is_kept: bool) -> None:
-        inode = self.inodes.at(parent, name)
-        self.listings.changed(parent, name)
+    def _unname(self, inode: Inode | None, removed: Found | None, *, is_kept: bool) -> None:
         if inode is not None and inode.matches(removed):
             self.inodes.remove(inode)
             self._directories.forget(inode)
-            if (file := self.files.of(inode)) is not None:
-                file.is_unlinked, file.is_in_trash = True, is_kept
+            inode.is_unlinked, inode.is_in_trash = True, is_kept
+            if inode.found.entry.posix is not None:
+                touch = with_posix(self.owner, self._tree.now_ms)
+                inode.found = inode.found._replace(entry=touch(inode.found.entry))
 
     # Changes of metadata and sizes.
 
@@ -360,20 +433,28 @@ class FileSystem:
                 if not (sets_time and file is not None and await self.files.publish(file, change)):
                     await self._commit(inode, change, sets_time=sets_time)
                 break
+            except PathMissing:
+                if not inode.is_removed:
+                    raise
             except FileChanged:
-                if file is not None:
-                    await self.files.update(file)
-                elif inode.is_directory or inode.is_from_listing:
+                if file is None and (inode.is_directory or inode.is_from_listing):
                     raise  # the name may have been outdated before the call
-                elif not await self._locate(inode):
-                    # The call has found the file, so it counts as made just before its end.
-                    self.inodes.remove(inode)
+                await self._find_again(inode)
         else:
             inode.found = inode.found._replace(entry=change(inode.found.entry))
+            if file is not None and sets_time:
+                file.is_time_set = True
         if sets_time:
             self._directories.time_was_set(inode)
         if file is not None:
             await self.files.show_newer(file)
+
+    async def _find_again(self, inode: Inode) -> None:
+        if (file := self.files.of(inode)) is not None:
+            await self.files.update(file)
+        elif not await self._locate(inode):
+            # The call has found the file, so it counts as made just before its end.
+            self.inodes.remove(inode)
 
     async def _commit(self, inode: Inode, change: Change, *, sets_time: bool) -> None:
         entry = inode.found.entry
@@ -386,7 +467,7 @@ class FileSystem:
             entry = msgspec.structs.replace(change(found.entry), written=version)
             await stage.change(inode.path, entry)
 
-        revision = await self._tree.change(note, [inode.path])
+        revision = await self._change_names(note, [inode.path])
         self.inodes.changed(inode, Found(entry, entry.written or revision))
 
     async def open(self, inode: Inode, flags: int) -> int:
@@ -396,28 +477,23 @@ class FileSystem:
             self._channel.expire_status(inode.id)
         elif not inode.fresh_seconds:  # there was no lookup, as with /proc/self/fd
             await self.refresh(inode)
-        handle = await self.files.open(inode, flags)
-        file = self.files[handle].file
-        try:
-            if flags & os.O_TRUNC and (file.editor.size or file.has_news):
-                await self.files.resize(file, 0)
-            elif flags & os.O_TRUNC:
-                now = with_time(self.owner, self._tree.now_ms, time.time_ns())
-                await self.change(inode, now, sets_time=True)
-        except BaseException:
-            self.files.close(handle)
-            raise
-        return handle
+        return await self.files.open(inode, flags)
 
     async def truncate(self, inode: Inode, size: int) -> None:
         """Let a file end after so many bytes, at once."""
         handle = await self.open(inode, os.O_WRONLY)
         try:
-            await self.files.resize(self.files[handle].file, size)
+            await self.resize(self.files[handle].file, size)
         except FileChanged:
             pass  # as in `change`: the call counts as made just before the file's end
         finally:
             self.files.close(handle)
+
+    async def resize(self, file: OpenFile, size: int, *, only_grows: bool = False) -> None:
+        """Give an open file a size, at once. It gets a new time even if it has this size."""
+        if not await self.files.resize(file, size, only_grows=only_grows):
+            now = with_time(self.owner, self._tree.now_ms, time.time_ns())
+            await self.change(file.inode, now, sets_time=True)
 
 
 async def _find(stage: Stage, path: Path) -> Found | None:

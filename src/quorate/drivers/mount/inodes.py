@@ -38,6 +38,10 @@ class Inode:
         self.is_from_listing = False
         """Whether the last lookup was answered without asking the cluster."""
         self.is_removed = False
+        self.is_unlinked = False
+        """Whether this mount has removed or replaced it. Then nobody expects writes to appear."""
+        self.is_in_trash = False
+        """Whether it can be restored after that. Then its writes have to appear again."""
         self.cached: object = None
         """Stands for the bytes that the kernel may have cached."""
 

@@ -12,11 +12,13 @@ import errno
 import itertools
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from quorate.drivers.mount.inodes import Inodes
 from quorate.drivers.mount.metadata import error
 from quorate.drivers.mount.open_files import RETRY_SECONDS, OpenFile, OpenFiles
+from quorate.drivers.mount.outages import persist
 from quorate.errors import LeaseNotFound, PermissionDenied, QuorateError, Refused
 from quorate.files.client.locks import LockLeases, LockTable
 from quorate.files.client.tree import shown
@@ -263,7 +265,8 @@ class Locks:
             owners = {(each.family, each.owner) for each in after}
             locks.takers = {key: each for key, each in locks.takers.items() if key in owners}
             try:
-                await self._store_held(locks, is_mapped=is_mapped and was_exclusive)
+                is_mapped &= was_exclusive
+                await persist(partial(self._store_held, locks, is_mapped=is_mapped))
             except BaseException:
                 self._scope.clean_up(self._store_later(locks), "mount-unlock")
                 raise

@@ -12,11 +12,14 @@ import msgspec
 
 from quorate.files.client.editor import XATTRS
 from quorate.files.client.tree import Found
-from quorate.files.entries import HOLE, TARGET, Entry, Kind, Posix, identity_of
+from quorate.files.entries import HOLE, SPECIAL, TARGET, Entry, Kind, Posix, identity_of
 
 XATTR_BYTES: Final = 4096
 """How much the names and values of a file's extended attributes may have: they are in memory."""
 FORMATS: Final = {Kind.FILE: stat.S_IFREG, Kind.DIRECTORY: stat.S_IFDIR, Kind.LINK: stat.S_IFLNK}
+SPECIAL_FORMATS: Final = {b"pipe": stat.S_IFIFO, b"socket": stat.S_IFSOCK}
+NOWHERE: Final = b"/dev/null/"
+"""Where the link of a pipe or socket leads. No machine can have a file there."""
 DEFAULT_MODES: Final = {Kind.FILE: 0o644, Kind.DIRECTORY: 0o755, Kind.LINK: 0o777}
 MILLISECOND: Final = 1_000_000
 SECTOR: Final = 512
@@ -49,12 +52,29 @@ def status_of(entry: Entry, number: int, owner: Owner) -> Status:
     """Return the status of an entry. `owner` has what no mounted directory has written."""
     posix = posix_of(entry, owner)
     written = written_ns(entry)
-    size = len(entry.attributes.get(TARGET, b"")) if entry.kind is Kind.LINK else entry.size
+    kind = format_of(entry)
+    size = len(entry.attributes.get(TARGET, b"")) if kind == stat.S_IFLNK else entry.size
     held = sum(part.size for part in entry.layout if part.extent != HOLE) if entry.layout else size
     return Status(
-        *(number, FORMATS[entry.kind] | posix.mode, 1, posix.user, posix.group),
+        *(number, kind | posix.mode, 1, posix.user, posix.group),
         *(size, -(-held // SECTOR), written, posix.changed_ms * MILLISECOND or written),
     )
+
+
+def format_of(entry: Entry) -> int:
+    """Return the bits of a mode that tell the kind of file."""
+    special = entry.attributes.get(SPECIAL, b"") if entry.kind is Kind.LINK else b""
+    return SPECIAL_FORMATS.get(special, FORMATS[entry.kind])
+
+
+def new_node(mode: int) -> Entry:
+    """Return the entry that `mknod` makes. Raises OSError for a device."""
+    if stat.S_ISREG(mode):
+        return Entry(Kind.FILE)
+    for name, kind in SPECIAL_FORMATS.items():
+        if kind == stat.S_IFMT(mode):
+            return Entry(Kind.LINK, attributes={SPECIAL: name, TARGET: NOWHERE + name})
+    raise error(errno.EPERM)
 
 
 def written_ns(entry: Entry) -> int:
@@ -98,12 +118,43 @@ def with_time(owner: Owner, now_ms: int, written: int, **fields: int) -> Change:
     return lambda entry: msgspec.structs.replace(note(entry), modified_ms=written_ms)
 
 
-def after_write(entry: Entry) -> Entry:
-    """Return an entry with new bytes, without the times that belong to the old ones."""
-    if entry.posix is None:
-        return entry
-    posix = msgspec.structs.replace(entry.posix, nanoseconds=0, changed_ms=0)
-    return msgspec.structs.replace(entry, posix=posix)
+def after_write(entry: Entry, written_ms: int, changed_ms: int) -> Entry:
+    """Return an entry with the times of new bytes. `changed_ms` counts if it is later."""
+    later = changed_ms if changed_ms > written_ms else 0
+    posix = entry.posix and msgspec.structs.replace(entry.posix, nanoseconds=0, changed_ms=later)
+    return msgspec.structs.replace(entry, modified_ms=written_ms, posix=posix)
+
+
+def changed_ms_of(entry: Entry) -> int:
+    """Return when the metadata was changed after the last write; 0 if it was not."""
+    return entry.posix.changed_ms if entry.posix else 0
+
+
+def privileges_of(entry: Entry) -> int:
+    """Return the bits of a mode that a write takes away, unless root makes it."""
+    mode = entry.posix.mode if entry.posix else 0
+    return mode & (stat.S_ISUID | (stat.S_ISGID if mode & stat.S_IXGRP else 0))
+
+
+def without_privileges(owner: Owner, now_ms: int) -> Change:
+    """Return the change that clears these bits."""
+
+    def change(entry: Entry) -> Entry:
+        mode = posix_of(entry, owner).mode & ~privileges_of(entry)
+        return with_posix(owner, now_ms, mode=mode)(entry)
+
+    return change
+
+
+def surely_may_open(posix: Posix, caller: Owner, flags: int) -> bool:
+    """Return whether a mode allows an `open`, whichever further groups the caller has."""
+    wanted = {os.O_RDONLY: 0o4, os.O_WRONLY: 0o2}.get(flags & os.O_ACCMODE, 0o6)
+    wanted |= 0o2 if flags & os.O_TRUNC else 0
+    if caller.user == posix.user:
+        allowed = posix.mode >> 6
+    else:
+        allowed = posix.mode >> 3 & (0o7 if caller.group == posix.group else posix.mode)
+    return allowed & wanted == wanted
 
 
 def xattrs_of(entry: Entry) -> dict[str, bytes]:

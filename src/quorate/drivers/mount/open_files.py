@@ -16,11 +16,15 @@ import os
 import time
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from quorate.drivers.mount.channel import Channel
 from quorate.drivers.mount.inodes import Inode, Inodes
-from quorate.drivers.mount.metadata import Change, after_write, error
+from quorate.drivers.mount.metadata import Change, after_write, changed_ms_of, error
+from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.read_ahead import ReadAhead
 from quorate.drivers.mount.write_back import WriteBack
 from quorate.errors import DiskFull, FileChanged, QuorateError, Refused, Unavailable
@@ -54,12 +58,16 @@ class OpenFile:
         """Whether the lease of its locks has ended. It has to be opened again."""
         self.users = 0
         """How many times it is open."""
-        self.is_unlinked = False
-        """Whether this mount has removed or replaced it. Then nobody expects writes to appear."""
-        self.is_in_trash = False
-        """Whether it can be restored after that. Then its writes have to appear again."""
+        self.is_cut_in_vain = False
+        """Whether its only change is a new size, which came after another client had removed it."""
+        self.is_time_shown = False
+        """Whether programs may have seen the times of the last write. Then these must stay."""
+        self.is_time_set = False
+        """Whether a time was set after the last write, and no name was left to publish both."""
         self.committing = asyncio.Lock()
         """Keeps writes and commits in the order of their calls."""
+        self.merges = 0
+        """The editor's count before the unpublished bytes."""
         self.has_appends = False
         """Whether unpublished bytes will move if another client appends first."""
         self.write_back: WriteBack | None = None
@@ -79,12 +87,39 @@ class OpenFile:
     def forget_writes(self) -> None:
         """Note that no written bytes are waiting any more."""
         self.has_appends = self.is_overdue = False
-        self.write_back = None
+        self.write_back, self.merges = None, self.editor.merges
 
     @property
     def has_news(self) -> bool:
         """Whether there are bytes to publish."""
-        return self.editor.is_changed and not self.is_unlinked
+        return self.editor.is_changed and not self.inode.is_unlinked and not self.is_cut_in_vain
+
+    def note_change(self) -> None:
+        """Note that a program has changed the bytes."""
+        self.is_cut_in_vain = self.is_time_shown = self.is_time_set = False
+
+    def show(self) -> Entry:
+        """Return the entry for `stat`, with the size and times of the unpublished bytes."""
+        entry = self.inode.found.entry
+        if not self.editor.is_changed:
+            return entry
+        self.is_time_shown = True
+        if not self.is_time_set:
+            entry = after_write(entry, self.editor.written_ms, changed_ms_of(entry))
+        return msgspec.structs.replace(entry, extents=(), layout=self.editor.shown().layout)
+
+    def timed(self, entry: Entry) -> Entry:
+        """Give an entry that is published now the time of its last write, as a local disk does."""
+        editor, now_ms = self.editor, entry.modified_ms
+        before = editor.found.entry
+        if not editor.is_changed:
+            return entry
+        is_overtaken = editor.merges != self.merges and before.modified_ms >= editor.written_ms
+        if is_overtaken:  # new bytes must not turn back the time that another writer has left
+            return entry
+        # Backups go by the time of the last change, and one that ran since has not seen the bytes.
+        changed_ms = changed_ms_of(before) if self.is_time_shown else now_ms
+        return after_write(entry, editor.written_ms, changed_ms)
 
 
 class Handle(NamedTuple):
@@ -184,6 +219,7 @@ class OpenFiles:
             await self.publish(file)
         async with file.committing:
             end = await file.editor.write(data, None if appends else start)
+            file.note_change()
             file.has_appends |= appends
             self._schedule(file, len(data))
         if end != start + len(data):
@@ -191,9 +227,12 @@ class OpenFiles:
         self._unchecked_bytes += len(data)
         if self._unchecked_bytes >= DIRTY_CHECK_BYTES:
             self._unchecked_bytes = 0
-            editors = [each.editor for each in self._files.values() if each.editor.held_bytes]
-            if sum(editor.held_bytes for editor in editors) > HELD_BYTES:
-                await asyncio.gather(*(editor.send() for editor in editors))
+            await persist(self._make_room)
+
+    async def _make_room(self) -> None:
+        editors = [each.editor for each in self._files.values() if each.editor.held_bytes]
+        if sum(editor.held_bytes for editor in editors) > HELD_BYTES:
+            await asyncio.gather(*(editor.send() for editor in editors))
 
     def _schedule(self, file: OpenFile, size: int) -> None:
         if not self._delay:
@@ -220,9 +259,10 @@ class OpenFiles:
                 file.is_overdue = True
                 await asyncio.sleep(RETRY_SECONDS)
 
-    async def resize(self, file: OpenFile, size: int, *, only_grows: bool = False) -> None:
+    async def resize(self, file: OpenFile, size: int, *, only_grows: bool = False) -> bool:
         """Give the newest version a size now. After an error, it never gets it later.
 
+        Returns False if it had this size.
         Raises FileChanged if another client has removed or replaced the file.
         """
         editor = file.editor
@@ -235,29 +275,32 @@ class OpenFiles:
                     raise
             if await self._has_size(file, size, or_more=only_grows):
                 self._renew_pages_soon(file)
-                return
-            has_bytes = editor.is_changed
+                return False
+            has_bytes = file.has_news
             await change(size)
+            file.note_change()
             try:
-                await self._commit_in_turn(file)
+                await persist(partial(self._commit_in_turn, file))
             except FileChanged:
+                file.is_cut_in_vain = not has_bytes
                 raise  # it has no newer versions, and programs here go on with the new size
             except QuorateError as trouble:
                 file.dropped = trouble if has_bytes else file.dropped
                 await self.discard(file)
                 raise
         self._renew_pages_soon(file)
+        return True
 
     async def _has_size(self, file: OpenFile, size: int, *, or_more: bool) -> bool:
-        """Return whether the newest version is known to have a size, which saves a commit."""
+        """Return whether the newest version is known to have a size."""
         editor, tick = file.editor, self._inodes.tick
 
         def fits() -> bool:
             return editor.size >= size if or_more else editor.size == size
 
         if editor.is_changed or not fits():
-            return False
-        if not file.is_unlinked and (found := await editor.locate()) is not None:
+            return editor.is_changed and or_more and fits()
+        if not file.inode.is_unlinked and (found := await editor.locate()) is not None:
             self._inodes.saw(file.inode, found, tick)
             await editor.refresh(found)
         return fits()
@@ -280,7 +323,7 @@ class OpenFiles:
 
     async def flush(self, file: OpenFile) -> None:
         """Publish, and wait until the kernel shows the bytes of others that this has merged."""
-        await self._commit(file)
+        await persist(partial(self._commit, file))
         await self.renew_pages(file)
         trouble, file.dropped = file.dropped, None
         if trouble is not None:
@@ -303,7 +346,7 @@ class OpenFiles:
         editor, inode = file.editor, file.inode
 
         def adjust(entry: Entry) -> Entry:
-            return after_write(entry) if change is None else change(after_write(entry))
+            return file.timed(entry) if change is None else change(file.timed(entry))
 
         self.check(file)
         await self._notice_restore(file)
@@ -316,7 +359,7 @@ class OpenFiles:
             await editor.publish_as(adjust)
         except QuorateError as trouble:
             self.check(file)
-            if isinstance(trouble, FileChanged) and file.is_unlinked:
+            if isinstance(trouble, FileChanged) and inode.is_unlinked:
                 return False  # it was removed while the bytes were on their way
             if not isinstance(trouble, (Refused, DiskFull)):
                 file.unanswered_until = time.monotonic() + QUEUED_SECONDS
@@ -329,9 +372,10 @@ class OpenFiles:
 
     async def _notice_restore(self, file: OpenFile) -> None:
         """Let a file that this mount has removed have a name again, if it was restored."""
-        if file.is_in_trash and await file.editor.locate() is not None:
-            file.is_in_trash = file.is_unlinked = file.inode.is_removed = False
-            self._inodes.place(file.inode, None, file.editor.path)
+        inode = file.inode
+        if inode.is_in_trash and await file.editor.locate() is not None:
+            inode.is_in_trash = inode.is_unlinked = inode.is_removed = False
+            self._inodes.place(inode, None, file.editor.path)
 
     async def update(self, file: OpenFile) -> None:
         """Read the newest entry of a file, wherever it is now."""
@@ -409,7 +453,7 @@ class OpenFiles:
         while not file.users and file.editor.is_changed:
             try:
                 await self._commit(file)
-                if file.is_unlinked and not file.users:
+                if file.editor.is_changed and not file.has_news and not file.users:
                     await self.discard(file)
             except (Refused, PermitEnded, OSError) as trouble:
                 logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)

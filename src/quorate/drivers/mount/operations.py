@@ -8,30 +8,34 @@ import itertools
 import os
 import stat
 import time
+from functools import partial
 from typing import Final
 
 from quorate.drivers.mount import wire
 from quorate.drivers.mount.channel import Channel, Request
 from quorate.drivers.mount.file_system import FileSystem
-from quorate.drivers.mount.inodes import CACHE_SECONDS, Inode
+from quorate.drivers.mount.inodes import Inode
 from quorate.drivers.mount.locking import LockKind, Locks, Waiter, whole_file
 from quorate.drivers.mount.metadata import (
-    FORMATS,
     XATTR_BYTES,
     Change,
     Owner,
     error,
+    format_of,
+    new_node,
     number_of,
+    privileges_of,
     with_posix,
     with_time,
     with_xattr,
+    without_privileges,
     xattrs_of,
 )
+from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.space import read_space
-from quorate.errors import FileChanged, PathExists
 from quorate.files.client.editor import XATTRS, Access
-from quorate.files.client.tree import Path
-from quorate.files.entries import NAME_BYTES_MAX, TARGET, Kind, encode_name
+from quorate.files.client.tree import Path, Tree
+from quorate.files.entries import NAME_BYTES_MAX, TARGET, Entry, Kind, encode_name
 from quorate.files.lock_ranges import RangeLock
 from quorate.files.requests import PIECE_BYTES
 
@@ -44,9 +48,11 @@ BLOCK_BYTES: Final = 4096
 class Operations:
     """One method for each `Opcode`, with its name. They raise OSError and QuorateError."""
 
-    def __init__(self, access: Access, root: Path, channel: Channel, delay: float) -> None:
-        self.system = FileSystem(access, root, Owner(os.getuid(), os.getgid()), channel, delay)
-        self._access = access
+    def __init__(
+        self, access: Access, names: Tree, root: Path, channel: Channel, delay: float
+    ) -> None:
+        self.system = FileSystem(access, names, root, channel, delay)
+        self._access, self._channel = access, channel
         self._inodes = self.system.inodes
         self._files = self.system.files
         self._locks = Locks(access.tree.store, self._files, self._inodes)
@@ -97,23 +103,22 @@ class Operations:
         """Create a directory."""
         mode, _ = wire.TWO_WORDS.unpack_from(request.body)
         (name,) = _names(request.body[wire.TWO_WORDS.size :])
-        return self._entry(await self._create(request, name, Kind.DIRECTORY, mode))
+        return self._entry(await self._create(request, name, Entry(Kind.DIRECTORY), mode))
 
     async def mknod(self, request: Request) -> bytes:
-        """Create a file. Refuse devices, pipes and sockets."""
+        """Create a file, a named pipe or a socket. The kernel itself runs the latter two."""
         mode, *_ = wire.FOUR_WORDS.unpack_from(request.body)
-        if not stat.S_ISREG(mode):
-            raise error(errno.EPERM)
         (name,) = _names(request.body[wire.FOUR_WORDS.size :])
-        return self._entry(await self._create(request, name, Kind.FILE, mode))
+        return self._entry(await self._create(request, name, new_node(mode), mode))
 
     async def symlink(self, request: Request) -> bytes:
         """Create a symbolic link."""
         name, target = _names(request.body)
-        return self._entry(await self._create(request, name, Kind.LINK, 0o777, encode_name(target)))
+        link = Entry(Kind.LINK, attributes={TARGET: encode_name(target)})
+        return self._entry(await self._create(request, name, link, 0o777))
 
     async def link(self, _: Request) -> bytes:
-        """Refuse a hard link."""
+        """Refuse a hard link, with the error of all file systems that have none."""
         raise error(errno.EPERM)
 
     async def readlink(self, request: Request) -> bytes:
@@ -154,11 +159,10 @@ class Operations:
         handle, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request.body)
         if not offset or not self._listings[handle]:
             inode = self._inodes[request.inode]
-            listed = await self.system.listings.read(inode, request.thread)
-            inode.fresh_until = 0.0  # the next `stat` has to tell whether this is outdated
+            listed = await self.system.listing(inode, request.thread)
             names = [(".", inode.found), ("..", (inode.parent or inode).found), *listed.items()]
             self._listings[handle] = [
-                wire.directory_entry(encode_name(name), number_of(each), FORMATS[each[0].kind], end)
+                wire.directory_entry(encode_name(name), number_of(each), format_of(each[0]), end)
                 for end, (name, each) in enumerate(names, 1)
             ]
         entries, end = self._listings[handle], offset
@@ -170,11 +174,9 @@ class Operations:
         """Forget an open directory."""
         del self._listings[wire.NUMBER.unpack_from(request.body)[0]]
 
-    async def _create(
-        self, request: Request, name: str, kind: Kind, mode: int, target: bytes = b""
-    ) -> Inode:
+    async def _create(self, request: Request, name: str, entry: Entry, mode: int) -> Inode:
         parent, caller = self._inodes[request.inode], Owner(request.user, request.group)
-        return await self.system.create(parent, name, kind, mode, caller, target)
+        return await self.system.create(parent, name, entry, mode, caller)
 
     async def _rename(self, request: Request, target: int, names: bytes, *, replace: bool) -> None:
         old, new = _names(names)
@@ -182,8 +184,7 @@ class Operations:
         await self.system.rename(parent, old, new_parent, new, replace=replace)
 
     def _entry(self, inode: Inode) -> bytes:
-        seconds = CACHE_SECONDS if inode.is_directory else 0.0
-        return wire.entry_reply(inode.id, self.system.status(inode), seconds, inode.fresh_seconds)
+        return wire.entry_reply(inode.id, self.system.status(inode), inode.fresh_seconds)
 
     # Metadata.
 
@@ -195,10 +196,6 @@ class Operations:
         """Change the size, permissions, owner or time. That of the last read is not kept."""
         valid, handle, size, seconds, rest, *given = wire.SETATTR_IN.unpack_from(request.body)
         inode, owner, now_ms = self._inodes[request.inode], self.system.owner, self._now_ms
-        if valid & wire.SET_SIZE and valid & wire.SET_BY_HANDLE:
-            await self._files.resize(self._files.usable(handle).file, size)
-        elif valid & wire.SET_SIZE:
-            await self.system.truncate(inode, size)
         known = {"mode": wire.SET_MODE, "user": wire.SET_USER, "group": wire.SET_GROUP}
         given[0] = stat.S_IMODE(given[0])
         fields = {
@@ -213,6 +210,11 @@ class Operations:
             await self.system.change(inode, change, sets_time=True)
         elif fields or not valid & wire.SET_SIZE:
             await self.system.change(inode, with_posix(owner, now_ms, **fields))
+        # After the mode: with a size, the kernel takes away the setuid and setgid bits.
+        if valid & wire.SET_SIZE and valid & wire.SET_BY_HANDLE:
+            await persist(partial(self.system.resize, self._files.usable(handle).file, size))
+        elif valid & wire.SET_SIZE:
+            await persist(partial(self.system.truncate, inode, size))
         return self._status(inode)
 
     async def getxattr(self, request: Request) -> bytes:
@@ -263,18 +265,19 @@ class Operations:
         """Create and open a file."""
         flags, mode, _, _ = wire.FOUR_WORDS.unpack_from(request.body)
         (name,) = _names(request.body[wire.FOUR_WORDS.size :])
+        parent, caller = self._inodes[request.inode], Owner(request.user, request.group)
+        inode, is_new = await self.system.create_or_find(parent, name, mode, caller, flags)
         try:
-            inode = await self._create(request, name, Kind.FILE, mode)
-        except PathExists as trouble:
-            if flags & os.O_EXCL:
-                raise
-            # Another client was faster. The kernel looks again, and checks the permissions.
-            raise FileChanged(str(trouble)) from trouble
-        opened = await self._open(inode, flags & ~os.O_TRUNC)
+            if flags & os.O_TRUNC and not is_new:
+                await persist(partial(self.system.truncate, inode, 0))
+            opened = await persist(partial(self._open, inode, flags))
+        except BaseException:
+            self.system.forget(inode, 1)
+            raise
         return self._entry(inode) + opened
 
     async def open(self, request: Request) -> bytes:
-        """Open a file."""
+        """Open a file. For O_TRUNC, the kernel sets its size afterwards."""
         flags, _ = wire.TWO_WORDS.unpack_from(request.body)
         return await self._open(self._inodes[request.inode], flags)
 
@@ -302,9 +305,14 @@ class Operations:
         # The kernel writes mapped memory with any handle, also with one that appends.
         is_mapped = bool(origin & wire.WRITE_FROM_CACHE)
         appends = bool(flags & os.O_APPEND) and not is_mapped
+        if origin & wire.WRITE_DROPS_PRIVILEGES and privileges_of(file.inode.found.entry):
+            # The kernel does this only for what passes its cache.
+            change = without_privileges(self.system.owner, self._now_ms)
+            await self.system.change(file.inode, change)
+            self._channel.expire_status(file.inode.id)
         await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
         if appends and flags & os.O_DSYNC:  # the kernel only syncs what passes its cache
-            await self._files.publish(file)
+            await persist(partial(self._files.publish, file))
         return wire.TWO_WORDS.pack(size, 0)
 
     async def fallocate(self, request: Request) -> None:
@@ -312,7 +320,7 @@ class Operations:
         handle, offset, size, mode = wire.FALLOCATE_IN.unpack_from(request.body)
         if mode:
             raise error(errno.EOPNOTSUPP)
-        await self._files.resize(self._files.usable(handle).file, offset + size, only_grows=True)
+        await self.system.resize(self._files.usable(handle).file, offset + size, only_grows=True)
 
     async def fsync(self, request: Request) -> None:
         """Publish a file, with its bytes on several disks."""

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import errno
 import logging
 import mmap
 import pathlib
 import signal
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from quorate.drivers.mount import wire
 from quorate.drivers.mount.channel import Channel, Request
+from quorate.drivers.mount.file_system import DirectoryMoved
 from quorate.drivers.mount.locking import Waiter
 from quorate.drivers.mount.operations import Operations
+from quorate.drivers.mount.outages import Patience, patience_of_call, persist
 from quorate.drivers.mount.wire import Opcode
 from quorate.drivers.mount.write_back import DELAY_SECONDS
 from quorate.errors import (
@@ -59,7 +64,6 @@ NUMBERS: Final[dict[type[QuorateError], int]] = {
 FEATURES: Final = (
     wire.ASYNC_READ
     | wire.POSIX_LOCKS
-    | wire.ATOMIC_O_TRUNC
     | wire.BIG_WRITES
     | wire.FLOCK_LOCKS
     | wire.ASYNC_DIO
@@ -67,11 +71,19 @@ FEATURES: Final = (
     | wire.MAX_PAGES
     | wire.MORE_FLAGS
 )
+"""Not O_TRUNC within an open: the kernel would then leave the setuid bit of the file."""
 UNTIMED: Final = frozenset(
     Opcode[name]
     for name in "OPEN READ WRITE SETATTR FALLOCATE FSYNC FLUSH RELEASE SETLK SETLKW".split()  # noqa: SIM905  shorter
 )
 """Requests that may move many bytes, or wait for a lock. Each of their steps has a timeout."""
+HARMLESS: Final = frozenset(
+    Opcode[name]
+    for name in "LOOKUP GETATTR STATFS GETXATTR LISTXATTR OPENDIR READDIR GETLK".split()  # noqa: SIM905  shorter
+)
+"""Requests that may fail with EINTR. Programs repeat such a call, so it must change nothing."""
+MOVES_MAX: Final = 100
+"""How often a call follows a directory that others move all the time."""
 BACKGROUND: Final = 64
 """How many reads ahead and writes of mapped memory the kernel sends at a time."""
 LOST_SECONDS: Final = 1.0
@@ -82,10 +94,17 @@ logger: logging.Logger = logging.getLogger("quorate.mount")
 
 
 class Session:
-    """Answers the kernel until the channel ends. `ready` is called when all is mounted."""
+    """Answers the kernel until the channel ends. `ready` is called when all is mounted.
+
+    Without a `timeout`, calls wait through outages.
+    """
 
     def __init__(
-        self, channel: Channel, operations: Operations, timeout: float, ready: Callable[[], object]
+        self,
+        channel: Channel,
+        operations: Operations,
+        timeout: float | None,
+        ready: Callable[[], object],
     ) -> None:
         self._channel = channel
         self._operations = operations
@@ -97,6 +116,7 @@ class Session:
             if hasattr(operations, opcode.name.lower())
         }
         self._running: dict[int, asyncio.Task[None]] = {}
+        self._patience: dict[int, Patience] = {}
 
     async def run(self) -> None:
         """Serve requests, and at the end publish what programs still have open."""
@@ -107,6 +127,8 @@ class Session:
             self._channel.disconnect()
         for waiter in self._operations.waiters.values():
             waiter.interrupt()
+        for patience in self._patience.values():
+            patience.end()
         await asyncio.gather(*self._running.values(), return_exceptions=True)
         await self._operations.end()
 
@@ -121,11 +143,16 @@ class Session:
         elif request.opcode == Opcode.INIT:
             self._begin(request)
         elif request.opcode == Opcode.INTERRUPT:
-            # Other calls end by themselves, and their outcome would be unknown.
-            if waiter := self._operations.waiters.get(wire.NUMBER.unpack_from(request.body)[0]):
-                waiter.interrupt()
+            self._interrupt(*wire.NUMBER.unpack_from(request.body))
         else:
             self._channel.reply(request, error=errno.ENOSYS)
+
+    def _interrupt(self, unique: int) -> None:
+        # Other calls end by themselves, and their outcome would be unknown.
+        if waiter := self._operations.waiters.get(unique):
+            waiter.interrupt()
+        if patience := self._patience.get(unique):
+            patience.signalled()
 
     def _start(self, request: Request) -> None:
         try:
@@ -138,6 +165,8 @@ class Session:
             return
         if request.opcode == Opcode.SETLKW:
             self._operations.waiters[request.unique] = Waiter()
+        if self._timeout is None and request.opcode != Opcode.RELEASE:  # no program waits for that
+            self._patience[request.unique] = Patience(request.thread)
         self._running[request.unique] = asyncio.create_task(self._serve(request))
 
     def _begin(self, request: Request) -> None:
@@ -158,29 +187,47 @@ class Session:
         system = self._operations.system
         system.forget(system.inodes[inode], references)
 
+    async def _call(self, request: Request) -> bytes | None:
+        method = self._methods[request.opcode]
+        for _ in range(MOVES_MAX):
+            with suppress(DirectoryMoved):
+                return await method(request)
+        return await method(request)
+
+    async def _call_in_time(self, request: Request, patience: Patience | None) -> bytes | None:
+        """Raises TimeoutError after the timeout, or when the patience has ended."""
+        patience_of_call.set(patience)
+        call = partial(persist, partial(self._call, request))
+        if request.opcode in UNTIMED:
+            return await call()
+        async with patience.cancelling() if patience else asyncio.timeout(self._next_timeout):
+            reply = await call()
+        self._next_timeout = self._timeout
+        return reply
+
     async def _serve(self, request: Request) -> None:
-        method, reply, number = self._methods[request.opcode], None, errno.EIO
+        patience, reply, number = self._patience.get(request.unique), None, errno.EIO
         try:
-            if request.opcode in UNTIMED:
-                reply = await method(request)
-            else:
-                async with asyncio.timeout(self._next_timeout):
-                    reply = await method(request)
-                self._next_timeout = self._timeout
+            reply = await self._call_in_time(request, patience)
             number = 0
         except QuorateError as trouble:
             if isinstance(trouble, Refused):
                 self._next_timeout = self._timeout  # this was an answer
             number = _number_of(trouble)
         except TimeoutError:
-            # A program makes several calls, and must not wait long for each.
-            self._next_timeout = min(self._timeout, LOST_SECONDS)
+            if self._timeout is not None:
+                # A program makes several calls, and must not wait long for each.
+                self._next_timeout = min(self._timeout, LOST_SECONDS)
+            elif request.opcode in HARMLESS:
+                number = errno.EINTR
         except OSError as trouble:
             number = trouble.errno or errno.EIO
         except Exception:
             logger.exception("%s failed", Opcode(request.opcode).name)
         finally:
             del self._running[request.unique]
+            if patience is not None:
+                self._patience.pop(request.unique).end()
             self._operations.waiters.pop(request.unique, None)
             self._channel.reply(request, reply or b"", number)
 
@@ -203,12 +250,14 @@ def serve(  # noqa: PLR0913  the arguments of the command
     *,
     allow_other: bool = False,
     publish_delay: float = DELAY_SECONDS,
+    patient: Files | None = None,
 ) -> None:
     """Show a directory of the cluster as one of this machine. Return once that was unmounted.
 
     `loop` runs the client of `files` in another thread. SIGINT, SIGTERM and SIGHUP unmount. Calls
     that only need names fail after `timeout` seconds. Written bytes appear after a pause of
-    `publish_delay` seconds, unless that is 0. Raises ConfigurationError.
+    `publish_delay` seconds, unless that is 0. With `patient`, the same files by a client without a
+    timeout, calls wait through outages instead. Raises ConfigurationError.
     """
     root = parse_path(path)
     options = [
@@ -220,8 +269,12 @@ def serve(  # noqa: PLR0913  the arguments of the command
     channel = Channel(directory, [*options, *(["allow_other"] if allow_other else [])])
 
     async def run() -> None:
-        operations = Operations(files.access, root, channel, publish_delay)
-        await Session(channel, operations, timeout, ready).run()
+        names = files.tree
+        if patient is not None:
+            names = copy.copy(names)  # both share what is known of names
+            names.store = patient.tree.store
+        operations = Operations(files.access, names, root, channel, publish_delay)
+        await Session(channel, operations, timeout if patient is None else None, ready).run()
 
     def stop(*_: object) -> None:
         loop.call_soon_threadsafe(channel.ended.set)

@@ -56,7 +56,6 @@ class Opcode(enum.IntEnum):
 # What the kernel is asked for at the start.
 ASYNC_READ: Final = 1 << 0
 POSIX_LOCKS: Final = 1 << 1
-ATOMIC_O_TRUNC: Final = 1 << 3
 BIG_WRITES: Final = 1 << 5
 FLOCK_LOCKS: Final = 1 << 10
 ASYNC_DIO: Final = 1 << 15
@@ -79,6 +78,7 @@ SET_MTIME_NOW: Final = 1 << 8
 OPEN_DIRECT_IO: Final = 1 << 0
 OPEN_KEEP_CACHE: Final = 1 << 1
 WRITE_FROM_CACHE: Final = 1 << 0
+WRITE_DROPS_PRIVILEGES: Final = 1 << 2
 RENAME_NO_REPLACE: Final = 1 << 0
 LOCK_IS_FLOCK: Final = 1 << 0
 
@@ -106,11 +106,13 @@ _ATTRIBUTES_OUT: Final = Struct("=QI4x")
 _DIRECTORY_ENTRY: Final = Struct("=QQII")
 
 
-def entry_reply(inode: int, status: Status, name_seconds: float, status_seconds: float) -> bytes:
-    """Return the reply to a lookup. The kernel caches the name and the status for so long."""
-    name, name_rest = divmod(int(name_seconds * SECOND), SECOND)
-    valid, valid_rest = divmod(int(status_seconds * SECOND), SECOND)
-    return _ENTRY_OUT.pack(inode, name, valid, name_rest, valid_rest) + _attributes(status)
+def entry_reply(inode: int, status: Status, seconds: float) -> bytes:
+    """Return the reply to a lookup. The kernel caches the status for so long, and never the name.
+
+    It would answer some calls from a cached name alone, though another mount has removed that.
+    """
+    valid, valid_rest = divmod(int(seconds * SECOND), SECOND)
+    return _ENTRY_OUT.pack(inode, 0, valid, 0, valid_rest) + _attributes(status)
 
 
 def status_reply(status: Status, seconds: float) -> bytes:

@@ -16,6 +16,10 @@ Content: TypeAlias = tuple[tuple[bytes, ...], tuple[Slice, ...]]
 """What the bytes of a file are, wherever their copies are."""
 
 
+class HistoryGone(OutcomeUnknown):
+    """The store has forgotten whether a commit happened, so asking again does not help."""
+
+
 def content_in(entry: Entry) -> Content:
     """Return what is equal for entries with the same bytes."""
     return tuple(extent.id for extent in entry.extents), entry.slices
@@ -31,7 +35,7 @@ class InDoubtCommit(NamedTuple):
     async def has_happened(self, store: Store) -> bool | None:
         """Return whether one has happened, or None if one still may.
 
-        Only the next change of the key can be one of them. Raises OutcomeUnknown if the store has
+        Only the next change of the key can be one of them. Raises HistoryGone if the store has
         forgotten that.
         """
         now = await store.get(self.key)
@@ -51,4 +55,4 @@ class InDoubtCommit(NamedTuple):
             pass
         finally:
             await watch.close()
-        raise OutcomeUnknown("it is unknown whether the last changes of the file have appeared")
+        raise HistoryGone("it is unknown whether the last changes of the file have appeared")
