@@ -321,10 +321,10 @@ def test_files_in_many_new_directories_appear_together_or_leave_nothing(
 
 
 def test_a_refused_commit_takes_back_the_directories_that_were_made_for_it() -> None:
-    refusals = iter([LimitExceeded("too many"), PathExists("another part has refused")])
+    refusals = iter([LimitExceeded("too many")])
 
     async def refuse(*_: object) -> int:
-        raise next(refusals)
+        raise next(refusals, PathExists("another part has refused"))
 
     async def body(files: Files) -> None:
         together = files.open_transaction()

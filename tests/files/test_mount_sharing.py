@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
 
-import psutil
 import pytest
 from tests.files import test_mount
 from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
@@ -470,13 +469,16 @@ def test_a_directory_without_a_watch_costs_only_what_has_changed(
             together.write(f"{two.path}/{number}/0", b"")
     mount = two.mount(tmp_path)
 
+    def bytes_read() -> int:
+        return int(Path(f"/proc/{mount.process.pid}/io").read_text().split()[1])
+
     def look_at(name: str) -> tuple[os.stat_result, int]:
         """Return a status and the bytes that it has cost, once all other directories were used."""
         for number in range(1, WATCHED_MAX):
             (tmp_path / str(number)).stat()
-        before = psutil.Process(mount.process.pid).io_counters().read_chars
+        before = bytes_read()
         status = (tmp_path / name).stat()
-        return status, psutil.Process(mount.process.pid).io_counters().read_chars - before
+        return status, bytes_read() - before
 
     try:
         first, _ = look_at("large")

@@ -6,6 +6,7 @@ import os
 import stat
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
+from typing import NamedTuple
 
 from tests.files.posix.calls import (
     KEEP_SIZE,
@@ -21,7 +22,7 @@ from tests.files.posix.calls import (
     Octal,
 )
 
-NAMES = ("a", "b", "c")
+NAMES = ("a", "b", "c", "d")
 OPEN_FLAGS = {
     os.O_CREAT: 0.5,
     os.O_TRUNC: 0.25,
@@ -48,18 +49,38 @@ BY_PATH_OR_SLOT = (
 BY_SLOT = (*["write"] * 8, "read", "read", "write_mapped", "lseek", "fallocate", "fsync")
 
 
-class Grammar:
-    """`sizes` has the paths that exist, which most calls get. A directory has no size."""
+FREE = 0
+NEEDS = {
+    **dict.fromkeys(("mkdir", "symlink", "mknod", "bind"), FREE),
+    **dict.fromkeys(("rmdir", "listdir"), stat.S_IFDIR),
+    "readlink": stat.S_IFLNK,
+    "open": stat.S_IFREG,
+}
+"""The kind of file that a call is made for."""
 
-    def __init__(self, chance: Random, sizes: Mapping[str, int | None]) -> None:
+
+class Node(NamedTuple):
+    """What is at a path."""
+
+    kind: int
+    size: int = 0
+
+
+class Grammar:
+    """`nodes` has the paths that exist. `aim` is how often a call gets one that suits it."""
+
+    def __init__(self, chance: Random, nodes: Mapping[str, Node], aim: float) -> None:
         self._chance = chance
-        self._sizes = sizes
+        self._nodes = nodes
+        self._aim = aim
         self.subject = self._any_path()
         """The path that most calls get, so that they meet each other's effects."""
 
     def call(self, name: str, place: str | int | None = None) -> Call:
         """Draw the arguments and the user of a call."""
         chance = self._chance
+        if name in NEEDS and chance.random() < self._aim:
+            self.subject = self._path_with(NEEDS[name])
         arguments = self._arguments(self._path() if place is None else place)[name]()
         user = ROOT if chance.random() < 0.55 else chance.choice(USERS[1:])
         return Call(name, arguments, user, chance.choice((0, 0, 0o022, 0o077)))
@@ -83,7 +104,7 @@ class Grammar:
             **dict.fromkeys(("getxattr", "removexattr"), lambda: (at, pick(XATTRS))),
             "rename": lambda: (*chance.sample([at, self._any_path()], 2), pick(renames)),
             "link": lambda: (at, self._any_path()),
-            "symlink": lambda: (self._new_path(), at),
+            "symlink": lambda: (self._any_path(), at),
             "mknod": lambda: (at, Octal(pick(NODES) | self._mode())),
             "stat": lambda: (at, follows),
             "access": lambda: (at, chance.randrange(8)),
@@ -104,9 +125,17 @@ class Grammar:
         odd = ("/", "/.", "/../a", "/" + "n" * 1_100)
         return path + self._chance.choice(odd) if self._chance.random() < 0.05 else path
 
+    def _path_with(self, kind: int) -> str:
+        free = [path for path in (self._new_path() for _ in range(10)) if path not in self._nodes]
+        used = sorted(path for path, node in self._nodes.items() if node.kind == kind)
+        return self._chance.choice(used or free or [self.subject])
+
     def _any_path(self) -> str:
-        if self._sizes and self._chance.random() < 0.6:
-            return self._chance.choice(sorted(self._sizes))
+        if self._chance.random() < self._aim / 3:
+            files = sorted(path for path, node in self._nodes.items() if node.kind == stat.S_IFREG)
+            return self._chance.choice(files or NAMES)
+        if self._nodes and self._chance.random() < 0.6:
+            return self._chance.choice(sorted(self._nodes))
         return self._new_path()
 
     def _new_path(self) -> str:
@@ -114,13 +143,13 @@ class Grammar:
         is_any = self._chance.random() < 0.15
         above: Sequence[str] = [
             f"{path}/"
-            for path, size in sorted(self._sizes.items())
-            if (is_any or size is None) and path.count("/") < 2
+            for path, node in sorted(self._nodes.items())
+            if (is_any or node.kind == stat.S_IFDIR) and path.count("/") < 2
         ]
         return self._chance.choice(["", *above]) + self._chance.choice(NAMES)
 
     def _size(self) -> int:
-        now = self._sizes.get(self.subject) or 0
+        now = self._nodes.get(self.subject, Node(FREE)).size
         return self._chance.choice((0, now, now, now + 1, self._chance.randrange(10_000)))
 
     def _mode(self) -> Octal:

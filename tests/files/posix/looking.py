@@ -11,6 +11,7 @@ from typing import Any
 
 from tests.files.posix.calls import Process
 from tests.files.posix.differences import Seen, blurred
+from tests.files.posix.grammar import Node
 
 CLOCK_REALTIME_COARSE = 5
 """The clock of a local disk's times. It ticks every few milliseconds."""
@@ -36,10 +37,10 @@ def walk(root: Path, path: str = ".") -> Iterator[tuple[str, os.stat_result]]:
             yield from walk(root, str(each.relative_to(root)))
 
 
-def sizes_in(root: Path) -> dict[str, int | None]:
-    """Return what `Grammar` needs."""
-    found = list(walk(root))[1:]
-    return {path: None if stat.S_ISDIR(each.st_mode) else each.st_size for path, each in found}
+def nodes_in(root: Path) -> dict[str, Node]:
+    return {
+        path: Node(stat.S_IFMT(each.st_mode), each.st_size) for path, each in list(walk(root))[1:]
+    }
 
 
 def content_of(path: Path, mode: int) -> object:

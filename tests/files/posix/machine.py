@@ -9,7 +9,7 @@ from random import Random
 from tests.files.posix.calls import OK, Call, Process
 from tests.files.posix.differences import is_refused
 from tests.files.posix.grammar import Grammar
-from tests.files.posix.looking import Observer, next_tick, sizes_in, unlike
+from tests.files.posix.looking import Observer, next_tick, nodes_in, unlike
 
 SLOTS = 3
 HISTORY = 12
@@ -41,7 +41,7 @@ class Machine:
 
     def _step(self) -> None:
         """Make a few calls with no look between them, which would renew what is cached."""
-        since, grammar = next_tick(), Grammar(self._chance, sizes_in(self._local.root))
+        since, grammar = next_tick(), Grammar(self._chance, nodes_in(self._local.root), 0.8)
         for _ in range(self._chance.choice((1, 1, 2, 4))):
             mount = self._chance.randrange(len(self._mounts))
             for call in self._calls(grammar):
@@ -53,7 +53,7 @@ class Machine:
     def _calls(self, grammar: Grammar) -> Iterator[Call]:
         chance, slots = self._chance, self._local.slots
         slot = chance.randrange(SLOTS)
-        if chance.random() < 0.45:
+        if chance.random() < 0.55:
             yield grammar.by_path()
         elif slot in slots:
             yield grammar.call("close", slot) if chance.random() < 0.35 else grammar.by_slot(slot)

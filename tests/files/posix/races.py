@@ -16,15 +16,15 @@ from typing import Any
 
 from tests.files.posix.calls import OK, ROOT, Call, Process
 from tests.files.posix.differences import is_late, is_offered
-from tests.files.posix.grammar import Grammar
+from tests.files.posix.grammar import Grammar, Node
 from tests.files.posix.looking import content_of, walk
 
-PATHS = {"a": 0, "b": None, "b/a": 0}
+PATHS = {"a": Node(stat.S_IFREG), "b": Node(stat.S_IFDIR), "b/a": Node(stat.S_IFREG)}
 """Few, so that the processes meet."""
 NAME_CHANGES = ("unlink", "unlink", "rename", "rename", "mkdir", "rmdir")
 PROCESSES = 3
-ORDERS = 60
-"""How many orders of a crowd's calls are tried locally."""
+ORDERS = 300
+"""How many orders of a crowd's calls are tried locally, at most."""
 
 Program = list[Call]
 Errors = list[list[str]]
@@ -83,7 +83,7 @@ class Races:
         repeated = [each * repeats for each in programs]
         found = _endings(programs, self._on_mounts(setup, repeated)[0])
         short = [each * 6 for each in programs]
-        for _ in range(20 * ORDERS):
+        for _ in range(ORDERS):
             if not found:
                 return
             found -= _endings(programs, self._locally(setup, short, self._order(short))[0])
@@ -102,7 +102,7 @@ class Races:
 
     def _draw(self, count: int, most: int) -> tuple[Program, list[Program]]:
         """Return calls that prepare a directory, and programs that do up to `most` things."""
-        chance, grammar = self._chance, Grammar(self._chance, PATHS)
+        chance, grammar = self._chance, Grammar(self._chance, PATHS, 0)
         setup = [Call("mkdir", ("b", 0o777))]
         setup += [call for _ in range(chance.randrange(3)) for call in self._action(grammar)]
         return setup, [

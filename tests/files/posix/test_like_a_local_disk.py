@@ -81,7 +81,7 @@ class TestAMount:
     def test_calls_have_the_results_of_local_ones(
         self, directories: Directories, seed: int
     ) -> None:
-        Machine(*directories, seed).run(steps=120)
+        Machine(*directories, seed).run(steps=80)
 
     @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(12), 1))
     def test_two_racing_calls_act_one_after_the_other(

@@ -453,7 +453,7 @@ class OpenFiles:
         while not file.users and file.editor.is_changed:
             try:
                 await self._commit(file)
-                if file.editor.is_changed and not file.has_news and not file.users:
+                if (file.inode.is_unlinked or file.is_cut_in_vain) and not file.users:
                     await self.discard(file)
             except (Refused, PermitEnded, OSError) as trouble:
                 logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
