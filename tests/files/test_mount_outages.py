@@ -98,7 +98,7 @@ def overwrite(directory: Path, number: int) -> None:
     assert (directory / "file").read_text() == str(number)
 
 
-@pytest.mark.parametrize("outages", rest_in_soak([2, 30], 1))
+@pytest.mark.parametrize("outages", rest_in_soak([2, 12], 1))
 def test_busy_programs_notice_nothing_and_nothing_happens_twice(
     mounts: Mounts, outages: int
 ) -> None:

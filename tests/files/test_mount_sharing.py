@@ -447,6 +447,15 @@ def test_the_name_of_a_directory_is_free_once_another_mount_has_removed_it(two: 
         (two.there / name).write_bytes(b"")
 
 
+def test_each_directory_of_a_deep_path_is_current(two: Machines) -> None:
+    for number in range(30):
+        (two.here / "a/b/c/d").mkdir(parents=True)
+        assert all((two.there / "a/b/c/d").is_dir() for _ in range(2))
+        gone = ("a/b", "a/b/c", "a/b/c/d")[number % 3]
+        two.client.files.remove(f"{two.path}/{gone}", recursive=True)
+        assert not (two.there / "a/b/c/d").exists()
+
+
 def test_opening_to_write_never_fails_while_another_mount_creates_and_removes(
     two: Machines,
 ) -> None:

@@ -39,6 +39,7 @@ from quorate.drivers.mount.metadata import (
 )
 from quorate.drivers.mount.open_files import OpenFile, OpenFiles
 from quorate.drivers.mount.outages import once
+from quorate.drivers.mount.walks import Step, Walks
 from quorate.errors import FileChanged, PathExists, PathMissing, PathNotDirectory, QuorateError
 from quorate.files.client.editor import Access
 from quorate.files.client.locating import locate
@@ -73,6 +74,7 @@ class FileSystem:
         self.files = OpenFiles(access, self.inodes, channel, delay)
         self._directories = Directories(self._tree.store, self._on_event)
         self.listings = Listings(self._tree, self.inodes)
+        self._walks = Walks(self.inodes)
         self._tracking: set[asyncio.Task[None]] = set()
         """One for each directory that has left its place, until the kernel knows the new one."""
         self._tracking_turn = asyncio.Lock()
@@ -111,14 +113,14 @@ class FileSystem:
     async def lookup(self, parent: Inode, name: str, thread: int) -> Inode:
         """Return the inode of a name. Raises PathMissing."""
         path, tick = _path_in(parent, name), self.inodes.tick
-        found, inode = await self.listings.find(parent, name, thread), self.inodes.at(parent, name)
-        if inode is not None and self.files.of(inode) is not None:
-            found = None  # `open` could not tell the file from one that has replaced it
-        if found is not None and found.entry.kind is Kind.LINK:
-            found = None  # the kernel follows it, and no later call could check it
-        is_from_listing = found is not None
-        if found is None:
-            found = await self._read_name(parent, path)
+        steps, is_from_listing = self._walks.take(thread, parent, name), False
+        found: Found | None
+        if steps:
+            _, found, tick = steps.pop(0)
+        elif found := await self._listed(parent, name, thread):
+            is_from_listing = True
+        else:
+            found, steps = await self._read_ahead(parent, path)
         inode = self.inodes.at(parent, name)
         if inode is not None and not inode.matches(found):
             if inode.is_directory:
@@ -134,11 +136,33 @@ class FileSystem:
             self.forget(inode, 1)
             raise
         inode.is_from_listing = is_from_listing
+        if inode.is_directory:
+            parent.last_entered = name
+            self._walks.expect(thread, steps)
         return inode
 
-    async def _read_name(self, parent: Inode, path: Path) -> Found | None:
-        stage = self._tree.stage()
-        await stage.prepare([path])
+    async def _listed(self, parent: Inode, name: str, thread: int) -> Found | None:
+        found, inode = await self.listings.find(parent, name, thread), self.inodes.at(parent, name)
+        if inode is not None and self.files.of(inode) is not None:
+            return None  # `open` could not tell the file from one that has replaced it
+        if found is not None and found.entry.kind is Kind.LINK:
+            return None  # the kernel follows it, and no later call could check it
+        return found
+
+    async def _read_ahead(self, parent: Inode, path: Path) -> tuple[Found | None, list[Step]]:
+        """Read a name, and with the same request the directories that are likely to follow."""
+        stage, tick = self._tree.stage(), self.inodes.tick
+        below = {each: each.path for each in self._walks.likely(parent, path[-1])}
+        await stage.prepare([path, *list(below.values())[-1:]])
+        found, steps = await self._read_name(parent, path, stage), []
+        for inode, there in below.items():
+            entry = await _find(stage, there)
+            if entry is None or not inode.is_directory or not inode.matches(entry):
+                break
+            steps.append(Step(inode, entry, tick))
+        return found, steps
+
+    async def _read_name(self, parent: Inode, path: Path, stage: Stage) -> Found | None:
         if parent.is_removed:
             return None
         if path[:-1] and not parent.matches(await _find(stage, path[:-1])):

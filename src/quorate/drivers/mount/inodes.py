@@ -37,6 +37,8 @@ class Inode:
         """The tick of the last change by this mount. Reads that began earlier are outdated."""
         self.is_from_listing = False
         """Whether the last lookup was answered without asking the cluster."""
+        self.last_entered = ""
+        """The name of the directory in it that was looked up last."""
         self.is_removed = False
         self.is_unlinked = False
         """Whether this mount has removed or replaced it. Then nobody expects writes to appear."""
