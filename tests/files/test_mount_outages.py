@@ -25,6 +25,9 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
+from quorate.files.client.editor import HELD_BYTES
+from quorate.files.entries import WRITERS
+from quorate.store.types import prefix_end
 
 pytestmark = test_mount.pytestmark
 
@@ -203,3 +206,17 @@ def test_a_holder_whose_lock_has_expired_meanwhile_is_told_so(mounts: Mounts) ->
         assert error_of(os.fsync, descriptor) == "EIO"
     assert error_of(os.close, descriptor) == "EIO"
     assert (mounts.hard / "file").read_bytes() == b"old"
+
+
+def test_bytes_whose_permit_has_expired_are_reported_and_not_waited_for(mounts: Mounts) -> None:
+    async def expire_permits() -> None:
+        async with quorate.AsyncClient(mounts.cluster.url, timeout=60) as client:
+            await client.store.delete_range(WRITERS, prefix_end(WRITERS))
+
+    descriptor = os.open(mounts.hard / "file", os.O_WRONLY)
+    os.write(descriptor, bytes(2 * HELD_BYTES))
+    asyncio.run(expire_permits())
+    assert [error_of(call, descriptor) for call in (os.fsync, os.fsync, os.close)] == ["EIO"] * 3
+    until(lambda: (mounts.hard / "file").read_bytes() == b"old")
+    (mounts.hard / "file").write_bytes(b"again")
+    assert (mounts.soft / "file").read_bytes() == b"again"

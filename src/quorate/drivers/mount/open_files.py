@@ -361,7 +361,7 @@ class OpenFiles:
             self.check(file)
             if isinstance(trouble, FileChanged) and inode.is_unlinked:
                 return False  # it was removed while the bytes were on their way
-            if not isinstance(trouble, (Refused, DiskFull)):
+            if not isinstance(trouble, (Refused, DiskFull, PermitEnded)):
                 file.unanswered_until = time.monotonic() + QUEUED_SECONDS
             raise
         file.forget_writes()
