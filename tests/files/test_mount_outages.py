@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from random import Random
 from threading import Event
 from typing import NamedTuple
 
@@ -213,10 +214,26 @@ def test_bytes_whose_permit_has_expired_are_reported_and_not_waited_for(mounts: 
         async with quorate.AsyncClient(mounts.cluster.url, timeout=60) as client:
             await client.store.delete_range(WRITERS, prefix_end(WRITERS))
 
-    descriptor = os.open(mounts.hard / "file", os.O_WRONLY)
+    descriptor = os.open(mounts.hard / "file", os.O_RDWR)
     os.write(descriptor, bytes(2 * HELD_BYTES))
     asyncio.run(expire_permits())
-    assert [error_of(call, descriptor) for call in (os.fsync, os.fsync, os.close)] == ["EIO"] * 3
-    until(lambda: (mounts.hard / "file").read_bytes() == b"old")
+    assert error_of(os.fsync, descriptor) == "EIO"
+    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+    assert error_of(os.pread, descriptor, 1, 0) == "EIO"
+    assert error_of(os.close, descriptor) == "EIO"
+    until(lambda: (mounts.hard / "file").stat().st_size == len(b"old"))
     (mounts.hard / "file").write_bytes(b"again")
     assert (mounts.soft / "file").read_bytes() == b"again"
+
+
+def test_a_long_read_goes_on_after_an_outage(mounts: Mounts) -> None:
+    data, part = Random(1).randbytes(24 << 20), 6 << 20
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.write("top/file", data)
+    with (mounts.hard / "file").open("rb") as file, ThreadPoolExecutor(1) as pool:
+        first = file.read(part)
+        with mounts.outage():
+            rest = pool.submit(file.read, len(data) - part)
+            mounts.outlast_the_timeout()
+        is_same = first + rest.result(60) == data
+    assert is_same

@@ -199,6 +199,8 @@ class OpenFiles:
         if file.has_appends and not file.is_overdue:
             await self._commit_for_reader(file)  # only that gives them their place
             self._renew_pages_soon(file)
+        if file.editor.is_expired:
+            raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
         return await ahead.read(start, size)
 
     async def _commit_for_reader(self, file: OpenFile) -> None:

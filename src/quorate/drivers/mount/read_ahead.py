@@ -29,7 +29,7 @@ class ReadAhead:
     async def read(self, start: int, size: int) -> bytes:
         """Return some bytes; fewer at the end of the file."""
         editor = self._editor
-        if self._version != editor.changes:
+        if self._version != editor.changes or any(map(_has_failed, self._pieces.values())):
             self.close()
             self._version = editor.changes
         # The kernel sends several requests at a time, in any order.
@@ -61,6 +61,10 @@ class ReadAhead:
     def close(self) -> None:
         """Forget what was read ahead."""
         self._pieces = {}
+
+
+def _has_failed(task: asyncio.Task[bytes]) -> bool:
+    return task.done() and (task.cancelled() or task.exception() is not None)
 
 
 def _look_at(task: asyncio.Task[bytes]) -> None:

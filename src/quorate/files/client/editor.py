@@ -177,6 +177,11 @@ class FileEditor:
         """Whether there are bytes that have not appeared yet."""
         return self._written_ms is not None
 
+    @property
+    def is_expired(self) -> bool:
+        """Whether bytes that were sent can't appear any more, and the nodes delete them."""
+        return any(each.permit.ended for each in self._unpublished)
+
     def shown(self) -> Entry:
         """Return the entry as it is with all changes, but for the extents."""
         size = (Slice(0, 0, self.size),) if self.size else ()
