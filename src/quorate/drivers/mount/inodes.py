@@ -37,7 +37,13 @@ class Inode:
         """The tick of the last change by this mount. Reads that began earlier are outdated."""
         self.is_from_listing = False
         """Whether the last lookup was answered without asking the cluster."""
+        self.last_entered = ""
+        """The name of the directory in it that was looked up last."""
         self.is_removed = False
+        self.is_unlinked = False
+        """Whether this mount has removed or replaced it. Then nobody expects writes to appear."""
+        self.is_in_trash = False
+        """Whether it can be restored after that. Then its writes have to appear again."""
         self.cached: object = None
         """Stands for the bytes that the kernel may have cached."""
 

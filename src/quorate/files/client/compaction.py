@@ -50,7 +50,7 @@ GROWTH: Final = 1.25
 Pieces: TypeAlias = AsyncGenerator[bytes | memoryview, None]
 
 
-class Disks(NamedTuple):
+class ExtentIO(NamedTuple):
     """Where a compaction reads and writes."""
 
     pieces: Callable[[Sequence[Slice]], Pieces]
@@ -86,7 +86,7 @@ class Compaction:
         """Return whether `run` has anything to do."""
         return is_crowded(self.layout) or bool(self._similar()) or self._may_waste_space()
 
-    async def run(self, disks: Disks, indexes: IndexReader) -> None:
+    async def run(self, disks: ExtentIO, indexes: IndexReader) -> None:
         """Make all steps. Raises the errors of reads and writes."""
         if self._may_waste_space():
             await self._free_space(disks, indexes)
@@ -123,7 +123,7 @@ class Compaction:
         is_shorter = self.layout.size < self._before.size
         return is_shorter or int(math.log(stored, GROWTH)) > int(math.log(earlier + 1, GROWTH))
 
-    async def _free_space(self, disks: Disks, indexes: IndexReader) -> None:
+    async def _free_space(self, disks: ExtentIO, indexes: IndexReader) -> None:
         flat = await self._expanded(indexes, self._sources.uses)
         live = _live_bytes(flat)
         self.dead |= self._sizes()[0].keys() - live.keys()
@@ -149,13 +149,13 @@ class Compaction:
                 return {number for _, number in similar[: 2 * FAN_IN]}
         return set()
 
-    async def _empty(self, disks: Disks, extents: set[int], parts: Sequence[Slice]) -> None:
+    async def _empty(self, disks: ExtentIO, extents: set[int], parts: Sequence[Slice]) -> None:
         """Move what the file shows of some extents. `parts` are the file, with all their slices."""
         moves = [each for each in _placed(parts) if each[1].extent in extents]
         self.layout = await _moved(disks, self.layout, moves)
         self.dead |= extents
 
-    async def _write_index(self, disks: Disks, indexes: IndexReader) -> None:
+    async def _write_index(self, disks: ExtentIO, indexes: IndexReader) -> None:
         count, opened = len(self.layout), set[int]()
         for size, number in sorted((size, number) for number, size in self._sizes()[1].items()):
             if size // RECORD.size <= 2 * count:
@@ -206,7 +206,7 @@ def _placed(parts: Sequence[Slice]) -> Iterator[tuple[int, Slice]]:
     return zip(accumulate((part.size for part in parts), initial=0), parts, strict=False)
 
 
-async def _moved(disks: Disks, layout: Layout, moves: Sequence[tuple[int, Slice]]) -> Layout:
+async def _moved(disks: ExtentIO, layout: Layout, moves: Sequence[tuple[int, Slice]]) -> Layout:
     """Write some slices into one new extent, in the file's order. Return the layout with it."""
     if not moves:
         return layout

@@ -27,7 +27,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.client.compaction import EXTENTS_MAX, Compaction, Disks, is_crowded
+from quorate.files.client.compaction import EXTENTS_MAX, Compaction, ExtentIO, is_crowded
 from quorate.files.client.download import Place, fetch, indexes_of, place_of
 from quorate.files.client.holds import Holds
 from quorate.files.client.in_doubt import InDoubtCommit, content_in
@@ -176,6 +176,11 @@ class FileEditor:
     def is_changed(self) -> bool:
         """Whether there are bytes that have not appeared yet."""
         return self._written_ms is not None
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether bytes that were sent can't appear any more, and the nodes delete them."""
+        return any(each.permit.ended for each in self._unpublished)
 
     def shown(self) -> Entry:
         """Return the entry as it is with all changes, but for the extents."""
@@ -337,7 +342,7 @@ class FileEditor:
             self._merge(await self._newest())
         compaction = self._compaction()
         try:
-            await compaction.run(Disks(self._pieces, self._store), indexes_of(self._access.router))
+            await compaction.run(ExtentIO(self._pieces, self._store), indexes_of(self._access.router))
         except (DiskFull, FileDamaged):
             # The user's change must not depend on older bytes, least of all if it frees space.
             if is_crowded(compaction.layout, CROWDED):
