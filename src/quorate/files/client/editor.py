@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Final, NamedTuple, Self
@@ -342,7 +342,9 @@ class FileEditor:
             self._merge(await self._newest())
         compaction = self._compaction()
         try:
-            await compaction.run(ExtentIO(self._pieces, self._store), indexes_of(self._access.router))
+            await compaction.run(
+                ExtentIO(self._pieces, self._store), indexes_of(self._access.router)
+            )
         except (DiskFull, FileDamaged):
             # The user's change must not depend on older bytes, least of all if it frees space.
             if is_crowded(compaction.layout, CROWDED):
@@ -354,17 +356,19 @@ class FileEditor:
         return fetch(self._access.router, (self._place(self._sources, part) for part in parts))
 
     async def _store(self, pieces: AsyncGenerator[bytes | memoryview, None]) -> int:
-        upload = await self._access.begin_upload(self.path)
+        upload, small = await self._access.begin_upload(self.path), bytearray()
         try:
             async with aclosing(pieces):
                 async for piece in pieces:
                     await upload.write(piece)
+                    small += piece if upload.size <= OWN_EXTENT_BYTES else b""
             (extent,) = await upload.finish()
         except BaseException:
             await upload.give_up()
             raise
         number = next(self._numbers)
         self._unpublished.append(upload)
+        self._remember(upload, [small])
         self._extents[number], self._new[number] = extent, None
         return number
 
@@ -513,18 +517,17 @@ class FileEditor:
             raise
         if self._upload is None:
             self._unpublished.append(upload)
-            self._remember(upload, [part for _, part in held])
+            self._remember(upload, (self._held_bytes(part) for _, part in held))
         self._upload, self._uploading = (None, HOLE) if ends else (upload, number)
         self._new[number] = None
         for start, part in sent:
             self._layout.put(start, part)
         self._held = bytearray()
 
-    def _remember(self, upload: Upload, parts: list[Slice]) -> None:
+    def _remember(self, upload: Upload, parts: Iterable[bytes | bytearray]) -> None:
         """Keep the bytes of an upload that consists of these parts in memory, if it is small."""
         if upload.is_closed and upload.size <= OWN_EXTENT_BYTES:
-            held = (self._held[each.first : each.first + each.size] for each in parts)
-            self._own[upload.file] = b"".join(held)
+            self._own[upload.file] = b"".join(parts)
         while len(self._own) > 2 * EXTENTS_MAX or sum(map(len, self._own.values())) > OWN_BYTES:
             del self._own[next(iter(self._own))]
 
