@@ -118,6 +118,11 @@ class SyncFileEditor(FileWriterBody):
         """Whether there are bytes that have not appeared yet."""
         return self._wrapped.is_changed
 
+    @property
+    def is_expired(self) -> bool:
+        """Whether bytes that were sent can't appear any more, and the nodes delete them."""
+        return self._wrapped.is_expired
+
     def read(self, start: int = 0, end: int | None = None) -> bytes:
         """Return the bytes from `start` to `end`, with all changes."""
         return self._portal.call(lambda: self._wrapped.read(start, end))

@@ -771,7 +771,7 @@ async def _commit(stage: Stage, publish: Publish | None, *, may_split: bool) -> 
 
 async def _make_all(directories: list[Path], stage: Stage) -> None:
     for path in directories:
-        await stage.make_directory(path, exist_ok=True)
+        await stage._make_directories(path)  # noqa: SLF001  only these are no keys of S3
 
 
 class Tree:
