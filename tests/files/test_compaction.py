@@ -12,6 +12,8 @@ from tests.seeds import rest_in_soak
 from quorate.errors import DiskFull
 from quorate.files.client import editor as editing
 from quorate.files.client.files import Files
+from quorate.files.client.layout import Layout
+from quorate.files.client.tree import Stage
 from quorate.files.client.upload import Upload
 from quorate.files.entries import INDEXED, Entry, encode_entry
 
@@ -161,6 +163,79 @@ def test_a_sparse_file_with_an_index_frees_what_was_overwritten() -> None:
             await editor.publish()
             assert stored(editor.found.entry) < 4 * 1_000 * PAGE
         assert has_index(editor.found.entry)
+
+    with_files(body)
+
+
+def test_of_many_who_append_at_once_few_merge_the_same_extents(sent: Sent) -> None:
+    async def body(files: Files) -> None:
+        async def append() -> None:
+            for _ in range(16):
+                async with await files.editor("log") as editor:
+                    await editor.write(bytes(20_000))
+
+        await files.write("log", b"")
+        await asyncio.gather(*(append() for _ in range(12)))
+        assert sent.bytes < 5 * (await files.info("log")).size
+
+    with_files(body)
+
+
+def test_editors_that_were_open_together_leave_little_garbage() -> None:
+    async def body(files: Files) -> None:
+        await files.write("a", bytes(MIB))
+        for number, editor in enumerate([await files.editor("a") for _ in range(12)], 1):
+            await editor.write(bytes(MIB - number * PAGE), 0)
+            await editor.publish()
+            assert stored(editor.found.entry) < 3.1 * MIB
+
+    with_files(body)
+
+
+def test_small_changes_move_neither_the_parts_of_a_file_nor_what_lies_between_them(
+    sent: Sent,
+) -> None:
+    async def body(files: Files) -> None:
+        for number in range(130):
+            async with files.writer(str(number), part=True) as writer:
+                await writer.write(bytes(MIB))
+        await files.join([str(number) for number in range(130)], "a")
+        sent.bytes = 0
+        async with await files.editor("a") as editor:
+            await editor.write(bytes(MIB))
+            for number in range(2_000):
+                await editor.write(bytes(100), number * 1_000)
+        assert sent.bytes < 2 * MIB
+
+    with_files(body)
+
+
+def test_a_merge_costs_what_the_other_writer_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else a large change would never be faster than a program that appends all the time."""
+
+    async def body(files: Files) -> None:
+        async def overtaken(stage, path, *arguments, **options) -> None:
+            if len(counts) < 3:
+                monkeypatch.setattr(Stage, "put", put)
+                async with await files.editor("a") as other:
+                    await other.write(b"line")
+                monkeypatch.setattr(Stage, "put", overtaken)
+                counts.append(len(puts))
+            await put(stage, path, *arguments, **options)
+
+        await files.write("a", bytes(4 * MIB))
+        editor, counts, puts = await files.editor("a"), [], []
+        for number in range(2_000):
+            await editor.write(b"x", number * 1_000)
+        put, place = Stage.put, Layout.put
+        monkeypatch.setattr(Stage, "put", overtaken)
+        monkeypatch.setattr(Layout, "put", lambda *given: puts.append(place(*given)))
+        await editor.publish()
+        assert counts[2] - counts[1] < 50
+        assert (
+            await files.read("a")
+            == (b"x" + bytes(999)) * 2_000 + bytes(4 * MIB - 2_000_000) + b"line" * 3
+        )
 
     with_files(body)
 

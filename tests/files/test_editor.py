@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import zipfile
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -255,7 +256,7 @@ def test_writers_keep_the_bytes_of_each_other_through_compactions(
                 )
             )
             assert await files.read("a") == expected
-        assert len((await files._file("a")).entry.extents) < 30
+        assert len((await files._file("a")).entry.extents) < 60
 
     with_files(body)
 
@@ -282,3 +283,14 @@ def test_extending_a_file_never_cuts_it() -> None:
             assert await files.read("a") == expected
 
     with_files(body)
+
+
+def test_programs_that_count_on_the_ways_of_a_local_file_work() -> None:
+    with quorate.Client("memory:") as client:
+        with client.files.open("a.zip", "w+b") as file, zipfile.ZipFile(file, "a") as archive:
+            archive.writestr("member", b"1")
+        for mode in ("wt", "at"):
+            with client.files.open("text", mode) as file:
+                file.write(mode)
+        with client.files.open("text", "rt") as text, client.files.open("text", "rb") as file:
+            assert (text.read(), zipfile.is_zipfile(file)) == ("wtat", False)

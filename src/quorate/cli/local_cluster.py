@@ -26,7 +26,7 @@ from quorate.node.disk.identity import load_identity
 from quorate.runtime.real_files import RealFiles
 
 HTTP_OFFSET: Final = 100
-SORTS: Final = importlib.util.find_spec("pyarrow") is not None
+SORTS: Final = all(map(importlib.util.find_spec, ("pyarrow", "numpy")))
 """Whether the extra that sorts is installed."""
 LOG: Final = "log.jsonl"
 COMPLAINT: Final = "quorate: "

@@ -81,8 +81,8 @@ class FilesBody:
         What is written appears when the file is closed, and not at all if an error ends its
         `with`. A file that is only read stays the same version.
         """
-        kind = "".join(sorted(mode.replace("b", "")))
-        if kind not in ("r", "w", "x", "a", "+r", "+w", "+x", "+a") or mode.count("b") > 1:
+        kind = "".join(sorted(mode.replace("b", "").replace("t", "")))
+        if kind not in ("r", "w", "x", "a", "+r", "+w", "+x", "+a") or len(mode) > len(kind) + 1:
             raise InvalidRequest(f"there is no mode {mode!r}: use one of Python's own `open`")
         if "+" in mode or "a" in mode:
             editor = self._portal.call(lambda: editor_for(self._wrapped, path, mode))

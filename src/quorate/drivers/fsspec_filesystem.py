@@ -477,10 +477,11 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
     ) -> Any:
         """Open a file. One that is written appears when it is closed, and not after an error."""
         mode = _usual(mode)
+        compression = get_compression(self._strip_protocol(path), compression)
         if compression is None or "b" not in mode or "r" in mode:
             return super().open(path, mode, *arguments, compression=compression, **options)
         file = super().open(path, mode, *arguments, **options)
-        compress = compr[get_compression(self._strip_protocol(path), compression)]
+        compress = compr[compression]
         return io.BufferedWriter(CompressedOutput(compress(file, mode="w"), file))
 
     async def open_async(self, path: str, mode: str = "rb", **_: Any) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import dis
+import errno
 import io
 import logging
 import os
@@ -35,6 +36,10 @@ AWAITING: Final = dis.opmap.get("GET_AWAITABLE", -1)
 logger: logging.Logger = logging.getLogger("quorate.files")
 _dropping: Final[set[asyncio.Task[None]]] = set()
 """Event loops don't keep their tasks alive."""
+
+
+class _NoSuchPlaceError(OSError, ValueError):
+    """A file on a disk raises the first, which `zipfile` relies on, and `BytesIO` the second."""
 
 
 class Caller(Protocol):
@@ -125,7 +130,9 @@ class _Input(io.RawIOBase):
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         starts = {os.SEEK_SET: 0, os.SEEK_CUR: self._place, os.SEEK_END: self._reader.size}
         if whence not in starts or starts[whence] + offset < 0:
-            raise ValueError(f"there is no place {offset} from {whence} in a file")
+            raise _NoSuchPlaceError(
+                errno.EINVAL, f"there is no place {offset} from {whence} in a file"
+            )
         self._place = starts[whence] + offset
         return self._place
 

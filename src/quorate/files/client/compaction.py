@@ -42,7 +42,7 @@ EXTENTS_MAX: Final = 128
 """Large extents are merged only in a file with more. An entry has about 60 bytes for each."""
 SLICES_MAX: Final = 512
 """How many slices an entry may have beyond one for each extent. It has 12 bytes for each."""
-TINY_BYTES: Final = 4096
+TINY_BYTES: Final = 256
 """Smaller slices are joined with their like."""
 GROWTH: Final = 1.25
 """The indexes are searched for garbage whenever the extents have grown by this factor."""
@@ -84,13 +84,13 @@ class Compaction:
 
     def is_due(self) -> bool:
         """Return whether `run` has anything to do."""
-        return is_crowded(self.layout) or bool(self._similar()) or self._may_waste_space()
+        return is_crowded(self.layout) or any(self._similar()) or self.may_waste_space()
 
     async def run(self, disks: ExtentIO, indexes: IndexReader) -> None:
         """Make all steps. Raises the errors of reads and writes."""
-        if self._may_waste_space():
+        if self.may_waste_space():
             await self._free_space(disks, indexes)
-        while similar := self._similar():
+        while similar := self._to_merge():
             opened = self._sources.leading_to(similar)
             await self._empty(disks, similar, await self._expanded(indexes, opened))
         if is_crowded(self.layout):
@@ -111,7 +111,8 @@ class Compaction:
             kind[number] = self._sources.extents[number].size
         return data, indexes
 
-    def _may_waste_space(self) -> bool:
+    def may_waste_space(self) -> bool:
+        """Return whether it is time to look for garbage."""
         data, indexes = self._sizes()
         stored = sum(data.values()) + sum(indexes.values())
         if _is_wasteful(stored, sum(_live_bytes(self._parts()).values())):
@@ -134,19 +135,32 @@ class Compaction:
             sparse = {number for number, size in data.items() if 2 * live[number] < size}
             await self._empty(disks, sparse, flat)
 
-    def _similar(self) -> set[int]:
-        """Return extents to merge: a new one, and others of its class that are not much larger."""
+    def _similar(self) -> Iterator[tuple[list[int], bool]]:
+        """Give each new extent with many of its class that are not much larger, smallest first.
+
+        The second value says whether they are large.
+        """
         data, _ = self._sizes()
         if len(data) < FAN_IN:
-            return set()
+            return
         for size in sorted(size for number, size in data.items() if number in self._new):
             if size >= LARGE_BYTES and len(data) <= EXTENTS_MAX:
-                break
+                return
             least, most = _class_of(size)
             most = min(most, max(2 * size, LEAST_CLASS_BYTES))
             similar = sorted((other, n) for n, other in data.items() if least <= other < most)
             if len(similar) >= FAN_IN:
-                return {number for _, number in similar[: 2 * FAN_IN]}
+                yield [number for _, number in similar], size >= LARGE_BYTES
+
+    def _to_merge(self) -> set[int]:
+        """Return the extents to merge next.
+
+        Only the change that completes a set merges it. Otherwise all who write at the same time
+        would, and each change of a file that was joined from many parts.
+        """
+        for similar, are_large in self._similar():
+            if not len(similar) % FAN_IN or (not are_large and len(similar) > 2 * EXTENTS_MAX):
+                return set(similar[:FAN_IN] if are_large else similar)
         return set()
 
     async def _empty(self, disks: ExtentIO, extents: set[int], parts: Sequence[Slice]) -> None:

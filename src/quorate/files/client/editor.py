@@ -324,11 +324,13 @@ class FileEditor:
 
     async def _publish(self, adjust: Callable[[Entry], Entry]) -> int:
         await self._finish()
+        is_first = True
         while True:
             if self.is_changed and self._doubt is None:
                 await self._compact()
             with suppress(_StaleError):
-                return await self._commit(adjust)
+                return await self._commit(adjust, frees_space=is_first)
+            is_first = False
             await self._newest()
 
     def _compaction(self) -> Compaction:
@@ -385,16 +387,18 @@ class FileEditor:
             raise FileChanged(f"{shown(self.path)} was removed, or replaced by another file")
         return found
 
-    async def _commit(self, adjust: Callable[[Entry], Entry]) -> int:
+    async def _commit(self, adjust: Callable[[Entry], Entry], *, frees_space: bool) -> int:
         """Put the finished changes on the newest version. Raises _StaleError."""
-        written, doubt = self.found.entry, None
+        written, doubt, merges = self.found.entry, None, self.merges
 
         async def put(stage: Stage) -> None:
             nonlocal written, doubt
             doubt = None
             await self._catch_up(stage)
-            if self.is_changed and self._doubt is None and is_crowded(self._layout, CROWDED):
-                raise _StaleError
+            if self.merges != merges and self._doubt is None:
+                is_wasteful = frees_space and self._compaction().may_waste_space()
+                if is_wasteful or is_crowded(self._layout, CROWDED):
+                    raise _StaleError
             if self._unproven:
                 await self._prove_dead()
             for number in self._new.keys() & self._extents.keys():
@@ -562,55 +566,44 @@ class FileEditor:
             self._extents.update(zip(self._numbered, found.entry.extents, strict=True))
             self._access.holds.hold(self, found.entry.extents)
             return
-        mine = [
-            (mark.extent, place, part)
-            for start, mark in self._dirty
-            if mark.extent != HOLE
-            for place, part in self._layout.between(start, start + mark.size)
-        ]
-        copies, tail = self._compacted(), self._tail
+        base, own = Layout(sources_of(self.found.entry, self._numbered)[1]), self._layout
         self.merges += 1
         if not self.found.revision:
             self._doubt = None  # another file has the name
         self._follow(found)
-        self._use_compacted(copies)
-        self._dirty = Layout()
         if self._cut is not None:
             self._layout.truncate(min(self._cut[0], self.size))
+        # Where the others have changed nothing, ours stays as it is, also if it was compacted. So a
+        # merge costs what they have changed, and a busy file can't starve a large change.
+        same = base.ranges_like(self._layout)
+        for start, end in same:
+            for place, part in own.between(start, end):
+                self._layout.put(place, part)
+        if self._cut is not None:
             self._layout.truncate(self._cut[1])
-        moved = 0
+        edges = [0, *itertools.chain.from_iterable(same), self._dirty.size]
+        self._write_again(own, zip(edges[::2], edges[1::2], strict=True))
+        self._layout.truncate(max(self.size, self._least))
+
+    def _write_again(self, own: Layout, ranges: Iterable[tuple[int, int]]) -> None:
+        """Put what the user has written in some ranges of `own` on top, and appends at the end."""
+        mine = [
+            (mark.extent, place, part)
+            for first, last in ranges
+            for start, mark in self._dirty.between(first, last)
+            if mark.extent != HOLE
+            for place, part in own.between(start, start + mark.size)
+        ]
+        moved, tail = 0, self._tail
         if tail is not None and self._cut is None:
             ends = (min(place + part.size, tail) for _, place, part in mine if place < tail)
             self._tail = max(self.size, *ends, self._least if self._least <= tail else 0)
             moved = self._tail - tail
+            self._dirty.truncate(tail)
         for mark, start, part in mine:
             place = start + moved if mark == APPENDED else start
             self._layout.put(place, part)
             self._dirty.put(place, Slice(mark, place, part.size))
-        self._layout.truncate(max(self.size, self._least))
-
-    def _compacted(self) -> dict[int, Layout]:
-        """Return for old extents, by their numbers, where this editor has copies of their bytes."""
-        copies: dict[int, Layout] = {}
-        base = Layout(sources_of(self.found.entry, self._numbered)[1])
-        if self._cut is not None:
-            base.truncate(min(self._cut[0], base.size))
-        for start, part in self._dirty:
-            if part.extent != HOLE:
-                base.put(start, Slice(HOLE, 0, part.size))
-        for start, old in base:
-            for place, part in self._layout.between(start, start + old.size):
-                if old.extent != HOLE and part.extent in self._new:
-                    copies.setdefault(old.extent, Layout()).put(old.first + place - start, part)
-        return copies
-
-    def _use_compacted(self, copies: dict[int, Layout]) -> None:
-        """Keep a compaction for a newer version. Otherwise a busy file would never get one."""
-        for start, old in list(self._layout):
-            copied = copies.get(old.extent)
-            for place, part in copied.between(old.first, old.first + old.size) if copied else ():
-                if part.extent != HOLE:
-                    self._layout.put(start + place - old.first, part)
 
     def _entry(self) -> Entry:
         """Return the entry of the file as it is now."""

@@ -72,6 +72,16 @@ class Layout:
             start += size
             place += 1
 
+    def ranges_like(self, other: Layout) -> list[tuple[int, int]]:
+        """Return the beginning and the end of each range in which both have the same bytes."""
+        same: list[tuple[int, int]] = []
+        for start, own in self:
+            for place, part in other.between(start, start + own.size):
+                if part == _inner(own, place - start, part.size):
+                    first = same.pop()[0] if same and same[-1][1] == place else place
+                    same.append((first, place + part.size))
+        return same
+
     def _cut(self, place: int) -> int:
         """Let a slice begin at a place of the file, and return its number."""
         number = bisect_left(self._starts, place)
