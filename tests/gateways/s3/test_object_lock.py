@@ -192,3 +192,14 @@ def test_python_can_do_all_else(served: Served, s3: Any, vault: str) -> None:
 def test_a_folder_cannot_be_locked(s3: Any, vault: str) -> None:
     lock = {"ObjectLockLegalHoldStatus": "ON"}
     assert code_of(s3.put_object, Bucket=vault, Key="folder/", **lock) == "InvalidRequest"
+
+
+def test_a_copy_by_python_has_the_metadata_but_no_lock(served: Served, s3: Any, vault: str) -> None:
+    files, copy = served.files, {"Bucket": vault, "Key": "copy"}
+    source = put(s3, vault, "COMPLIANCE", ObjectLockLegalHoldStatus="ON", Metadata={"day": "1"})
+    served.run(files.copy(f"{vault}/{KEY}", f"{vault}/copy"))
+    found = s3.head_object(**copy)
+    assert not [name for name in found if name.startswith("ObjectLock")]
+    assert (found["Metadata"], found["ETag"]) == ({"day": "1"}, s3.head_object(**source)["ETag"])
+    served.run(files.remove(f"{vault}/copy"))
+    assert code_of(s3.delete_object, **source) == DENIED

@@ -455,7 +455,8 @@ class Files:
         """Give a copy of a file another path. Its bytes stay where they are.
 
         The copy gets `attributes` in place of those of the file, if they are given: then both paths
-        may be the same. Raises FileChanged if the version of the file is not `expected`.
+        may be the same. It does not inherit S3's object lock, ACL or version id. Raises FileChanged
+        if the version of the file is not `expected`.
         """
         old, new = parse_path(source), parse_path(target)
 
@@ -472,7 +473,7 @@ class Files:
                 entry = msgspec.structs.replace(entry, shared=True)
                 # Only where its bytes may be used has changed: it keeps its version.
                 await stage.change(old, msgspec.structs.replace(entry, written=found.revision))
-            noted = entry.attributes if attributes is None else attributes
+            noted = _copied(entry) if attributes is None else attributes
             same = identity_of(*found) if old == new else b""
             entry = msgspec.structs.replace(
                 entry, id=same, modified_ms=stage.now_ms, attributes=noted, written=0
@@ -752,7 +753,7 @@ class Files:
             raise PathIsDirectory(f"{shown(source)} is a directory: copy each of its files")
         if expected is not None and found.revision != expected:
             raise FileChanged(f"{shown(source)} is not the expected version any more")
-        attributes = found.entry.attributes if noted is None else noted
+        attributes = _copied(found.entry) if noted is None else noted
         if found.entry.kind is Kind.LINK:
             link, names = (
                 Entry(Kind.LINK, b"", self._tree.now_ms, (), attributes),
@@ -770,6 +771,15 @@ class Files:
 
 async def _forget(number: str, stage: Stage) -> None:
     await stage.forget(number)
+
+
+def _copied(source: Entry) -> dict[str, bytes]:
+    """Return the attributes of a copy. S3's own are about one version, but for its parts."""
+    return {
+        name: value
+        for name, value in source.attributes.items()
+        if not name.startswith("s3-") or name == "s3-parts"
+    }
 
 
 def _need_file(names: Path, found: Found | None) -> Found:
