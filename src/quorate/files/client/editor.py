@@ -37,7 +37,7 @@ from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.tree import Found, Path, Stage, Tree, shown
 from quorate.files.client.upload import Permit, Upload
 from quorate.files.client.writers import BeginUpload
-from quorate.files.entries import HOLE, ID_BYTES, Entry, Extent, Kind, Slice, identity_of
+from quorate.files.entries import HOLE, ID_BYTES, VERSIONED, Entry, Extent, Kind, Slice, identity_of
 from quorate.files.requests import PIECE_BYTES
 
 HELD_BYTES: Final = 8 * 1024 * 1024
@@ -641,7 +641,12 @@ class FileEditor:
         """Return an entry without what describes older bytes, such as an ETag."""
         if not self.is_changed:
             return entry
-        kept = {name: each for name, each in entry.attributes.items() if name.startswith(XATTRS)}
+        kept = {
+            name: each
+            for name, each in entry.attributes.items()
+            # Or it would get the id `null`, by which a client of S3 may mean an older version.
+            if name.startswith(XATTRS) or name == VERSIONED
+        }
         return msgspec.structs.replace(entry, attributes=kept)
 
     async def __aenter__(self) -> Self:

@@ -11,7 +11,8 @@ from urllib.parse import quote
 from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from quorate.files.client.files import Files
+from quorate.files.client.files import FileReader, Files
+from quorate.files.client.tree import Found, Path
 from quorate.files.entries import Entry
 from quorate.gateways.s3 import locks
 from quorate.gateways.s3.access import Authorizer, Permit, Question, denied, owner_of
@@ -22,7 +23,7 @@ from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.folders import versions_of
 from quorate.gateways.s3.lifecycle import Calendar, expiration_header
 from quorate.gateways.s3.names import path_of
-from quorate.gateways.s3.object_metadata import ACL, ACL_USER, Notes, notes_of, tags_in
+from quorate.gateways.s3.object_metadata import ACL, ACL_USER, Notes, notes_of, tags_in, with_etag
 from quorate.gateways.s3.policies import ON_OBJECTS
 from quorate.gateways.s3.policy_keys import facts_of
 from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
@@ -108,6 +109,10 @@ class Call(NamedTuple):
         """What a policy judges."""
         facts = partial(facts_of, self.request, self.query, self.headers)
         return Question(self.bucket, self.key, self.query.get("versionId", ""), facts)
+
+    def reader_of(self, path: Path, found: Found) -> FileReader:
+        """Return a reader of a version, whose `info` has the note of its ETag."""
+        return self.files.reader_of(path, with_etag(found))
 
     async def at_one_revision(self, read: Callable[[Snapshot], Awaitable[T]]) -> T:
         """Return what `read` finds in the bucket as it is now. Raises S3Error."""

@@ -54,7 +54,7 @@ async def check_target(call: Call, stage: Stage) -> None:
         if match is not None:
             raise _missing()
         return
-    info = call.files.reader_of(*found).info
+    info = call.reader_of(*found).info
     if none is not None and _names(none, info):
         raise S3Error("PreconditionFailed", "there is such an object with this key already")
     if match is not None and not _names(match, info):
@@ -70,7 +70,7 @@ def check_deletion(call: Call, found: Version | None, conditions: Mapping[str, s
         if match is not None:
             raise _missing()
         return
-    info = call.files.reader_of(*found).info
+    info = call.reader_of(*found).info
     if (
         (match is not None and (found.is_marker or not _names(match, info)))
         or (time is not None and _time_in(time) != _second_of(info))

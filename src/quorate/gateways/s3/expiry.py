@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
+from quorate.files.entries import VERSIONED
 from quorate.files.retention import OBJECT_LOCK, is_locked
 from quorate.gateways.s3.history import Listed, versions_in_pages
 from quorate.gateways.s3.leftovers import remove_empty
@@ -27,10 +28,10 @@ from quorate.gateways.s3.lifecycle import (
     written_ms,
 )
 from quorate.gateways.s3.names import is_bucket
-from quorate.gateways.s3.object_metadata import VERSIONED
+from quorate.gateways.s3.object_metadata import ETAG, NONCURRENT, with_note
 from quorate.gateways.s3.snapshots import at_one_revision
 from quorate.gateways.s3.upload_records import all_uploads
-from quorate.gateways.s3.versions import Version, Versions, need_bucket
+from quorate.gateways.s3.versions import Version, Versions, key_in, need_bucket, with_notes
 
 PAGE: Final = 500
 AT_ONCE: Final = 32
@@ -84,6 +85,8 @@ class _Sweep:
                 if each.key != key:
                     await self._end_key(latest, has_older=stays)
                     key, latest, newer, stays = each.key, None, [], False
+                if each.is_latest and newer:
+                    continue  # it has moved since the last page, and must not count twice
                 if each.is_latest:
                     latest = each
                 else:
@@ -105,25 +108,29 @@ class _Sweep:
 
     async def _noncurrent(self, each: Listed, newer: list[Version], *, has_latest: bool) -> bool:
         """Delete an older version if it has expired, and return whether it has."""
+        entry = each.version.found.entry
+        rules = [r for r in self._rules if r.noncurrent_days and r.covers(each.key, entry)]
+        if not rules:
+            return False
         if not newer:
-            # Nothing says since when it is noncurrent. A delete marker starts its days.
-            entry = each.version.found.entry
-            if any(rule.covers(each.key, entry) and rule.noncurrent_days for rule in self._rules):
-                await self._later(self._last, partial(self._mark, each))
+            # Its object was removed in another way. A delete marker starts its days.
+            await self._later(self._last, partial(self._mark, each))
             return False
-        if self._has_lock and is_locked(each.version.found.entry.attributes, self._now_ms):
+        since, skipped = _noncurrent_since(each.version, newer[-1]), int(has_latest)
+        if since is None:
+            start = partial(_start_days, each.version.path)
+            await self._later(self._last, partial(self._commit, start, [each.version]))
             return False
-        since, skipped = written_ms(newer[-1].found.entry), int(has_latest)
-        for rule in self._rules:
+        if self._has_lock and is_locked(entry.attributes, self._now_ms):
+            return False
+        for rule in rules:
             if (
-                rule.noncurrent_days
-                and len(newer) - skipped >= rule.newer
+                len(newer) - skipped >= rule.newer
                 and self._calendar.after(since, rule.noncurrent_days) <= self._now_ms
-                and rule.covers(each.key, each.version.found.entry)
             ):
                 # Not the newest one: an object that is written all the time needs this most.
                 unchanged = [*newer[skipped : skipped + rule.newer], each.version]
-                remove = partial(_remove, each.version.path)
+                remove = partial(self._remove, each)
                 await self._later(self._waiting, partial(self._commit, remove, unchanged))
                 return True
         return False
@@ -142,6 +149,9 @@ class _Sweep:
         is_due |= any(rule.markers and rule.covers(key, entry) for rule in self._rules)
         if is_due and not has_older:
             await self._later(self._last, partial(self._delete_marker, latest))
+
+    async def _remove(self, older: Listed, stage: Stage) -> None:
+        await Versions(self._tree, self._bucket, older.key).remove_hidden(stage, older.version)
 
     async def _mark(self, orphan: Listed) -> None:
         async def mark(stage: Stage) -> None:
@@ -207,14 +217,32 @@ class _Sweep:
 def _is_same(one: Version, other: Version) -> bool:
     """Return whether rules judge two versions alike. Where their bytes are does not matter."""
     first, second = (
-        (each.found.revision, each.found.entry.attributes, written_ms(each.found.entry))
-        for each in (one, other)
+        # A listing may have added the note of an id.
+        (revision, with_notes(entry.attributes, {VERSIONED: b""}), written_ms(entry))
+        for entry, revision in (one.found, other.found)
     )
     return first == second
 
 
-async def _remove(path: Path, stage: Stage) -> None:
-    await stage.remove(path)
+def _noncurrent_since(version: Version, successor: Version) -> int | None:
+    """Return from when the days of an older version count, or None if nothing tells that."""
+    entry, newer = version.found.entry, successor.found.entry
+    noted = entry.attributes.get(NONCURRENT, b"")
+    if noted.isdigit():
+        return max(int(noted), written_ms(newer) if successor.is_marker else 0)
+    # Earlier releases noted nothing. The successor tells the time if S3 has put it at this key.
+    is_put = (
+        (successor.is_marker or (ETAG in newer.attributes and not newer.id))
+        and not key_in(version.path[-1])[1]
+        and successor.found.revision > version.found.revision
+        and written_ms(newer) >= written_ms(entry)
+    )
+    return written_ms(newer) if is_put else None
+
+
+async def _start_days(path: Path, stage: Stage) -> None:
+    if found := await stage.find(path):
+        await stage.change(path, with_note(found, NONCURRENT, b"%d" % stage.now_ms).entry)
 
 
 async def _abort(path: Path, stage: Stage) -> None:

@@ -159,10 +159,11 @@ def _contents(
                 sums += _ALGORITHMS[name]
         size = extents[0].size if len(extents) == 1 and not entry.layout else entry.size
         shown = key if is_plain or _PLAIN.fullmatch(key) else escaped(encode(key))
+        etag = f'"{etag_in(entry, revision)}"' if entry.kind is file else NO_BYTES_ETAG
         parts.append(
             f"<Contents><Key>{shown}</Key>"
             f"<LastModified>{iso_time_at(entry.modified_ms)}</LastModified>"
-            f"<ETag>{etag_in(notes, revision) if entry.kind is file else NO_BYTES_ETAG}</ETag>"
+            f"<ETag>{etag}</ETag>"
             f"{sums}<Size>{size}</Size>{end}{more[key] if more else ''}</Contents>"
         )
     return Markup("".join(parts))

@@ -15,8 +15,11 @@ from typing import Final, TypeAlias
 from urllib.parse import parse_qsl, urlencode
 from xml.etree.ElementTree import Element
 
+from msgspec.structs import replace
+
 from quorate.files.client.files import PathInfo, PathKind
-from quorate.files.entries import VERSIONING
+from quorate.files.client.tree import Found
+from quorate.files.entries import VERSIONING, Entry, Kind, identity_of
 from quorate.gateways.s3.checksums import COMPOSITE, FULL, PREFIX
 from quorate.gateways.s3.documents import elements_of, texts_of
 from quorate.gateways.s3.errors import S3Error
@@ -30,8 +33,8 @@ UPLOAD: Final = "s3-upload"
 """The id of the upload in parts that made the object."""
 PARTS: Final = "s3-parts"
 """The sizes and checksums of its parts."""
-VERSIONED: Final = "s3-version"
-"""Objects have it that were written while their bucket kept versions."""
+NONCURRENT: Final = "s3-noncurrent"
+"""The Unix millisecond since which a version is not the newest one."""
 MARKER: Final = "s3-delete-marker"
 """What has this is no object, but says that there is none any more."""
 FOLDER: Final = "s3-folder"
@@ -139,18 +142,34 @@ def text_in(notes: Mapping[str, bytes], name: str) -> str:
 
 
 def etag_of(info: PathInfo) -> str:
-    """Return what changes with an object: its MD5 in quotes, as a rule."""
+    """Return what changes with an object: its MD5 in quotes, as a rule. See `with_etag`."""
     if info.kind is PathKind.DIRECTORY:
         return NO_BYTES_ETAG
-    return etag_in(info.attributes, info.version)
+    return f'"{text_in(info.attributes, ETAG)}"'
 
 
-def etag_in(notes: Mapping[str, bytes], revision: int) -> str:
-    """Return the same for a file with these notes, which this revision wrote."""
-    noted = notes.get(ETAG)
+def etag_in(entry: Entry, revision: int) -> str:
+    """Return the ETag of a file that a revision wrote, without quotes."""
+    noted = entry.attributes.get(ETAG)
     if noted is not None and _ETAG.fullmatch(noted):
-        return f'"{noted.decode()}"'
-    return f'"{revision:032x}-0"'  # with a hyphen, so that no client compares it with an MD5
+        return noted.decode()
+    # One revision can write several files, and renamed directories bring them to the same key.
+    # With a hyphen, so that no client compares it with an MD5.
+    return f"{identity_of(entry, revision).hex()}{revision:016x}-0"
+
+
+def with_etag(found: Found) -> Found:
+    """Return a file with the note of its ETag, also if no client of S3 has written it."""
+    etag = etag_in(*found).encode()
+    if found.entry.kind is not Kind.FILE or found.entry.attributes.get(ETAG) == etag:
+        return found
+    return with_note(found, ETAG, etag)
+
+
+def with_note(found: Found, name: str, value: bytes) -> Found:
+    """Return the same version with one more note. Its entry can be stored as it is."""
+    notes = {**found.entry.attributes, name: value}
+    return Found(replace(found.entry, attributes=notes, written=found.revision), found.revision)
 
 
 def headers_of(info: PathInfo) -> dict[str, str]:

@@ -72,7 +72,7 @@ async def find(call: Call, stage: Stage | None = None) -> Object:
         if wanted:
             raise S3Error("MethodNotAllowed", "this version is a delete marker", headers)
         raise S3Error("NoSuchKey", f"the object {call.key!r} was deleted", headers)
-    return Object(found, call.files.reader_of(*found), headers)
+    return Object(found, call.reader_of(*found), headers)
 
 
 async def _judge_again(call: Call, version: Version) -> None:

@@ -152,7 +152,7 @@ async def copy_part(call: Call) -> web.StreamResponse:
     found = await call.files.tree.find(path)
     if found is None:
         raise _ended()
-    described = _described(call.files.reader_of(path, found).info)
+    described = _described(call.reader_of(path, found).info)
     return document("CopyPartResult", described | {"Size": []}, about)
 
 
@@ -247,7 +247,7 @@ async def _parts_there(call: Call, upload: Upload) -> dict[int, Part]:
         async with aclosing(tree.pages(directory.entry.id)) as pages:
             async for page in pages:
                 for name, found in page:
-                    info = call.files.reader_of((*upload.path, name), found).info
+                    info = call.reader_of((*upload.path, name), found).info
                     there[_number_of(info)] = Part(info, found.entry.extents)
     return there
 
@@ -266,7 +266,7 @@ async def _completed(call: Call, listed: Sequence[Element]) -> web.StreamRespons
 
 def _tell(call: Call, found: Found, headers: dict[str, str]) -> web.StreamResponse:
     """Return the response about the new object."""
-    info = call.files.reader_of(call.versions.path, found).info
+    info = call.reader_of(call.versions.path, found).info
     content = {
         "Location": call.location,
         "Bucket": call.bucket,

@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
-from typing import TypeAlias
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Final, TypeAlias
 
 from aiohttp import web
 
 from quorate.gateways.s3.calls import Call, document, person
 from quorate.gateways.s3.documents import Content, write_elements
 from quorate.gateways.s3.errors import S3Error
-from quorate.gateways.s3.history import LAST, Listed, Start, all_versions, first_of
+from quorate.gateways.s3.history import LAST, Listed, Start, all_versions, first_of, rank_of
 from quorate.gateways.s3.keys import NAMES_MIN
 from quorate.gateways.s3.listed_metadata import metadata_of, wants_metadata
 from quorate.gateways.s3.listing import KEYS_MAX, can_show, encoder_of, group_of, keys_asked
+from quorate.gateways.s3.names import ImpossibleKeyError
 from quorate.gateways.s3.object_metadata import etag_of, iso_time
 from quorate.gateways.s3.snapshots import Snapshot
 from quorate.gateways.s3.versions import NULL, id_at, revision_in
 
 Group: TypeAlias = str
 """What the keys of several objects have in common, up to the delimiter."""
+_RANKED: Final = "f" * 16
+"""Begins a marker that has a rank in place of a revision. Its version may be gone by then."""
 
 
 async def list_versions(call: Call) -> web.StreamResponse:
@@ -29,17 +33,13 @@ async def list_versions(call: Call) -> web.StreamResponse:
     most = min(keys_asked(call), KEYS_MAX)
     start = await _start_of(call)
 
-    async def read(snapshot: Snapshot) -> list[Listed | Group]:
-        return await first_of(_groups(call, snapshot, start, most + 1), most + 1) if most else []
+    async def read(snapshot: Snapshot) -> tuple[list[Listed | Group], tuple[str, str]]:
+        page = await first_of(_groups(call, snapshot, start, most + 1), most + 1) if most else []
+        return page, await _markers_of(snapshot, page[most - 1]) if len(page) > most else ("", "")
 
-    page = await call.at_one_revision(read)
+    page, (next_key, next_version) = await call.at_one_revision(read)
     shown = page[:most]
     listed = [await _described(call, each) for each in shown if isinstance(each, Listed)]
-    next_key = next_version = ""
-    if len(page) > most:
-        last = shown[-1]
-        next_key = last if isinstance(last, str) else last.key
-        next_version = "" if isinstance(last, str) else id_at(last.version.found.revision)
     answer: dict[str, Content] = {
         "Name": call.bucket,
         "Prefix": encode(query.get("prefix", "")),
@@ -60,7 +60,7 @@ async def list_versions(call: Call) -> web.StreamResponse:
 
 async def _described(call: Call, each: Listed) -> tuple[str, Content]:
     """Return the name and the content of the element about a version."""
-    info, is_marker = call.files.reader_of(*each.version).info, each.version.is_marker
+    info, is_marker = call.reader_of(*each.version).info, each.version.is_marker
     more: dict[str, Content] = {}
     if wants_metadata(call) and not is_marker:
         more = await metadata_of(call, each.key, each.version.found.entry, each.version.id)
@@ -77,6 +77,15 @@ async def _described(call: Call, each: Listed) -> tuple[str, Content]:
     }
 
 
+async def _markers_of(snapshot: Snapshot, last: Listed | Group) -> tuple[str, str]:
+    """Return the key and the version after which the next page begins."""
+    if isinstance(last, str):
+        return last, ""
+    rank = await rank_of(snapshot, last.key, last.version)
+    is_usual = rank == last.version.found.revision
+    return last.key, id_at(rank) if is_usual else f"{_RANKED}{rank:016x}"
+
+
 async def _start_of(call: Call) -> Start:
     key, version = call.query.get("key-marker", ""), call.query.get("version-id-marker", "")
     if version and not key:
@@ -84,10 +93,12 @@ async def _start_of(call: Call) -> Start:
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
     if key.startswith(prefix) and (begun := group_of(key, prefix, delimiter)):
         return Start(begun + LAST)  # it does not come after the marker
-    if version == NULL:
-        found = await call._replace(key=key).versions.look(NULL)
-        return Start(key, found.found.revision if found else 0)
-    return Start(key, revision_in(version) if version else 0)
+    rank = 0 if version in ("", NULL) else revision_in(version)
+    if version and not version.startswith(_RANKED):
+        with suppress(ImpossibleKeyError):
+            if found := await call._replace(key=key).versions.look(version):
+                rank = await call.at_one_revision(partial(rank_of, key=key, version=found))
+    return Start(key, rank)
 
 
 async def _groups(

@@ -1,9 +1,12 @@
 """The versions of objects, in buckets that keep them.
 
 The newest version of an object is the file at its path. The others are files in a hidden directory
-of the bucket, by their key and the revision that wrote them, the newest first. If the newest one is
-a delete marker, it is there as well, without a revision in its name. So each change of an object
-replaces one of these two names, and of two changes at the same time one is made again.
+of the bucket, by their key and their rank, the newest first. If the newest one is a delete marker,
+it is there as well, without a rank in its name. So each change of an object replaces one of these
+two names, and of two changes at the same time one is made again.
+
+Other clients can put any file at the path, of any age and with any notes. So the versions behind it
+decide whether it is the version `null` and what its rank is, and each notes its own age.
 
 Invariant: the commit that writes a version moves the one before it. So none is lost, or there
 twice.
@@ -20,7 +23,7 @@ import msgspec
 
 from quorate.errors import PathNotDirectory
 from quorate.files.client.tree import HIDDEN, Found, Path, Stage, Tree
-from quorate.files.entries import ROOT, Entry, Kind, identity_of, key_of, parse_path
+from quorate.files.entries import ROOT, VERSIONED, Entry, Kind, identity_of, key_of, parse_path
 from quorate.files.retention import OBJECT_LOCK
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.leftovers import clear_way, is_vacant, mark_above, remove_below
@@ -30,10 +33,11 @@ from quorate.gateways.s3.object_metadata import (
     ACL,
     ACL_VERSION,
     MARKER,
+    NONCURRENT,
     STATUS,
-    VERSIONED,
     Notes,
     text_in,
+    with_note,
 )
 from quorate.store.types import Get
 
@@ -45,7 +49,8 @@ MARKED: Final = "x-amz-delete-marker"
 """The header that says that the version is a delete marker."""
 _LAST: Final = 2**64 - 1
 _PAGE: Final = 100
-_ID: Final = re.compile("0{16}[0-9a-f]{16}")
+_ID: Final = re.compile("[0-9a-f]{32}")
+_ID_BEGINNING: Final = re.compile(b"[0-9a-f]{16}")
 
 
 class Version(NamedTuple):
@@ -73,11 +78,22 @@ def status_in(notes: Mapping[str, bytes]) -> str:
 
 def id_of(notes: Mapping[str, bytes], revision: int) -> str:
     """Return what clients call a version that a revision of the store wrote."""
-    return id_at(revision) if VERSIONED in notes else NULL
+    if VERSIONED not in notes:
+        return NULL
+    if _ID_BEGINNING.fullmatch(notes[VERSIONED]):
+        return f"{notes[VERSIONED].decode()}{revision:016x}"
+    return id_at(revision)
+
+
+def with_id(file: Version) -> Version:
+    """Return a file that can't be the version `null`, since its key has one, with another id."""
+    # The revision is not enough: it may have written several files that come to this key.
+    beginning = identity_of(*file.found).hex().encode()
+    return Version(file.path, with_note(file.found, VERSIONED, beginning))
 
 
 def id_at(revision: int) -> str:
-    """Return the same for versions that are not `NULL`."""
+    """Return the same for versions that S3 has written, and that are not `NULL`."""
     return f"{revision:032x}"
 
 
@@ -85,18 +101,31 @@ def revision_in(version: str) -> int:
     """Return the revision that wrote a version. Raises S3Error if there can't be such an id."""
     if not _ID.fullmatch(version):
         raise S3Error("InvalidArgument", "Invalid version id specified")
-    return int(version, 16)
+    return int(version[16:], 16)
 
 
-def name_of(key: str, revision: int) -> str:
+def rank_above(behind: int, version: Version) -> int:
+    """Return where a version is in the order of its key, given the rank of the next older one.
+
+    That is its revision, unless it is older than its key: a renamed directory brings such files.
+    """
+    return max(version.found.revision, behind + 1)
+
+
+def rank_in(name: str) -> int:
+    """Return the rank in the name of an older version."""
+    return _LAST - int(name.rpartition("\0")[2], 16)
+
+
+def name_of(key: str, rank: int) -> str:
     """Return the name of an older version in the hidden directory."""
-    return f"{key}\0{_LAST - revision:016x}"
+    return f"{key}\0{_LAST - rank:016x}"
 
 
 def key_in(name: str) -> tuple[str, bool]:
     """Return the key in a name there, and whether it is that of the newest version."""
-    key, _, revision = name.rpartition("\0")
-    return key, not revision
+    key, _, rank = name.rpartition("\0")
+    return key, not rank
 
 
 class Versions:
@@ -144,22 +173,22 @@ class Versions:
 
     async def newest(self, stage: Stage) -> Version | None:
         """Return the newest version, also if it is a delete marker."""
-        path, found = self.path, await _file(stage, self.path)
-        if found is None and await self.status(stage):
-            path, found = self._marker, await _file(stage, self._marker)
-        return None if found is None else Version(path, found)
+        file = await self._current(stage)
+        if file is None and await self.status(stage):
+            return await self._last_marker(stage)
+        return file
 
     async def find(self, stage: Stage, version: str) -> Version | None:
         """Return a version by its id, or None."""
-        for path in (self.path, self._marker):
-            found = await _file(stage, path)
+        for each in (await self._current(stage), await self._last_marker(stage)):
+            if each is not None and each.id == version:
+                return each
+        if version != NULL:
+            path = (*self._hidden, name_of(self._key, revision_in(version)))
+            found = await stage.find(path)
             if found is not None and Version(path, found).id == version:
                 return Version(path, found)
-        if version == NULL:
-            return await self._older_null(stage)
-        path = (*self._hidden, name_of(self._key, revision_in(version)))
-        found = await stage.find(path)
-        return None if found is None else Version(path, found)
+        return await self._search(stage, version)
 
     async def make_room(self, stage: Stage, given: Mapping[str, bytes]) -> Notes:
         """Keep the newest version as an older one. Return what to add to the next one's notes."""
@@ -172,15 +201,19 @@ class Versions:
         await clear_way(self._tree, stage, self.path)
         if not self._status:
             return {}
+        file = await self._current(stage)
         replaced = None if self._status == ENABLED else await self.find(stage, NULL)
         if replaced is not None and replaced.path != self.path:
             await stage.remove(replaced.path)
-        for path in (self.path, self._marker):
-            found = await _file(stage, path)
-            if found is not None and (replaced is None or path != replaced.path):
-                await self._keep(stage, Version(path, found))
-                if path == self._marker:
-                    await stage.remove(path)
+        marker = await self._last_marker(stage)
+        # If there are both, another client has written the file after the deletion.
+        kept = [each for each in (marker, file) if each is not None and each != replaced]
+        rank = await self._highest_rank(stage) if kept else 0
+        for each in kept:
+            rank = rank_above(rank, each)
+            await self._keep(stage, each, rank)
+        if marker is not None:
+            await stage.remove(marker.path)
         return {VERSIONED: b""} if self._status == ENABLED else {}
 
     def written(self, revision: int) -> dict[str, str]:
@@ -222,9 +255,10 @@ class Versions:
 
     async def hide(self, stage: Stage) -> None:
         """Delete the object, but keep its versions: a delete marker is the newest one."""
+        file = await self._current(stage)
         notes = await self._step_back(stage)
-        if (found := await _file(stage, self.path)) is not None:
-            is_kept = self._status == ENABLED or Version(self.path, found).id != NULL
+        if file is not None:
+            is_kept = self._status == ENABLED or file.id != NULL
             await mark_above(stage, self.path)
             await (stage.remove if is_kept else stage.discard)(self.path)
         await self.mark(stage, notes)
@@ -257,7 +291,7 @@ class Versions:
             if found is None or found.found.revision != revision:
                 path = (*self._hidden, name_of(self._key, revision))
                 older = await stage.find(path)
-                found = None if older is None else Version(path, older)
+                found = Version(path, older) if older and older.revision == revision else None
             if found is not None and ACL in (now := found.found.entry.attributes):
                 await self.note(stage, found, {ACL: now[ACL]})
 
@@ -279,7 +313,9 @@ class Versions:
         is_plain = removed.path == self.path and not await self.status(stage)
         if removed.path == self.path:
             await mark_above(stage, self.path)
-        await (stage.discard if is_plain else stage.remove)(removed.path)
+            await (stage.discard if is_plain else stage.remove)(removed.path)
+        else:
+            await self.remove_hidden(stage, removed)
         if removed.path in (self.path, self._marker) and await self.newest(stage) is None:
             await clear_way(self._tree, stage, self.path)
             async with aclosing(self._older(stage)) as older:
@@ -289,10 +325,18 @@ class Versions:
                     # The commit demands that it is still there.
                     if found := await stage.find(each.path):
                         await stage.remove(each.path)
-                        entry = msgspec.structs.replace(found.entry, written=found.revision)
+                        entry = _as_newest(found)
                         await stage.put(self._marker if each.is_marker else self.path, entry)
                         break
         return removed
+
+    async def remove_hidden(self, stage: Stage, version: Version) -> None:
+        """Delete a version that is not the file at the path."""
+        file = await _file(stage, self.path) if version.id == NULL else None
+        if file is not None and VERSIONED not in file.entry.attributes:
+            # It must not inherit this id: a repeated request would delete it, too.
+            await stage.change(self.path, with_id(Version(self.path, file)).found.entry)
+        await stage.remove(version.path)
 
     async def has_older(self, stage: Stage) -> bool:
         """Return whether there are versions besides the newest one."""
@@ -301,33 +345,59 @@ class Versions:
                 return True
         return False
 
-    async def _keep(self, stage: Stage, version: Version) -> None:
-        found = version.found
-        entry = msgspec.structs.replace(found.entry, written=found.revision)
+    async def _current(self, stage: Stage) -> Version | None:
+        """Return the file at the path, with an id that no other version has."""
+        found = await _file(stage, self.path)
+        if found is None:
+            return None
+        file = Version(self.path, found)
+        if file.id != NULL or not await self.status(stage):
+            return file
+        marker = await self._last_marker(stage)
+        other = marker if marker and marker.id == NULL else await self._search(stage, NULL)
+        # A reader finds the file itself there if a write has just moved it.
+        if other is None or _as_newest(other.found) == _as_newest(found):
+            return file
+        return with_id(file)
+
+    async def _last_marker(self, stage: Stage) -> Version | None:
+        """Return the delete marker after which S3 has written nothing, or None."""
+        found = await _file(stage, self._marker)
+        return None if found is None else Version(self._marker, found)
+
+    async def _keep(self, stage: Stage, version: Version, rank: int) -> None:
+        entry = with_note(version.found, NONCURRENT, b"%d" % stage.now_ms).entry
         if MARKER in entry.attributes and not version.is_marker:
             # A program gave a file this attribute.
             notes = with_notes(entry.attributes, {MARKER: b""})
             entry = msgspec.structs.replace(entry, attributes=notes)
-        if VERSIONED not in entry.attributes and await self._older_null(stage):
-            # It was not written by a client of S3. No version may be lost for that.
-            notes = {**entry.attributes, VERSIONED: b""}
-            entry = msgspec.structs.replace(entry, attributes=notes)
-        await stage.put((*self._hidden, name_of(self._key, found.revision)), entry)
+        await stage.put((*self._hidden, name_of(self._key, rank)), entry)
 
-    async def _older_null(self, stage: Stage) -> Version | None:
+    async def _highest_rank(self, stage: Stage) -> int:
+        """Return the rank of the first older version, or 0."""
+        async with aclosing(self._older(stage, 1)) as older:
+            async for each in older:
+                return rank_in(each.path[-1])
+        return 0
+
+    async def _search(self, stage: Stage, version: str) -> Version | None:
+        """Return an older version whose id does not tell its name, or None."""
+        lowest = 0 if version == NULL else revision_in(version)
         async with aclosing(self._older(stage)) as older:
             async for each in older:
-                if each.id == NULL and (found := await stage.find(each.path)):
+                if rank_in(each.path[-1]) < lowest:
+                    break
+                if each.id == version and (found := await stage.find(each.path)):
                     return Version(each.path, found)
         return None
 
-    async def _older(self, stage: Stage) -> AsyncGenerator[Version, None]:
+    async def _older(self, stage: Stage, size: int = _PAGE) -> AsyncGenerator[Version, None]:
         """Iterate over all versions but the newest one, from new to old."""
         hidden = await stage.find(self._hidden)
         if hidden is None or not hidden.revision:
             return
         begin = f"{self._key}\0"
-        async with aclosing(self._tree.pages(hidden.entry.id, after=begin, size=_PAGE)) as pages:
+        async with aclosing(self._tree.pages(hidden.entry.id, after=begin, size=size)) as pages:
             async for page in pages:
                 for name, found in page:
                     if not name.startswith(begin):
@@ -377,6 +447,12 @@ async def remove_bucket(tree: Tree, bucket: str, stage: Stage) -> None:
     if await is_vacant(tree.store, entry):
         await remove_below(tree, (bucket,), entry)
     await stage.remove_directory((bucket,))
+
+
+def _as_newest(older: Found) -> Entry:
+    """Return the entry of an older version that becomes the newest one again."""
+    notes = with_notes(older.entry.attributes, {NONCURRENT: b""})
+    return msgspec.structs.replace(older.entry, attributes=notes, written=older.revision)
 
 
 async def _is_free(stage: Stage, path: Path) -> bool:

@@ -18,7 +18,7 @@ from quorate.errors import PermissionDenied
 from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
 from quorate.files.client.writers import FileWriter
-from quorate.files.entries import Entry, Kind, Slice
+from quorate.files.entries import VERSIONED, Entry, Kind, Slice
 from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
@@ -34,11 +34,11 @@ from quorate.gateways.s3.object_metadata import (
     KEPT,
     MARKER,
     META,
+    NONCURRENT,
     OF_THE_ACL,
     PARTS,
     TAGS,
     UPLOAD,
-    VERSIONED,
     Notes,
     checksum_elements,
     checksum_headers,
@@ -52,7 +52,16 @@ from quorate.gateways.s3.versions import HEADER, Versions
 SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
 _OF_THE_BYTES: Final = (ETAG, PARTS, *CHECKSUMS)
-_NOT_COPIED: Final = (VERSIONED, MARKER, UPLOAD, FOLDER, TAGS, *OF_THE_ACL, *OF_THE_LOCK)
+_NOT_COPIED: Final = (
+    VERSIONED,
+    NONCURRENT,
+    MARKER,
+    UPLOAD,
+    FOLDER,
+    TAGS,
+    *OF_THE_ACL,
+    *OF_THE_LOCK,
+)
 
 
 async def put_object(call: Call) -> web.StreamResponse:
@@ -178,7 +187,7 @@ async def copy_object(call: Call) -> web.StreamResponse:
         entry, revision = await _copy_bytes(call, versions, found.reader, notes, algorithm)
     if not is_directory(call.key):
         await versions.bind_acl(entry.attributes, revision)
-    copied = call.files.reader_of(versions.path, Found(entry, revision)).info
+    copied = call.reader_of(versions.path, Found(entry, revision)).info
     content = {"LastModified": iso_time(copied), "ETag": etag_of(copied)}
     content |= checksum_elements(checksum_headers(copied))
     headers = about | versions.written(revision) | call.expiration(entry)
