@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from hashlib import blake2b
 from pathlib import Path
 from random import Random
 
@@ -22,9 +23,15 @@ from quorate.errors import (
     SnapshotDamaged,
     Unauthenticated,
 )
-from quorate.files.entries import VERSIONING
+from quorate.files.entries import VERSIONED, VERSIONING
+from quorate.files.retention import LEGAL_HOLD, OBJECT_LOCK
+from quorate.gateways.s3.object_metadata import etag_in
+from quorate.gateways.s3.versions import id_of
 from quorate.store.port import Limits
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
+
+LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on"}
+HELD = {VERSIONED: b"", LEGAL_HOLD: b"ON"}
 
 
 def saved(place: Path, seed: int = 0, steps: int = 60) -> dict[str, object]:
@@ -402,3 +409,84 @@ def test_a_restore_of_one_thing_refuses_before_it_harms_others(tmp_path: Path) -
             assert await files.read("bucket/key") == b"newest"
 
     Cluster(1, limits=Limits(quota_bytes=100_000)).run(test)
+
+
+async def save_a_locked_bucket(client: AsyncClient, place: Path) -> None:
+    await client.files.tree.change(
+        lambda stage: stage.make_directory(("vault",), exist_ok=False, attributes=LOCKED)
+    )
+    for name in "ab":
+        await client.files.write(f"vault/{name}/file", b"kept", attributes=HELD)
+    await client.backups(place).save()
+
+
+def test_a_failed_restore_of_a_locked_bucket_leaves_nothing(tmp_path: Path) -> None:
+    def cut(_part: str, done: int, _total: int) -> None:
+        if done:
+            raise InterruptedError
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await save_a_locked_bucket(client, tmp_path)
+            backups = client.backups(tmp_path)
+            with pytest.raises(InterruptedError):
+                await backups.restore_path("vault", to="second", on_progress=cut)
+            with pytest.raises(PermissionDenied, match="object lock"):
+                await backups.restore_path("vault", replace=True, on_progress=cut)
+            assert await client.files.buckets() == ["vault"]
+            await backups.restore_path("vault", to="second")
+            with pytest.raises(PermissionDenied, match="object lock"):
+                await client.files.remove("second/a/file")
+
+    Cluster(1).run(test)
+
+
+def test_a_restore_removes_the_locked_leftover_of_an_earlier_release(tmp_path: Path) -> None:
+    left = (".restoring-" + blake2b(b"/second", digest_size=6).hexdigest(),)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await save_a_locked_bucket(client, tmp_path)
+            await client.files.tree.change(
+                lambda stage: stage.make_directory(left, exist_ok=False, attributes=LOCKED)
+            )
+            await client.backups(tmp_path).restore_path("vault", to="second")
+            assert await client.files.buckets() == ["second", "vault"]
+
+    Cluster(1).run(test)
+
+
+def test_files_that_are_restored_together_get_different_version_ids(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await save_a_locked_bucket(client, tmp_path)
+            await client.files.make_directory("other")
+            await client.backups(tmp_path).restore_path("vault", to="other/copy")
+            found = [await client.files.tree.find(("other", "copy", n, "file")) for n in "ab"]
+            assert len({id_of(each.entry.attributes, each.revision) for each in found if each}) == 2
+
+    Cluster(1).run(test)
+
+
+def test_files_keep_their_etags_in_a_new_cluster(tmp_path: Path) -> None:
+    etags = []
+
+    async def note_etag(client: AsyncClient) -> None:
+        found = await client.files.tree.find(("site", "page"))
+        assert found is not None
+        etags.append(etag_in(*found))
+
+    async def save(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.files.write("site/page", b"text")
+            await client.backups(tmp_path).save()
+            await note_etag(client)
+
+    async def restore(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.backups(tmp_path).restore()
+            await note_etag(client)
+
+    Cluster(1).run(save)
+    Cluster(1, life=2).run(restore)
+    assert etags[0] == etags[1]

@@ -31,17 +31,20 @@ from quorate.files.entries import (
     KEPT,
     OWN_COPIES,
     ROOT,
+    VERSIONED,
     VERSIONING,
     Entry,
     Extent,
     Kind,
     encode_entry,
     encode_name,
+    identity_of,
     key_of,
     parse_path,
 )
 from quorate.files.quotas import QUOTA, Limits, Usage, content, limits_in, use_of, with_limits
 from quorate.files.requests import PIECE_BYTES
+from quorate.files.retention import OBJECT_LOCK
 from quorate.runtime.ports import Randomness
 from quorate.store.types import Delete, Put
 
@@ -104,7 +107,9 @@ class FileRestore:
                     quotas[_decoded(each.path)] = limits
                     yield replace(each, entry=_without_quota(each.entry))
                 else:
-                    yield each
+                    # Its extents get new ids, but S3's ETag may follow from its identity.
+                    identity = identity_of(each.entry, each.entry.written)
+                    yield replace(each, entry=replace(each.entry, id=identity))
 
         with closing(_Shared()) as shared:
             for item in items:
@@ -130,7 +135,9 @@ class FileRestore:
             self._total += sum(extent.size for extent in each.entry.extents)
         if root is None:
             raise InvalidRequest(f"the backup has no file or directory {shown(source)}")
-        await _make_space(self._tree.stage(), target, root.entry, replace=selection.replace)
+        trial = self._tree.stage()
+        await _make_space(trial, target, root.entry, replace=selection.replace)
+        trial.check_locks()
         if await self._tree.find(target[:-1]) is None:
             self._restoring.warnings.append(
                 f"{shown(target[:-1])} is created anew, without modes, a quota or other settings"
@@ -178,7 +185,7 @@ class FileRestore:
         # The same name each time, so that the next try removes what a killed one has left.
         staging = (STAGING + blake2b(encode_name(shown(target)), digest_size=6).hexdigest(),)
         with suppress(PathMissing):
-            await self._files.remove(staging[0], recursive=True, for_good=True)
+            await self._tree.change(partial(_remove_staging, staging), [staging])
         renamed = _renaming(self._chance.bits(128).to_bytes(16))
         is_same = target == _decoded(root.path) or await self._tree.find(target) is None
         keeps_versions = is_same and len(target) == len(root.path) == 1
@@ -188,7 +195,7 @@ class FileRestore:
         entry = _without_quota(replace(root.entry, id=renamed(root.entry.id), attributes=noted))
 
         async def entries() -> AsyncIterator[Saved]:
-            yield Saved((encode_name(staging[0]),), ROOT, entry)
+            yield Saved((encode_name(staging[0]),), ROOT, _without_lock(entry))
             async for each in self._below(root.path):
                 inner = each.path[len(root.path) :]
                 # Only a top directory can have the versions and uploads of S3.
@@ -199,6 +206,10 @@ class FileRestore:
                     moved = replace(
                         each.entry, id=renamed(each.entry.id or each.key), written=written
                     )
+                    if not keeps and VERSIONED in moved.attributes:
+                        # A batch has one revision, which alone would give its files the same id.
+                        notes = {**moved.attributes, VERSIONED: moved.id.hex().encode()}
+                        moved = replace(moved, attributes=notes)
                     yield Saved(each.path, renamed(each.directory), moved)
 
         async def link(stage: Stage) -> None:
@@ -216,7 +227,7 @@ class FileRestore:
             await self._tree.change(link, [target])
         except BaseException:
             with suppress(Exception):
-                await self._files.remove(staging[0], recursive=True, for_good=True)
+                await self._tree.change(partial(_remove_staging, staging), [staging])
             raise
         top = await self._tree.find(target[:1]) if len(target) > 1 else root
         if top is not None and (limits := limits_in(top.entry)) is not None:
@@ -353,6 +364,17 @@ async def _make_space(stage: Stage, target: Path, entry: Entry, *, replace: bool
             "newest: restore under another path, and copy it by S3"
         )
     await stage.remove_tree(target)
+
+
+async def _remove_staging(staging: Path, stage: Stage) -> None:
+    stage.obeys_locks = False  # earlier releases left it with the lock of its bucket
+    await stage.remove_tree(staging)
+
+
+def _without_lock(top: Entry) -> Entry:
+    """Return a bucket that can be removed: its lock begins when it has its name."""
+    noted = {name: value for name, value in top.attributes.items() if name != OBJECT_LOCK}
+    return replace(top, attributes=noted)
 
 
 def _renaming(salt: bytes) -> Callable[[bytes], bytes]:
