@@ -376,7 +376,8 @@ class SyncFiles(FilesBody):
         """Give a copy of a file another path. Its bytes stay where they are.
 
         The copy gets `attributes` in place of those of the file, if they are given: then both paths
-        may be the same. Raises FileChanged if the version of the file is not `expected`.
+        may be the same. It does not inherit S3's object lock, ACL or version id. Raises FileChanged
+        if the version of the file is not `expected`.
         """
         self._portal.call(
             lambda: self._wrapped.copy(source, target, expected=expected, attributes=attributes)

@@ -128,7 +128,8 @@ def test_a_file_keeps_its_id_when_the_version_null_expires(key: Key) -> None:
     key.write(b"1")
     key.put(b"22")
     key.write(b"333")
-    newest, _ = key.ids()
+    newest, older = key.ids()
+    assert older == "null" != newest
     key.expire_after(1)
     assert key.after_sweep(3) == [3]
     assert key.ids() == [newest]
