@@ -60,5 +60,10 @@ def test_a_write_with_too_old_a_version_is_found() -> None:
 def test_unwritten_values_and_wrong_versions_are_found() -> None:
     (found,) = check_maps([call(GET, b"x", 1, 0)])
     assert "which nobody wrote" in found
-    (found,) = check_maps([call(PUT, b"a", 1, 0), call(PUT, b"b", 2, 0), call(GET, b"a", 2, 10)])
+    (found,) = check_maps([call(PUT, b"a", 2, 0), call(PUT, b"b", 1, 0), call(GET, b"a", 1, 0)])
     assert "its version was that of b'b'" in found
+
+
+def test_a_write_that_comes_back_with_a_newer_version_is_found() -> None:
+    (found,) = check_maps([call(PUT, b"a", 1, 0), call(PUT, b"b", 2, 10), call(GET, b"a", 3, 20)])
+    assert "which was written twice" in found
