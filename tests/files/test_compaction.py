@@ -9,6 +9,7 @@ import pytest
 from tests.files.test_editor import compact_often, with_files
 from tests.seeds import rest_in_soak
 
+from quorate.drivers.mount.metadata import Owner, status_of
 from quorate.errors import DiskFull
 from quorate.files.client import editor as editing
 from quorate.files.client.files import Files
@@ -163,6 +164,8 @@ def test_a_sparse_file_with_an_index_frees_what_was_overwritten() -> None:
             await editor.publish()
             assert stored(editor.found.entry) < 4 * 1_000 * PAGE
         assert has_index(editor.found.entry)
+        shown = status_of(editor.found.entry, 1, Owner(0, 0))
+        assert shown.blocks * 512 < 4 * 1_000 * PAGE
 
     with_files(body)
 

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.files.client.editor import XATTRS
 from quorate.files.client.tree import Found
-from quorate.files.entries import HOLE, SPECIAL, TARGET, Entry, Kind, Posix, identity_of
+from quorate.files.entries import HOLE, INDEXED, SPECIAL, TARGET, Entry, Kind, Posix, identity_of
 
 XATTR_BYTES: Final = 4096
 """How much the names and values of a file's extended attributes may have: they are in memory."""
@@ -55,6 +55,9 @@ def status_of(entry: Entry, number: int, owner: Owner) -> Status:
     kind = format_of(entry)
     size = len(entry.attributes.get(TARGET, b"")) if kind == stat.S_IFLNK else entry.size
     held = sum(part.size for part in entry.layout if part.extent != HOLE) if entry.layout else size
+    if any(part.extent >= INDEXED for part in entry.layout):
+        # Only the index knows the holes, but the file can't have more bytes than its extents.
+        held = min(held, sum(extent.size for extent in entry.extents))
     return Status(
         *(number, kind | posix.mode, 1, posix.user, posix.group),
         *(size, -(-held // SECTOR), written, posix.changed_ms * MILLISECOND or written),
