@@ -165,6 +165,9 @@ def test_no_worker_takes_all_that_a_dead_owner_had(tmp_path: Path, kind: str, co
                 owners = Counter(each.owner for each in await one.transactions.unfinished())
                 assert sorted(owners.values()) == [20, 30, count - 50]
                 may_end[0].set()
+                # In steps, since a busy machine needs more than one wait for all of them.
+                for step in range(0, count, 1_000):
+                    await eventually(lambda step=step: len(began) >= step)
                 await eventually(lambda: len(began) == count)
 
     asyncio.run(main())
