@@ -5,7 +5,7 @@ Repeating it blindly would append its bytes twice, or undo what others have writ
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from quorate.errors import Compacted, OutcomeUnknown
 from quorate.files.entries import Entry, Slice, decode_entry
@@ -14,6 +14,7 @@ from quorate.store.types import EventKind, WatchRequest
 
 Content: TypeAlias = tuple[tuple[bytes, ...], tuple[Slice, ...]]
 """What the bytes of a file are, wherever their copies are."""
+_UNKNOWN: Final = "it is unknown whether the last changes of the file have appeared"
 
 
 class HistoryGone(OutcomeUnknown):
@@ -43,7 +44,23 @@ class InDoubtCommit(NamedTuple):
             return None
         if now is not None and content_in(decode_entry(now.value)) in self.contents:
             return True
-        watch = store.watch(WatchRequest(self.key, None, from_revision=self.revision + 1))
+        since = self.revision
+        while True:
+            try:
+                return await self._is_next(store, since)
+            except Compacted as gone:
+                # The version may be far older than the commit: only what came after it counts.
+                if gone.compact_revision <= since or not store.capabilities.past_revisions:
+                    raise HistoryGone(_UNKNOWN) from gone
+                since = gone.compact_revision
+
+    async def _is_next(self, store: Store, since: int) -> bool:
+        """Return whether the key's next change is one of them, by the history from `since` on."""
+        if since != self.revision:
+            then = await store.get(self.key, revision=since)
+            if then is None or then.mod_revision != self.revision:
+                raise HistoryGone(_UNKNOWN)
+        watch = store.watch(WatchRequest(self.key, None, from_revision=since + 1))
         try:
             async for batch in watch:
                 for event in batch.events:
@@ -51,8 +68,6 @@ class InDoubtCommit(NamedTuple):
                         event.kind is not EventKind.DELETE
                         and content_in(decode_entry(event.kv.value)) in self.contents
                     )
-        except Compacted:
-            pass
         finally:
             await watch.close()
-        raise HistoryGone("it is unknown whether the last changes of the file have appeared")
+        raise HistoryGone(_UNKNOWN)
