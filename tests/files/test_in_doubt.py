@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from tests.files.test_open_files import lose_next_answer
 
 from quorate import AsyncClient
+from quorate.drivers.mount.channel import Channel
+from quorate.drivers.mount.operations import Operations
 from quorate.errors import OutcomeUnknown
+from quorate.files.client.in_doubt import HistoryGone
 
 
 async def forget_history(client: AsyncClient) -> None:
@@ -39,3 +44,35 @@ def test_the_history_before_a_commit_is_not_needed(
             return await client.files.read("a/log")
 
     assert asyncio.run(run()) == (b"old.mine.theirs." if happens else b"old.theirs.mine.")
+
+
+def test_a_mount_gives_up_a_forgotten_commit_once_its_writer_was_told(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.drivers.mount.open_files.QUEUED_SECONDS", 0)
+
+    async def run() -> bytes:
+        async with AsyncClient("memory:") as client:
+            await client.files.write("a/log", b"old.")
+            kernel = Mock(Channel, drop_pages=AsyncMock())
+            mount = Operations(client.files.access, client.files.tree, ("a",), kernel, 0)
+            system, files = mount.system, mount.system.files
+            inode = await system.lookup(system.inodes.root, "log", 0)
+            reader, writer = [await system.open(inode, how) for how in (os.O_RDONLY, os.O_WRONLY)]
+            file = files[writer].file
+            await files.write(file, memoryview(b"mine."), 4, appends=True, is_mapped=False)
+            lose_next_answer(monkeypatch, happens=True)
+            with pytest.raises(OutcomeUnknown):
+                await files.flush(file)
+            await append(client, b"theirs.")
+            await forget_history(client)
+            with pytest.raises(HistoryGone):
+                await files.flush(file)
+            files.close(writer)
+            await asyncio.sleep(0)  # the close goes on in a task
+            await files.synchronize(file)
+            seen = await files.read(reader, 0, 100)
+            await mount.end()
+            return seen
+
+    assert asyncio.run(run()) == b"old.mine.theirs."

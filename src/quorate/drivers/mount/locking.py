@@ -17,10 +17,10 @@ from typing import Final
 
 from quorate.drivers.mount.inodes import Inodes
 from quorate.drivers.mount.metadata import error
-from quorate.drivers.mount.open_files import RETRY_SECONDS, OpenFile, OpenFiles
+from quorate.drivers.mount.open_files import LOSSES, RETRY_SECONDS, OpenFile, OpenFiles
 from quorate.drivers.mount.outages import persist
-from quorate.errors import LeaseNotFound, PermissionDenied, QuorateError, Refused
-from quorate.files.client.locks import LockLeases, LockTable
+from quorate.errors import LeaseNotFound, PermissionDenied, QuorateError, Refused, Unavailable
+from quorate.files.client.locks import LockLease, LockLeases, LockTable
 from quorate.files.client.tree import shown
 from quorate.files.entries import top_in
 from quorate.files.lock_ranges import LAST_BYTE, RangeLock, conflict, with_lock, without
@@ -73,12 +73,25 @@ class FileLocks:
         self.held: list[RangeLock] = []
         self.stored: list[RangeLock] | None = []
         """What the store has of them; None if a commit has failed."""
+        self.tenure: LockLease | None = None
+        """The lease of what is stored. The file depends on it only once a program has a lock."""
         self.takers: dict[tuple[int, int], tuple[int, int]] = {}
         """The handle and the process of each family and owner."""
         self.is_wal_index = file.editor.path[-1].endswith(WAL_INDEX)
         """Machines can't share memory, so only one mount at a time may have locks on it."""
         self.companions: list[OpenFile] = []
         """The database and the log of such an index."""
+
+    def forget_lease(self) -> None:
+        """Note that the store has no locks, or only such as end with a lost lease."""
+        self.stored = []
+        self.tenure = self.file.tree.tenure = None
+
+    def grant(self) -> None:
+        """Let the file's bytes depend on the lease. Raises Unavailable if that has ended."""
+        if self.file.tree.tenure is None and self.tenure is not None and self.tenure.is_lost:
+            raise Unavailable(f"the lock on {shown(self.file.editor.path)} has come too late")
+        self.file.tree.tenure = self.tenure
 
     def claim(self, held: list[RangeLock]) -> list[RangeLock]:
         """Return what other mounts are to see of some locks."""
@@ -128,7 +141,7 @@ class Locks:
         """Return a lock that is in the way, and its process."""
         locks = self._of(file)
         async with locks.changing:
-            await locks.table.read(file.tree.tenure)
+            await locks.table.read(locks.tenure)
             locks.refuse_shared_memory()
             return locks.blocker(wanted)
 
@@ -164,6 +177,7 @@ class Locks:
                 if not (locks.is_wal_index and before):
                     await self._files.synchronize(file)
                     await self._lock_companions(locks)
+                locks.grant()
             except BaseException:
                 # What was exclusive before may be shared with others by now.
                 locks.held = without(after, wanted) if conflict(wanted, own) else before
@@ -185,7 +199,7 @@ class Locks:
                 elif is_fresh:
                     locks.refuse_shared_memory()
                     return blocker
-                await locks.table.read(file.tree.tenure)
+                await locks.table.read(locks.tenure)
                 is_fresh = True
         except PermissionDenied as trouble:
             logger.warning(
@@ -198,15 +212,19 @@ class Locks:
             if locks.stored is None:
                 self._scope.clean_up(self._store_later(locks), "mount-unlock")
             elif not locks.stored:
-                file.tree.tenure = None
+                locks.forget_lease()
 
     async def _write(self, locks: FileLocks, held: list[RangeLock]) -> bool:
         """Let the store have these locks. Return False if the table has to be read again."""
         file, claim, before = locks.file, locks.claim(held), locks.stored
+        if file.tree.tenure is None and locks.tenure is not None and locks.tenure.is_lost:
+            locks.tenure.lease.lost.set()  # a late renewal must not keep its key
+            locks.forget_lease()
+            return False  # no program had a lock, so nothing is lost: go on with a new lease
         if claim == before:
             return True
-        tenure = file.tree.tenure or await self._tenures.of(top_in(file.editor.path))
-        file.tree.tenure, locks.stored = tenure, None
+        tenure = locks.tenure or await self._tenures.of(top_in(file.editor.path))
+        locks.tenure, locks.stored = tenure, None
         if tenure.lease.id not in self._watched:
             self._watched.add(tenure.lease.id)
             self._scope.spawn(self._await_loss(tenure.lease.id, tenure.lease.lost), "mount-lease")
@@ -214,14 +232,14 @@ class Locks:
             is_written = await locks.table.write(tenure, claim)
         except LeaseNotFound:
             tenure.lease.lost.set()
-            if not locks.held and before == []:
-                file.tree.tenure, locks.stored = None, []
-                return False  # nothing is lost: go on with a new lease
+            if file.tree.tenure is None:
+                locks.forget_lease()
+                return False
             self._files.check(file)
             raise
         locks.stored = claim if is_written else before
         if locks.stored == []:
-            file.tree.tenure = None
+            locks.forget_lease()
         return is_written
 
     async def _await_loss(self, lease: int, lost: asyncio.Event) -> None:
@@ -277,15 +295,16 @@ class Locks:
         self._files.check(file)
         if locks.claim(locks.held) == locks.stored:
             return
-        await self._publish(file, is_mapped=is_mapped)
+        if file.tree.tenure is not None:  # else nothing was written under a lock
+            await self._publish(file, is_mapped=is_mapped)
         while locks.companions and not locks.held:
             await self._unlock_companion(locks)
         try:
             while not await self._write(locks, locks.held):
-                await locks.table.read(file.tree.tenure)
+                await locks.table.read(locks.tenure)
         except PermissionDenied:
-            if file.tree.tenure is not None:
-                file.tree.tenure.lease.lost.set()  # only the end of the lease can unlock it now
+            if locks.tenure is not None:
+                locks.tenure.lease.lost.set()  # only the end of the lease can unlock it now
             raise
 
     async def _store_later(self, locks: FileLocks) -> None:
@@ -303,8 +322,8 @@ class Locks:
             await self._files.drop_pages(file)
         try:
             await self._files.publish(file)
-        except Refused:
-            await self._files.discard(file)  # it must not appear after the lock has gone
+        except (Refused, *LOSSES) as trouble:
+            await self._files.give_up(file, trouble)  # it must not appear after the lock has gone
             raise
 
     async def close(self, file: OpenFile, handle: int) -> None:

@@ -29,6 +29,7 @@ from quorate.drivers.mount.read_ahead import ReadAhead
 from quorate.drivers.mount.write_back import WriteBack
 from quorate.errors import DiskFull, FileChanged, QuorateError, Refused, Unavailable
 from quorate.files.client.editor import Access, FileEditor
+from quorate.files.client.in_doubt import HistoryGone
 from quorate.files.client.locks import FencedTree
 from quorate.files.client.tree import Path, shown
 from quorate.files.client.upload import PermitEnded
@@ -43,6 +44,10 @@ HELD_BYTES: Final = 256 * 1024 * 1024
 """How much of all files together may wait in memory for the nodes."""
 DIRTY_CHECK_BYTES: Final = 32 * 1024 * 1024
 """Check the amount of dirty data after this many written bytes."""
+REFUSALS: Final = (Refused, DiskFull)
+"""The errors by which the cluster answers that it does not take some bytes."""
+LOSSES: Final = (PermitEnded, HistoryGone)
+"""The errors after which no further try can publish the same bytes."""
 
 logger: logging.Logger = logging.getLogger("quorate.mount")
 
@@ -58,6 +63,8 @@ class OpenFile:
         """Whether the lease of its locks has ended. It has to be opened again."""
         self.users = 0
         """How many times it is open."""
+        self.writers = 0
+        """How many of them are for writing."""
         self.is_cut_in_vain = False
         """Whether its only change is a new size, which came after another client had removed it."""
         self.is_time_shown = False
@@ -75,8 +82,10 @@ class OpenFile:
         self.timer: asyncio.Task[None] | None = None
         self.is_overdue = False
         """Whether a publish has failed that no writer was waiting for."""
+        self.failure: QuorateError | None = None
+        """Why the last commit of the unpublished bytes has failed."""
         self.unanswered_until = 0.0
-        self.dropped: QuorateError | None = None
+        self.dropped: QuorateError | OSError | None = None
         """Why written bytes were given up, until an fsync or close has reported it."""
 
     @property
@@ -87,6 +96,7 @@ class OpenFile:
     def forget_writes(self) -> None:
         """Note that no written bytes are waiting any more."""
         self.has_appends = self.is_overdue = False
+        self.failure = None
         self.write_back, self.merges = None, self.editor.merges
 
     @property
@@ -183,6 +193,7 @@ class OpenFiles:
         file.users += 1
         handle = next(self._numbers)
         writes = flags & os.O_ACCMODE != os.O_RDONLY
+        file.writers += writes
         self._handles[handle] = Handle(file, ReadAhead(file.editor), writes)
         try:
             if _bytes_of(inode.found.entry) != _bytes_of(file.editor.found.entry):
@@ -196,8 +207,11 @@ class OpenFiles:
     async def read(self, handle: int, start: int, size: int) -> bytes:
         """Return some bytes; fewer at the end of the file."""
         file, ahead, _ = self.usable(handle)
-        if file.has_appends and not file.is_overdue:
-            await self._commit_for_reader(file)  # only that gives them their place
+        if file.has_appends and not (file.is_overdue and isinstance(file.failure, REFUSALS)):
+            try:
+                await self._commit(file)  # only that gives them their place
+            except REFUSALS:
+                file.is_overdue = True  # this error is for those who have written
             self._renew_pages_soon(file)
         if file.editor.is_expired:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
@@ -254,7 +268,7 @@ class OpenFiles:
                     if file.is_due:
                         await self._commit_in_turn(file)
                         self._renew_pages_soon(file)
-            except (FileChanged, OSError):
+            except (FileChanged, OSError, *LOSSES):
                 file.is_overdue = True
                 return
             except QuorateError:
@@ -272,7 +286,7 @@ class OpenFiles:
         async with file.committing:
             try:
                 await self._commit_in_turn(file)
-            except (Refused, DiskFull):
+            except REFUSALS:
                 if only_grows or size >= editor.size:  # else the rest may fit
                     raise
             if await self._has_size(file, size, or_more=only_grows):
@@ -363,7 +377,8 @@ class OpenFiles:
             self.check(file)
             if isinstance(trouble, FileChanged) and inode.is_unlinked:
                 return False  # it was removed while the bytes were on their way
-            if not isinstance(trouble, (Refused, DiskFull, PermitEnded)):
+            file.failure = trouble
+            if not isinstance(trouble, (*REFUSALS, *LOSSES)):
                 file.unanswered_until = time.monotonic() + QUEUED_SECONDS
             raise
         file.forget_writes()
@@ -436,9 +451,12 @@ class OpenFiles:
 
     def close(self, handle: int) -> None:
         """Note that a program has closed a file."""
-        file = self._handles.pop(handle).file
+        file, _, writes = self._handles.pop(handle)
         file.users -= 1
-        if file.editor.is_changed and not file.users:
+        file.writers -= writes
+        if not file.writers:
+            file.dropped = None  # the next writer has lost nothing
+        if file.editor.is_changed and not file.writers and (writes or not file.users):
             # Mapped memory is written even after the file was closed.
             self._start(self._publish_closed(file))
         elif not file.users:
@@ -452,18 +470,39 @@ class OpenFiles:
         file.editor.release()
 
     async def _publish_closed(self, file: OpenFile) -> None:
-        while not file.users and file.editor.is_changed:
+        """Publish what the last writer has left. Readers keep refused bytes, but not lost ones."""
+        while not file.writers and file.editor.is_changed:
             try:
-                await self._commit(file)
-                if (file.inode.is_unlinked or file.is_cut_in_vain) and not file.users:
-                    await self.discard(file)
-            except (Refused, PermitEnded, OSError) as trouble:
-                logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
-                await self.discard(file)
+                async with file.committing:
+                    await self._settle(file)
+            except LOSSES:
+                continue  # the next round gives them up, unless a new writer has to be told
+            except (Refused, OSError) as trouble:
+                if not file.users:
+                    await self.give_up(file, trouble)
             except QuorateError:
                 await asyncio.sleep(RETRY_SECONDS)  # the cluster may come back
+                continue
+            if file.users:
+                return
         if not file.users:
             self._drop(file)
+
+    async def _settle(self, file: OpenFile) -> None:
+        if isinstance(file.failure, LOSSES):
+            await self.give_up(file, file.failure)
+            return
+        await self._commit_in_turn(file)
+        if (file.inode.is_unlinked or file.is_cut_in_vain) and not file.users:
+            await self.discard(file)
+
+    async def give_up(self, file: OpenFile, trouble: QuorateError | OSError) -> None:
+        """Forget the changes that have not appeared, and let the next fsync or close say why."""
+        if file.editor.is_changed:
+            logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
+            if file.writers:
+                file.dropped = trouble
+        await self.discard(file)
 
     async def discard(self, file: OpenFile) -> None:
         """Forget the changes that have not appeared."""

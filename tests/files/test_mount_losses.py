@@ -1,0 +1,109 @@
+"""Written bytes appear once, or their writer is told. Either way, the file goes on working."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from tests.files import test_mount, test_mount_outages
+from tests.files.test_mount_outages import Mounts
+from tests.files.two_mounts import error_of
+from tests.waiting import until
+
+import quorate
+from quorate.files.client.editor import HELD_BYTES
+from quorate.files.entries import WRITERS
+from quorate.store.types import prefix_end
+
+pytestmark = test_mount.pytestmark
+mounts = test_mount_outages.mounts
+APPEND = os.O_WRONLY | os.O_APPEND
+
+
+@contextmanager
+def opened(path: Path, flags: int) -> Iterator[int]:
+    descriptor = os.open(path, flags)
+    try:
+        yield descriptor
+    finally:
+        with suppress(OSError):
+            os.close(descriptor)
+
+
+def stored(mounts: Mounts) -> bytes:
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        return client.files.read("top/file")
+
+
+def append(path: Path, data: bytes) -> None:
+    with path.open("ab") as file:
+        file.write(data)
+
+
+def test_bytes_that_an_unlock_drops_fail_the_next_fsync(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=100_000)
+        with opened(path, APPEND) as writer, opened(path, os.O_RDONLY) as reader:
+            fcntl.flock(reader, fcntl.LOCK_SH)
+            os.write(writer, bytes(200_000))
+            assert error_of(fcntl.flock, reader, fcntl.LOCK_UN) == "EDQUOT"
+            client.files.set_quota("top")
+            assert error_of(os.fsync, writer) == "EDQUOT"
+            os.write(writer, b" new")
+            os.fsync(writer)
+    assert stored(mounts) == b"old new"
+
+
+def test_a_lease_that_ends_before_a_lock_is_granted_costs_nothing(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    (mounts.hard / "other").touch()
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        holder = stack.enter_context(opened(mounts.hard / "other", os.O_RDONLY))
+        logger = stack.enter_context(opened(path, APPEND))
+        waiter = stack.enter_context(opened(path, os.O_RDONLY))
+        fcntl.flock(holder, fcntl.LOCK_EX)
+        os.write(logger, b" new")
+        with mounts.outage():
+            locked = pool.submit(fcntl.flock, waiter, fcntl.LOCK_SH)
+            assert error_of(fcntl.flock, holder, fcntl.LOCK_UN) == "EIO"  # the lease has ended
+        locked.result(60)
+        os.fsync(logger)
+    assert stored(mounts) == b"old new"
+
+
+def test_a_reader_waits_until_appended_bytes_have_their_place(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    (mounts.soft / "file").write_bytes(b"")
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        log = stack.enter_context(opened(path, APPEND))
+        follower = stack.enter_context(opened(path, os.O_RDONLY | os.O_DIRECT))
+        os.write(log, b"here.")
+        append(mounts.soft / "file", b"away.")
+        with mounts.outage():
+            seen = pool.submit(os.read, follower, 5)
+            mounts.outlast_the_timeout()
+            mounts.outlast_the_timeout()
+        assert seen.result(60) == b"away."
+    assert stored(mounts) == b"away.here."
+
+
+def test_an_idle_reader_does_not_keep_expired_bytes(mounts: Mounts) -> None:
+    async def expire_permits() -> None:
+        async with quorate.AsyncClient(mounts.cluster.url, timeout=60) as client:
+            await client.store.delete_range(WRITERS, prefix_end(WRITERS))
+
+    path = mounts.hard / "file"
+    with opened(path, os.O_RDONLY) as reader:
+        writer = os.open(path, APPEND)
+        os.write(writer, bytes(2 * HELD_BYTES))
+        asyncio.run(expire_permits())
+        assert error_of(os.close, writer) == "EIO"
+        until(lambda: path.stat().st_size == len(b"old"))
+        append(path, b" new")
+        assert os.pread(reader, 100, 0) == b"old new"
