@@ -1,4 +1,4 @@
-"""The outcome of a commit is found in a history that was compacted, or else given up."""
+"""After a call without an answer, its outcome is found or given up, and others don't queue up."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from tests.files.test_open_files import lose_next_answer
 
 from quorate import AsyncClient
 from quorate.drivers.mount.channel import Channel
+from quorate.drivers.mount.locking import LockKind, Locks, whole_file
 from quorate.drivers.mount.operations import Operations
-from quorate.errors import OutcomeUnknown
+from quorate.errors import OutcomeUnknown, Unavailable
 from quorate.files.client.in_doubt import HistoryGone
+from quorate.files.client.locks import LockLeases
 
 
 async def forget_history(client: AsyncClient) -> None:
@@ -76,3 +78,28 @@ def test_a_mount_gives_up_a_forgotten_commit_once_its_writer_was_told(
             return seen
 
     assert asyncio.run(run()) == b"old.mine.theirs."
+
+
+def test_lock_calls_share_the_timeout_of_the_one_before_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    unanswered = AsyncMock(side_effect=Unavailable("no answer"))
+    monkeypatch.setattr(LockLeases, "of", unanswered)
+    monkeypatch.setattr("quorate.drivers.mount.locking.QUEUED_SECONDS", 3_600, raising=False)
+
+    async def run() -> None:
+        async with AsyncClient("memory:") as client:
+            await client.files.write("a/log", b"")
+            kernel = Mock(Channel, drop_pages=AsyncMock())
+            system = Operations(client.files.access, client.files.tree, ("a",), kernel, 0).system
+            inode = await system.lookup(system.inodes.root, "log", 0)
+            handle = await system.open(inode, os.O_RDONLY)
+            file = system.files[handle].file
+            locks = Locks(client.store, system.files, system.inodes)
+            for owner in range(12):
+                with pytest.raises(Unavailable):
+                    await locks.lock(file, whole_file(LockKind.FLOCK, owner), (handle, 1), None)
+            await system.end()
+
+    asyncio.run(run())
+    assert unanswered.await_count == 1

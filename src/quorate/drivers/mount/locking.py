@@ -11,15 +11,30 @@ import enum
 import errno
 import itertools
 import logging
-from contextlib import suppress
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
 from quorate.drivers.mount.inodes import Inodes
 from quorate.drivers.mount.metadata import error
-from quorate.drivers.mount.open_files import LOSSES, RETRY_SECONDS, OpenFile, OpenFiles
+from quorate.drivers.mount.open_files import (
+    LOSSES,
+    QUEUED_SECONDS,
+    RETRY_SECONDS,
+    OpenFile,
+    OpenFiles,
+)
 from quorate.drivers.mount.outages import persist
-from quorate.errors import LeaseNotFound, PermissionDenied, QuorateError, Refused, Unavailable
+from quorate.errors import (
+    LeaseNotFound,
+    OutcomeUnknown,
+    PermissionDenied,
+    QuorateError,
+    Refused,
+    Unavailable,
+)
 from quorate.files.client.locks import LockLease, LockLeases, LockTable
 from quorate.files.client.tree import shown
 from quorate.files.entries import top_in
@@ -81,6 +96,19 @@ class FileLocks:
         """Machines can't share memory, so only one mount at a time may have locks on it."""
         self.companions: list[OpenFile] = []
         """The database and the log of such an index."""
+        self._unanswered_until = 0.0
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Hold `changing`. Calls that queued behind an unanswered one fail without a new wait."""
+        async with self.changing:
+            if time.monotonic() < self._unanswered_until:
+                raise Unavailable(f"no answer about the locks on {shown(self.file.editor.path)}")
+            try:
+                yield
+            except (Unavailable, OutcomeUnknown):
+                self._unanswered_until = time.monotonic() + QUEUED_SECONDS
+                raise
 
     def forget_lease(self) -> None:
         """Note that the store has no locks, or only such as end with a lost lease."""
@@ -162,7 +190,7 @@ class Locks:
         self, locks: FileLocks, wanted: RangeLock, taker: tuple[int, int]
     ) -> tuple[RangeLock, int] | None:
         file = locks.file
-        async with locks.changing:
+        async with locks.turn():
             self._files.check(file)
             before, after = locks.held, with_lock(locks.held, wanted)
             if len(after) > RANGES_MAX:
