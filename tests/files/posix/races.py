@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import posixpath
 import shutil
 import stat
 from collections.abc import Iterator, Sequence
@@ -120,7 +121,7 @@ class Races:
                 name = self._chance.choice(NAME_CHANGES)
                 calls = [grammar.call(name) if kind < 0.8 else grammar.by_path()]
             if all(map(is_offered, calls)):
-                return [call._replace(user=ROOT) for call in calls]
+                return [_without_detours(call)._replace(user=ROOT) for call in calls]
 
     def _prepared(self, above: Path, setup: Program) -> Path:
         process = Process(Path(mkdtemp(dir=above)))
@@ -149,6 +150,15 @@ class Races:
         tree = _tree(root)
         shutil.rmtree(root)
         return errors, tree
+
+
+def _without_detours(call: Call) -> Call:
+    """The kernel looks `a/../a` up in steps. Locally, nobody is fast enough to get between them."""
+    direct = (
+        posixpath.normpath(each) if isinstance(each, str) and "/.." in each else each
+        for each in call.arguments
+    )
+    return call._replace(arguments=tuple(direct))
 
 
 def _endings(programs: list[Program], errors: Errors) -> set[tuple[str, str]]:
