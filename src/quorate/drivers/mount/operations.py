@@ -62,6 +62,8 @@ class Operations:
         """Whether the kernel can map a file that bypasses its cache."""
         self._listings: dict[int, list[bytes]] = {}
         """The encoded names of open directories."""
+        self._uncached: set[int] = set()
+        """The handles that bypass the kernel's cache, whatever flags they get later."""
         self._numbers = itertools.count(1)
         self._space, self._space_until = (0, 0), 0.0
 
@@ -288,6 +290,7 @@ class Operations:
         if flags & os.O_APPEND and (self.maps_direct or flags & os.O_ACCMODE == os.O_WRONLY):
             # The page cache would cut a write into parts, and others could append between them.
             reply |= wire.OPEN_DIRECT_IO
+            self._uncached.add(handle)
         return wire.OPEN_OUT.pack(handle, reply)
 
     async def read(self, request: Request) -> bytes:
@@ -311,7 +314,9 @@ class Operations:
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
         await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
-        if appends and flags & os.O_DSYNC:  # the kernel only syncs what passes its cache
+        is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
+        if (appends or is_direct) and flags & os.O_DSYNC:
+            # The kernel is only sure to sync what passes its cache.
             await persist(partial(self._files.publish, file))
         return wire.TWO_WORDS.pack(size, 0)
 
@@ -341,6 +346,7 @@ class Operations:
         """Forget an open file, and give up its locks."""
         handle, _, _ = wire.CLOSE_IN.unpack_from(request.body)
         file = self._files[handle].file
+        self._uncached.discard(handle)
         await self._locks.close(file, handle)
         self._files.close(handle)
         if not file.users:
