@@ -32,6 +32,8 @@ GRACE_SECONDS: Final = 60.0
 """How long the chunks of a replaced or deleted file stay."""
 SHORT_GRACE_SECONDS: Final = 2.0
 """The same while a disk is full."""
+STALL_SECONDS: Final = 15.0
+"""After a round that took so long, the node may have been frozen and not have heard of holds."""
 SWEEP_SECONDS: Final = 600.0
 """How soon after the removal of a copy all chunks are compared with all names again."""
 SWEEP_SECONDS_MIN: Final = 10.0
@@ -85,7 +87,8 @@ class GarbageCollector:
         self._holds: dict[bytes, float] = {}
         """The files that clients have open, and until when. The first end first."""
         self._all_held_until = 0.0
-        """After a start, clients need some time to say again what they hold."""
+        """After a start or a stall, clients need some time to say again what they hold."""
+        self._awake_at = 0.0
         service.on_hold = self._hold
         self._sweep_at = 0.0
         """When to sweep again, by the loop's clock; 0: no need."""
@@ -118,6 +121,13 @@ class GarbageCollector:
         self._holds.pop(file, None)
         self._holds[file] = asyncio.get_running_loop().time() + GRACE_SECONDS
 
+    def _notice_stall(self) -> None:
+        """Don't count it against the clients if this node was not listening."""
+        now = asyncio.get_running_loop().time()
+        if now - self._awake_at > STALL_SECONDS:
+            self._all_held_until = now + GRACE_SECONDS
+        self._awake_at = now
+
     async def _drop_some(self) -> None:
         """Delete some doomed chunks, unless a repair has asked for them again.
 
@@ -149,7 +159,7 @@ class GarbageCollector:
     async def run(self) -> None:
         """Collect garbage until it is cancelled. After an error, it may be called again."""
         loop = asyncio.get_running_loop()
-        self._recounted_at = loop.time()
+        self._recounted_at = self._awake_at = loop.time()
         if self._service.store.used_bytes:
             self._all_held_until = loop.time() + GRACE_SECONDS
         while True:
@@ -166,6 +176,7 @@ class GarbageCollector:
             if not self._is_held():
                 self._doom_replaced()
                 self._doom_abandoned()
+            self._notice_stall()
             if self._doomed:
                 await self._drop_some()
             self._make_room()
