@@ -13,12 +13,13 @@ import pathlib
 import shutil
 import socket
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from struct import Struct
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from quorate.errors import ConfigurationError
 from quorate.files.requests import PIECE_BYTES
@@ -33,6 +34,8 @@ HEADROOM: Final = 4096
 """What a request may have besides the bytes of a write."""
 BATCH: Final = 16
 """How many requests are read in one turn of the event loop."""
+THREADS_MAX: Final = 1024
+"""Each file or directory in which a call waits for the cluster may keep a thread waiting, too."""
 
 
 class Request(NamedTuple):
@@ -58,7 +61,10 @@ class Channel:
         self._stat = shutil.which("stat")
         self._directory = directory
         self._buffer = memoryview(bytearray(PIECE_BYTES + HEADROOM))
-        self._threads = ThreadPoolExecutor(thread_name_prefix="mount-invalidate")
+        self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="mount-invalidate")
+        self._notices: set[asyncio.Future[None]] = set()
+        """What threads are telling the kernel."""
+        self._dropping: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._is_mounted = True
         self.ended = asyncio.Event()
         """Set when no more requests are to be served."""
@@ -105,9 +111,16 @@ class Channel:
         """Let the kernel ask again for what `stat` shows."""
         self._write(INVALIDATE_INODE, 0, INODE_RANGE.pack(inode, -1, 0))
 
-    def drop_pages(self, inode: int) -> asyncio.Future[None]:
-        """Let the kernel write back and forget the cached bytes of a file, and its size."""
-        return self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, 0, 0))
+    async def drop_pages(self, inode: int) -> None:
+        """Let the kernel write back and forget the cached bytes of a file, and its size.
+
+        It waits for all reads of the file, so each file gets only one thread at a time.
+        """
+        turn = self._dropping.setdefault(inode, asyncio.Lock())
+        await turn.acquire()
+        dropped = self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, 0, 0))
+        dropped.add_done_callback(lambda _: turn.release())
+        await asyncio.shield(dropped)
 
     def drop_name(self, directory: int, name: bytes) -> asyncio.Future[None]:
         """Let the kernel look a name up again, soon."""
@@ -126,7 +139,11 @@ class Channel:
 
     def _notify(self, code: int, body: bytes) -> asyncio.Future[None]:
         # The kernel may wait for requests that the event loop has yet to answer.
-        return asyncio.get_running_loop().run_in_executor(self._threads, self._write, code, 0, body)
+        loop = asyncio.get_running_loop()
+        notice = loop.run_in_executor(self._threads, self._write, code, 0, body)
+        self._notices.add(notice)
+        notice.add_done_callback(self._notices.discard)
+        return asyncio.shield(notice)  # its thread goes on if the caller is cancelled
 
     def _write(self, code: int, unique: int, body: bytes) -> None:
         try:
@@ -146,11 +163,22 @@ class Channel:
             setting = pathlib.Path(f"/sys/class/bdi/{os.fsdecode(devices[-1])}/read_ahead_kb")
             setting.write_text(str(PIECE_BYTES // 1024))
 
-    def disconnect(self) -> None:
-        """Let all further calls of programs fail."""
-        device, self._device = self._device, -1
-        asyncio.get_running_loop().remove_reader(device)
-        os.close(device)
+    async def disconnect(self, unanswered: Iterable[int]) -> None:
+        """Let these requests and all further calls of programs fail.
+
+        Closing the device is not enough: a thread that writes to it keeps it open, and the kernel
+        may let this thread wait for the answer to a request.
+        """
+        try:
+            for unique in unanswered:
+                self._write(-errno.ECONNABORTED, unique, b"")
+            self.listen(partial(self.reply, error=errno.ENOTCONN))
+            while self._notices:
+                await asyncio.wait(self._notices)
+        finally:
+            device, self._device = self._device, -1
+            asyncio.get_running_loop().remove_reader(device)
+            os.close(device)
 
     def unmount(self) -> None:
         """Give the directory back, unless `umount` has done that."""

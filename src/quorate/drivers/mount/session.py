@@ -124,7 +124,7 @@ class Session:
         try:
             await self._channel.ended.wait()
         finally:
-            self._channel.disconnect()
+            await self._channel.disconnect(list(self._running))
         for waiter in self._operations.waiters.values():
             waiter.interrupt()
         for patience in self._patience.values():
