@@ -11,10 +11,11 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import os
 import pathlib
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
@@ -31,6 +32,12 @@ PAUSE_SECONDS: Final = 0.25
 """The time between two tries, and between two looks at the signals of a program."""
 STOPPING: Final = (signal.SIGKILL, signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 """The signals that end a wait. Linux adds SIGKILL to any other one that ends the process."""
+STATE: Final = 0
+FLAGS: Final = 6
+EXIT_STATUS: Final = 49
+"""The places of three fields in `/proc/PID/stat`, after the name."""
+EXITING: Final = 4
+"""The flag of a thread that has begun to end."""
 
 logger: logging.Logger = logging.getLogger("quorate.mount")
 
@@ -41,6 +48,7 @@ class Patience:
     def __init__(self, thread: int) -> None:
         self.is_over = False
         self._thread = thread
+        self._is_signalled = False
         self._limits: list[asyncio.Timeout] = []
         self._next_look: asyncio.TimerHandle | None = None
 
@@ -49,13 +57,24 @@ class Patience:
 
         The kernel reports only the first signal, and that may be a timer's or a child's.
         """
-        self._next_look = asyncio.get_running_loop().call_later(PAUSE_SECONDS, self._look)
+        self._is_signalled = True
+        self.watch()
+
+    def watch(self) -> None:
+        """End the wait as soon as the program is seen to be stopped or gone."""
+        if self._next_look is None:
+            self._next_look = asyncio.get_running_loop().call_later(PAUSE_SECONDS, self._look)
 
     def _look(self) -> None:
-        if _is_stopping(self._thread):
+        self._next_look = None
+        try:
+            is_stopped = _is_stopping(self._thread) or _has_died(self._thread)
+        except OSError:  # it may only be hidden, and then any signal has to count
+            is_stopped = self._is_signalled or _is_gone(self._thread)
+        if is_stopped:
             self.end()
         else:
-            self.signalled()
+            self.watch()
 
     def end(self) -> None:
         """Let the call fail instead of waiting any longer."""
@@ -112,11 +131,25 @@ async def once(change: Awaitable[Result]) -> Result:
 
 
 def _is_stopping(thread: int) -> bool:
-    """Return whether a thread has a signal of `STOPPING` to handle. If that is hidden, it has."""
-    try:
-        lines = pathlib.Path(f"/proc/{thread}/status").read_bytes().splitlines()
-    except OSError:
-        return True
+    """Return whether a thread has a signal of `STOPPING` to handle. Raises OSError."""
+    lines = pathlib.Path(f"/proc/{thread}/status").read_bytes().splitlines()
     fields = dict(line.partition(b":")[::2] for line in lines)
     own, shared, blocked = (int(fields[name], 16) for name in (b"SigPnd", b"ShdPnd", b"SigBlk"))
     return any((own | shared) & ~blocked & 1 << number - 1 for number in STOPPING)
+
+
+def _has_died(thread: int) -> bool:
+    """Return whether a thread has ended, or a signal is ending it. Raises OSError."""
+    fields = pathlib.Path(f"/proc/{thread}/stat").read_bytes().rpartition(b")")[2].split()
+    is_exiting = bool(int(fields[FLAGS]) & EXITING)
+    return fields[STATE] == b"Z" or (is_exiting and os.WIFSIGNALED(int(fields[EXIT_STATUS])))
+
+
+def _is_gone(thread: int) -> bool:
+    """Return whether a thread exists no more. One in another namespace has the number 0."""
+    try:
+        with suppress(PermissionError):
+            os.getpgid(thread)
+    except ProcessLookupError:
+        return True
+    return False

@@ -82,6 +82,9 @@ HARMLESS: Final = frozenset(
     for name in "LOOKUP GETATTR STATFS GETXATTR LISTXATTR OPENDIR READDIR GETLK".split()  # noqa: SIM905  shorter
 )
 """Requests that may fail with EINTR. Programs repeat such a call, so it must change nothing."""
+UNREPORTED: Final = frozenset((Opcode.READ, Opcode.FLUSH))
+"""Requests whose program may be stopped without a word from the kernel: it reads in the
+background, and closes the files of a program that is dead already."""
 MOVES_MAX: Final = 100
 """How often a call follows a directory that others move all the time."""
 BACKGROUND: Final = 64
@@ -166,7 +169,9 @@ class Session:
         if request.opcode == Opcode.SETLKW:
             self._operations.waiters[request.unique] = Waiter()
         if self._timeout is None and request.opcode != Opcode.RELEASE:  # no program waits for that
-            self._patience[request.unique] = Patience(request.thread)
+            patience = self._patience[request.unique] = Patience(request.thread)
+            if request.opcode in UNREPORTED:
+                patience.watch()
         self._running[request.unique] = asyncio.create_task(self._serve(request))
 
     def _begin(self, request: Request) -> None:
