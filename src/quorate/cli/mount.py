@@ -82,7 +82,7 @@ def _delay(text: str) -> float:
 
 
 def run(arguments: list[str]) -> int:
-    """Mount a directory, and return when it has been unmounted."""
+    """Mount a directory, and return when it has been unmounted: 1 if written bytes were lost."""
     parsed = build_parser().parse_args(arguments)
     directory = Path(parsed.directory).absolute()
     _release(directory)
@@ -101,7 +101,7 @@ def run(arguments: list[str]) -> int:
     client = call(_connect(parsed, credentials))
     patient = call(_patient_client(parsed, credentials)) if parsed.hard else None
     try:
-        serve(
+        is_complete = serve(
             client.files,
             parsed.path,
             directory,
@@ -118,7 +118,7 @@ def run(arguments: list[str]) -> int:
         call(client.close())
         thread.loop.call_soon_threadsafe(thread.loop.stop)
         thread.thread.join()
-    return 0
+    return 0 if is_complete else 1
 
 
 def _client(

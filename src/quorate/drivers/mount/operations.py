@@ -10,6 +10,7 @@ import stat
 import time
 from functools import partial
 from typing import Final
+from weakref import WeakSet
 
 from quorate.drivers.mount import wire
 from quorate.drivers.mount.channel import Channel, Request
@@ -31,6 +32,7 @@ from quorate.drivers.mount.metadata import (
     without_privileges,
     xattrs_of,
 )
+from quorate.drivers.mount.open_files import OpenFile
 from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.space import read_space
 from quorate.files.client.editor import XATTRS, Access
@@ -64,13 +66,17 @@ class Operations:
         """The encoded names of open directories."""
         self._uncached: set[int] = set()
         """The handles that bypass the kernel's cache, whatever flags they get later."""
+        self._written: WeakSet[OpenFile] = WeakSet()
         self._numbers = itertools.count(1)
         self._space, self._space_until = (0, 0), 0.0
 
-    async def end(self) -> None:
-        """Publish what programs still have open, and then give up their locks."""
+    async def end(self) -> bool:
+        """Publish what is still open, and give up the locks. Return False if bytes are lost."""
+        waiting = [file for file in self._written if file.has_news]
         await self.system.end()
+        is_complete = not any(file.has_news for file in waiting)
         await self._locks.end()
+        return is_complete
 
     def at_once(self, request: Request) -> bytes | None:
         """Return the reply to a frequent request if that needs no waiting."""
@@ -313,6 +319,7 @@ class Operations:
             change = without_privileges(self.system.owner, self._now_ms)
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
+        self._written.add(file)
         await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
         is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
         if (appends or is_direct) and flags & os.O_DSYNC:

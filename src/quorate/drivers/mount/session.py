@@ -121,8 +121,8 @@ class Session:
         self._running: dict[int, asyncio.Task[None]] = {}
         self._patience: dict[int, Patience] = {}
 
-    async def run(self) -> None:
-        """Serve requests, and at the end publish what programs still have open."""
+    async def run(self) -> bool:
+        """Serve requests. At the end publish what is still open, and return whether that worked."""
         self._channel.listen(self._dispatch)
         try:
             await self._channel.ended.wait()
@@ -133,7 +133,7 @@ class Session:
         for patience in self._patience.values():
             patience.end()
         await asyncio.gather(*self._running.values(), return_exceptions=True)
-        await self._operations.end()
+        return await self._operations.end()
 
     def _dispatch(self, request: Request) -> None:
         if request.opcode in self._methods:
@@ -256,13 +256,14 @@ def serve(  # noqa: PLR0913  the arguments of the command
     allow_other: bool = False,
     publish_delay: float = DELAY_SECONDS,
     patient: Files | None = None,
-) -> None:
+) -> bool:
     """Show a directory of the cluster as one of this machine. Return once that was unmounted.
 
     `loop` runs the client of `files` in another thread. SIGINT, SIGTERM and SIGHUP unmount. Calls
     that only need names fail after `timeout` seconds. Written bytes appear after a pause of
     `publish_delay` seconds, unless that is 0. With `patient`, the same files by a client without a
-    timeout, calls wait through outages instead. Raises ConfigurationError.
+    timeout, calls wait through outages instead. Returns False if written bytes were lost at the
+    end. Raises ConfigurationError.
     """
     root = parse_path(path)
     options = [
@@ -273,20 +274,22 @@ def serve(  # noqa: PLR0913  the arguments of the command
     ]
     channel = Channel(directory, [*options, *(["allow_other"] if allow_other else [])])
 
-    async def run() -> None:
+    async def run() -> bool:
         names = files.tree
         if patient is not None:
             names = copy.copy(names)  # both share what is known of names
             names.store = patient.tree.store
         operations = Operations(files.access, names, root, channel, publish_delay)
-        await Session(channel, operations, timeout if patient is None else None, ready).run()
+        return await Session(channel, operations, timeout if patient is None else None, ready).run()
 
     def stop(*_: object) -> None:
         loop.call_soon_threadsafe(channel.ended.set)
 
-    handlers = {number: signal.signal(number, stop) for number in SIGNALS}
+    has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    numbers = [number for number in SIGNALS if not (has_nohup and number == signal.SIGHUP)]
+    handlers = {number: signal.signal(number, stop) for number in numbers}
     try:
-        asyncio.run_coroutine_threadsafe(run(), loop).result()
+        return asyncio.run_coroutine_threadsafe(run(), loop).result()
     finally:
         channel.unmount()
         for number, handler in handlers.items():
