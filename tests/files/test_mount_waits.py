@@ -43,7 +43,8 @@ def program(mounts: Mounts, name: str, code: str) -> Iterator[subprocess.Popen[b
             assert started.stdout.readline() == b"\n"
             yield started
         except BaseException:
-            subprocess.run(["umount", "-f", mounts.hard], check=False)  # a kill may not be enough
+            # A kill may not be enough.
+            subprocess.run(["umount", "-f", "-l", mounts.hard], check=False)
             raise
         finally:
             started.kill()

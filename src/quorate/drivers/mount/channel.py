@@ -173,8 +173,8 @@ class Channel:
             for unique in unanswered:
                 self._write(-errno.ECONNABORTED, unique, b"")
             self.listen(partial(self.reply, error=errno.ENOTCONN))
-            while self._notices:
-                await asyncio.wait(self._notices)
+            while waiting := [each for each in self._notices if not each.done()]:
+                await asyncio.gather(*waiting, return_exceptions=True)
         finally:
             device, self._device = self._device, -1
             asyncio.get_running_loop().remove_reader(device)
