@@ -10,6 +10,7 @@ import stat
 import time
 from functools import partial
 from typing import Final
+from weakref import WeakSet
 
 from quorate.drivers.mount import wire
 from quorate.drivers.mount.channel import Channel, Request
@@ -31,6 +32,7 @@ from quorate.drivers.mount.metadata import (
     without_privileges,
     xattrs_of,
 )
+from quorate.drivers.mount.open_files import OpenFile
 from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.space import read_space
 from quorate.files.client.editor import XATTRS, Access
@@ -62,13 +64,19 @@ class Operations:
         """Whether the kernel can map a file that bypasses its cache."""
         self._listings: dict[int, list[bytes]] = {}
         """The encoded names of open directories."""
+        self._uncached: set[int] = set()
+        """The handles that bypass the kernel's cache, whatever flags they get later."""
+        self._written: WeakSet[OpenFile] = WeakSet()
         self._numbers = itertools.count(1)
         self._space, self._space_until = (0, 0), 0.0
 
-    async def end(self) -> None:
-        """Publish what programs still have open, and then give up their locks."""
+    async def end(self) -> bool:
+        """Publish what is still open, and give up the locks. Return False if bytes are lost."""
+        waiting = [file for file in self._written if file.has_news]
         await self.system.end()
+        is_complete = not any(file.has_news for file in waiting)
         await self._locks.end()
+        return is_complete
 
     def at_once(self, request: Request) -> bytes | None:
         """Return the reply to a frequent request if that needs no waiting."""
@@ -288,6 +296,7 @@ class Operations:
         if flags & os.O_APPEND and (self.maps_direct or flags & os.O_ACCMODE == os.O_WRONLY):
             # The page cache would cut a write into parts, and others could append between them.
             reply |= wire.OPEN_DIRECT_IO
+            self._uncached.add(handle)
         return wire.OPEN_OUT.pack(handle, reply)
 
     async def read(self, request: Request) -> bytes:
@@ -310,8 +319,11 @@ class Operations:
             change = without_privileges(self.system.owner, self._now_ms)
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
+        self._written.add(file)
         await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
-        if appends and flags & os.O_DSYNC:  # the kernel only syncs what passes its cache
+        is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
+        if (appends or is_direct) and flags & os.O_DSYNC:
+            # The kernel is only sure to sync what passes its cache.
             await persist(partial(self._files.publish, file))
         return wire.TWO_WORDS.pack(size, 0)
 
@@ -341,6 +353,7 @@ class Operations:
         """Forget an open file, and give up its locks."""
         handle, _, _ = wire.CLOSE_IN.unpack_from(request.body)
         file = self._files[handle].file
+        self._uncached.discard(handle)
         await self._locks.close(file, handle)
         self._files.close(handle)
         if not file.users:

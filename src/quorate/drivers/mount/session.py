@@ -82,6 +82,9 @@ HARMLESS: Final = frozenset(
     for name in "LOOKUP GETATTR STATFS GETXATTR LISTXATTR OPENDIR READDIR GETLK".split()  # noqa: SIM905  shorter
 )
 """Requests that may fail with EINTR. Programs repeat such a call, so it must change nothing."""
+UNREPORTED: Final = frozenset((Opcode.READ, Opcode.FLUSH))
+"""Requests whose program may be stopped without a word from the kernel: it reads in the
+background, and closes the files of a program that is dead already."""
 MOVES_MAX: Final = 100
 """How often a call follows a directory that others move all the time."""
 BACKGROUND: Final = 64
@@ -118,19 +121,19 @@ class Session:
         self._running: dict[int, asyncio.Task[None]] = {}
         self._patience: dict[int, Patience] = {}
 
-    async def run(self) -> None:
-        """Serve requests, and at the end publish what programs still have open."""
+    async def run(self) -> bool:
+        """Serve requests. At the end publish what is still open, and return whether that worked."""
         self._channel.listen(self._dispatch)
         try:
             await self._channel.ended.wait()
         finally:
-            self._channel.disconnect()
+            await self._channel.disconnect(list(self._running))
         for waiter in self._operations.waiters.values():
             waiter.interrupt()
         for patience in self._patience.values():
             patience.end()
         await asyncio.gather(*self._running.values(), return_exceptions=True)
-        await self._operations.end()
+        return await self._operations.end()
 
     def _dispatch(self, request: Request) -> None:
         if request.opcode in self._methods:
@@ -166,7 +169,9 @@ class Session:
         if request.opcode == Opcode.SETLKW:
             self._operations.waiters[request.unique] = Waiter()
         if self._timeout is None and request.opcode != Opcode.RELEASE:  # no program waits for that
-            self._patience[request.unique] = Patience(request.thread)
+            patience = self._patience[request.unique] = Patience(request.thread)
+            if request.opcode in UNREPORTED:
+                patience.watch()
         self._running[request.unique] = asyncio.create_task(self._serve(request))
 
     def _begin(self, request: Request) -> None:
@@ -251,13 +256,14 @@ def serve(  # noqa: PLR0913  the arguments of the command
     allow_other: bool = False,
     publish_delay: float = DELAY_SECONDS,
     patient: Files | None = None,
-) -> None:
+) -> bool:
     """Show a directory of the cluster as one of this machine. Return once that was unmounted.
 
     `loop` runs the client of `files` in another thread. SIGINT, SIGTERM and SIGHUP unmount. Calls
     that only need names fail after `timeout` seconds. Written bytes appear after a pause of
     `publish_delay` seconds, unless that is 0. With `patient`, the same files by a client without a
-    timeout, calls wait through outages instead. Raises ConfigurationError.
+    timeout, calls wait through outages instead. Returns False if written bytes were lost at the
+    end. Raises ConfigurationError.
     """
     root = parse_path(path)
     options = [
@@ -268,20 +274,22 @@ def serve(  # noqa: PLR0913  the arguments of the command
     ]
     channel = Channel(directory, [*options, *(["allow_other"] if allow_other else [])])
 
-    async def run() -> None:
+    async def run() -> bool:
         names = files.tree
         if patient is not None:
             names = copy.copy(names)  # both share what is known of names
             names.store = patient.tree.store
         operations = Operations(files.access, names, root, channel, publish_delay)
-        await Session(channel, operations, timeout if patient is None else None, ready).run()
+        return await Session(channel, operations, timeout if patient is None else None, ready).run()
 
     def stop(*_: object) -> None:
         loop.call_soon_threadsafe(channel.ended.set)
 
-    handlers = {number: signal.signal(number, stop) for number in SIGNALS}
+    has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    numbers = [number for number in SIGNALS if not (has_nohup and number == signal.SIGHUP)]
+    handlers = {number: signal.signal(number, stop) for number in numbers}
     try:
-        asyncio.run_coroutine_threadsafe(run(), loop).result()
+        return asyncio.run_coroutine_threadsafe(run(), loop).result()
     finally:
         channel.unmount()
         for number, handler in handlers.items():
