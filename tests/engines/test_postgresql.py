@@ -259,7 +259,8 @@ def test_all_tables_shrink_by_themselves(postgresql_url: str) -> None:
             await pass_rounds(client, 1)
             assert (await client.kv.get("kept", revision=first)).value == b"1"
             await pass_rounds(client, 2)
-            assert sql(postgresql_url, SIZES) == [(1, 0, 0, 1)]
+            # The history is deleted in slices, which go on after the round has begun.
+            await eventually(lambda: sql(postgresql_url, SIZES) == [(1, 0, 0, 1)])
             with pytest.raises(Compacted):
                 await client.kv.get("kept", revision=first)
             sql(postgresql_url, "UPDATE sessions SET round = round - 60")
