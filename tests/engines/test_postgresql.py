@@ -311,10 +311,10 @@ def test_forked_workers_leave_the_connections_of_their_parent_alone(postgresql_u
 def test_a_closed_client_leaves_no_descriptor_and_takes_no_call(postgresql_url: str) -> None:
     async def body() -> None:
         await asyncio.to_thread(int)
-        before = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+        before = len(os.listdir("/proc/self/fd"))  # noqa: PTH208  only counted
         async with quorate.AsyncClient(postgresql_url) as client, client.lock("a"):
             await client.kv.get("a")
-        assert len(os.listdir("/proc/self/fd")) <= before  # noqa: PTH208
+        assert len(os.listdir("/proc/self/fd")) <= before  # noqa: PTH208  only counted
         with pytest.raises(InvalidRequest):
             await client.kv.get("a")
 

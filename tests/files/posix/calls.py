@@ -115,10 +115,10 @@ class Process:
         os.mkdir(self._path(path), mode)  # noqa: PTH102  each call is made as it is
 
     def rmdir(self, path: str) -> None:
-        os.rmdir(self._path(path))  # noqa: PTH106
+        os.rmdir(self._path(path))  # noqa: PTH106  the call under test
 
     def unlink(self, path: str) -> None:
-        os.unlink(self._path(path))  # noqa: PTH108
+        os.unlink(self._path(path))  # noqa: PTH108  the call under test
 
     def rename(self, source: str, target: str, flags: int) -> None:
         old, new = self._path(source).encode(), self._path(target).encode()
@@ -128,10 +128,10 @@ class Process:
         os.link(self._path(source), self._path(target), follow_symlinks=False)
 
     def symlink(self, target: str, path: str) -> None:
-        os.symlink(target, self._path(path))  # noqa: PTH211
+        os.symlink(target, self._path(path))  # noqa: PTH211  the call under test
 
     def readlink(self, path: str) -> str:
-        return os.readlink(self._path(path))  # noqa: PTH115
+        return os.readlink(self._path(path))  # noqa: PTH115  the call under test
 
     def mknod(self, path: str, mode: int) -> None:
         # Linux reserves this major number for local use, so no driver has it.
@@ -160,7 +160,7 @@ class Process:
         return os.access(self._path(path), mode, effective_ids=True)
 
     def chmod(self, place: str | int, mode: int) -> None:
-        os.chmod(self._at(place), mode)  # noqa: PTH101
+        os.chmod(self._at(place), mode)  # noqa: PTH101  the call under test
 
     def chown(self, place: str | int, user: int, group: int, follows: bool) -> None:
         os.chown(self._at(place), user, group, follow_symlinks=follows or isinstance(place, int))

@@ -87,7 +87,7 @@ def test_what_cannot_be_kept_is_refused_by_name(operator, key, value, named) -> 
 
 
 @pytest.mark.system
-def test_a_user_lists_only_its_own_prefix(site: Site) -> None:  # noqa: F811
+def test_a_user_lists_only_its_own_prefix(site: Site) -> None:  # noqa: F811  a fixture
     (name, s3), (guest, other) = site.team(), site.team()
     for key in ("home/ann/a", "home/bob/b"):
         s3.put_object(Bucket=name, Key=key)
@@ -103,7 +103,7 @@ def test_a_user_lists_only_its_own_prefix(site: Site) -> None:  # noqa: F811
 
 
 @pytest.mark.system
-def test_a_backup_program_without_a_role_cannot_bypass_a_lock(site: Site) -> None:  # noqa: F811
+def test_a_backup_program_without_a_role_cannot_bypass_a_lock(site: Site) -> None:  # noqa: F811  a fixture
     (name, s3), (guest, program) = site.team(), site.team()
     keep_versions(s3, name)
     configure(s3, name)

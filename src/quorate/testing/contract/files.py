@@ -239,7 +239,7 @@ class FilesContract:
             await files.write(f"{top}/file", bytes(BLOCK_BYTES + 1))
             for read in (False, True):
                 # A slow node gets its copy later.
-                while (report := await files.check(top, read=read)).problems:  # noqa: ASYNC110
+                while (report := await files.check(top, read=read)).problems:  # noqa: ASYNC110  no event
                     await asyncio.sleep(0.05)
                 assert report.files == 1
 
