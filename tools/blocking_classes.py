@@ -38,6 +38,7 @@ PACKAGE: Final = Path(__file__).parents[1] / "src" / "quorate"
 BY_HAND_MODULES: Final = (
     *("client.portal", "client.sync_mixins", "client.map_mixins", "client.database_mixins"),
     *("client.transaction_mixins", "client.file_mixins", "client.topic_mixins"),
+    "client.kv_mixins",
 )
 MODULES: Final = {
     "client.sync_recipes": Module(
@@ -131,6 +132,7 @@ TYPES: Final = {
 }
 """The blocking class for each async one."""
 MIXINS: Final = {
+    "KV": "KVBody",
     "SyncClaim": "ClaimBody",
     "SyncMap": "MapBrackets[KeyT, Value]",
     "SyncDatabase": "DatabaseBody[SyncTransaction]",
@@ -176,8 +178,15 @@ PAGES: Final = {
     ("SyncFiles", "walk"): "all_pages",
 }
 """Iterators that have a method for whole pages, so that not every item waits for the loop."""
+DIRECT: Final = {
+    *(("KV", each) for each in ("get", "put", "delete", "commit")),
+    *(("SyncMap", each) for each in ("get", "get_entry", "put", "delete")),
+}
+"""Methods that the caller's thread may do by itself: see `client/direct.py`."""
 THREAD_SAFE: Final = {"SyncMergingValues"}
 """Classes whose plain methods need not run on the loop."""
+ONLY_NAMING: Final = {"lock", "reentrant_lock", "read_lock", "write_lock", "semaphore", "counter"}
+"""The same for methods of the client, which make an object and touch nothing else."""
 UNDONE: Final = {("SyncClaim", "acquire"), ("SyncClaim", "try_acquire")}
 """Methods that are undone, by `_undo`, if the thread was interrupted before it got the result."""
 BLOCKING_CHECK: Final = "Callable[[], bool]"
@@ -351,6 +360,8 @@ def _method(method: Function, owner: str) -> Iterator[str]:
         module = HOMES[kind].removeprefix("client.")
         yield f"        from quorate.client import {module}"
         yield f"        return {module}.{kind}(self._portal, {made})"
+    elif (owner, method.name) in DIRECT:
+        yield f"        return self._call(lambda wrapped: {call.removeprefix('self._')})"
     elif "property" in decorators:
         yield f"        return {_wrap(target, returns)}"
     elif "asynccontextmanager" in decorators:
@@ -362,7 +373,8 @@ def _method(method: Function, owner: str) -> Iterator[str]:
     elif returns == "None":
         yield f"        self._portal.{run}({work})"
     elif _wrap("made", returns) != "made":
-        yield f"        made = {call if owner in THREAD_SAFE else f'self._portal.{run}({work})'}"
+        is_safe = owner in THREAD_SAFE or (owner == "ClientBase" and method.name in ONLY_NAMING)
+        yield f"        made = {call if is_safe else f'self._portal.{run}({work})'}"
         yield f"        return {_wrap('made', returns)}"
     else:
         yield f"        return self._portal.{run}({work})"

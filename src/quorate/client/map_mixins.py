@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator
-from typing import Generic
+from copy import copy
+from typing import Generic, cast
 
-from quorate.client.portal import Portal, iterate
+from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
+from quorate.client.direct_maps import DirectKeys
+from quorate.client.portal import iterate
+from quorate.dht.client import codecs
 from quorate.dht.client.codecs import Value
+from quorate.dht.client.encoded_keys import PlainKeyClient
 from quorate.dht.client.maps import KeyT, Map
+from quorate.dht.client.router import NodeRouter
 
 
 class _Absent(enum.Enum):
@@ -17,31 +23,38 @@ class _Absent(enum.Enum):
     ABSENT = enum.auto()
 
 
-class MapBrackets(Generic[KeyT, Value]):
+class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
     """Lets a map be used like a dict: `map[key]`, `key in map`, `len(map)`, `for key in map`.
 
     All of them use the default consistency.
     """
 
-    _portal: Portal
-    _wrapped: Map[KeyT, Value]
+    def _make_twin(self) -> Map[KeyT, Value] | None:
+        keys, codec = self._wrapped._encoded_keys, self._wrapped._codec  # noqa: SLF001  its own twin
+        if type(keys) is not PlainKeyClient or type(keys.router) is not NodeRouter:
+            return None
+        self._timeout = keys.router.timeout
+        # A user's codec need not be thread safe.
+        if type(codec).__module__ != codecs.__name__ or self._timeout < TIMEOUT_SECONDS_MIN:
+            return None
+        twin = copy(self._wrapped)
+        twin._encoded_keys = cast("PlainKeyClient", DirectKeys(self._portal, keys, keys.router))  # noqa: SLF001  the same
+        return twin
 
     def __getitem__(self, key: KeyT) -> Value:
-        found = self._portal.call(lambda: self._wrapped.get(key, _Absent.ABSENT))
+        found = self._call(lambda wrapped: wrapped.get(key, _Absent.ABSENT))
         if found is _Absent.ABSENT:
             raise KeyError(key)
         return found
 
     def __setitem__(self, key: KeyT, value: Value) -> None:
-        self._portal.call(lambda: self._wrapped.put(key, value))
+        self._call(lambda wrapped: wrapped.put(key, value))
 
     def __delitem__(self, key: KeyT) -> None:
-        self._portal.call(lambda: self._wrapped.delete(key))
+        self._call(lambda wrapped: wrapped.delete(key))
 
     def __contains__(self, key: KeyT) -> bool:
-        return (
-            self._portal.call(lambda: self._wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT
-        )
+        return self._call(lambda wrapped: wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT
 
     def __len__(self) -> int:
         return self._portal.call(self._wrapped.count)

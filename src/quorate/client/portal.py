@@ -8,13 +8,15 @@ undone.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sys
 import threading
+import time
 import warnings
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar, cast
@@ -79,6 +81,7 @@ class Portal:
         self._process = used.process
         self._calls: dict[_Call[Any], None] = {}
         self._ended = False
+        self._interrupted_at = -math.inf
         self._cleanup: list[Cleanup] = []
         self._finalizer = weakref.finalize(
             self, _end_unclosed, self._process, self._loop, self._cleanup, stops=not shares_data
@@ -94,6 +97,22 @@ class Portal:
     def is_own_thread(self) -> bool:
         """Whether the caller runs in the loop's thread, as a garbage collection may."""
         return threading.current_thread() is self._thread
+
+    def allows_direct_calls(self, timeout: float) -> bool:
+        """Return whether this thread may send a request by itself.
+
+        It must not overtake the write of an interrupted call, which may take `timeout` seconds.
+        """
+        return (
+            not self._ended
+            and threading.get_ident() != self._thread.ident
+            and time.monotonic() > self._interrupted_at + timeout + 1
+            and self._process == os.getpid()
+        )
+
+    def note_interruption(self) -> None:
+        """Note that a caller has left a call, which may go on."""
+        self._interrupted_at = time.monotonic()
 
     def clean_up_with(self, cleanup: Cleanup) -> None:
         """Set what runs on the loop if the client is garbage and was never closed."""
@@ -126,6 +145,7 @@ class Portal:
             return call.wait()
         except BaseException:
             if not call.failed:
+                self.note_interruption()
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(call.abandon)
             raise
@@ -150,6 +170,14 @@ class Portal:
             return function()
 
         return self.call(run)
+
+    def wait_for(self, function: Callable[[], Awaitable[Result]]) -> Result:
+        """Do the same as `call`, for a function that returns a future."""
+
+        async def wait() -> Result:
+            return await function()
+
+        return self.call(wait)
 
     def post(self, function: Callable[[], object]) -> None:
         """Call a plain function on the loop, without waiting for it."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, overload
 from quorate.client import lazy
 from quorate.client.async_client import AsyncClient
 from quorate.client.kv import AsyncKV, Text
+from quorate.client.kv_mixins import KVBody
 from quorate.client.portal import Portal, iterate
 from quorate.client.sync_mixins import Events
 from quorate.client.sync_recipes import (
@@ -57,7 +58,7 @@ if TYPE_CHECKING:
     from quorate.dht.client.codecs import Value as MapValue
 
 
-class KV:
+class KV(KVBody):
     """The key-value store. Keys and values may be text (UTF-8) or bytes; results are bytes."""
 
     @renamed(kv="wrapped")
@@ -73,8 +74,8 @@ class KV:
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> KeyValue | None:
         """Return a key's value and versions, now or at `revision`; None if it doesn't exist."""
-        return self._portal.call(
-            lambda: self._wrapped.get(key, revision=revision, consistency=consistency)
+        return self._call(
+            lambda wrapped: wrapped.get(key, revision=revision, consistency=consistency)
         )
 
     def range(
@@ -115,11 +116,11 @@ class KV:
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
         """Write a key and return the revision."""
-        return self._portal.call(lambda: self._wrapped.put(key, value, lease=lease))
+        return self._call(lambda wrapped: wrapped.put(key, value, lease=lease))
 
     def delete(self, key: Text) -> DeleteResult:
         """Delete a key."""
-        return self._portal.call(lambda: self._wrapped.delete(key))
+        return self._call(lambda wrapped: wrapped.delete(key))
 
     def delete_range(
         self, start: Text = b"", end: Text | None = None, *, prefix: Text | None = None
@@ -139,9 +140,7 @@ class KV:
         otherwise: Sequence[Operation] = (),
     ) -> CommitResult:
         """Do `then` if all conditions in `when` hold, else `otherwise`, in one atomic step."""
-        return self._portal.call(
-            lambda: self._wrapped.commit(when=when, then=then, otherwise=otherwise)
-        )
+        return self._call(lambda wrapped: wrapped.commit(when=when, then=then, otherwise=otherwise))
 
     def enqueue(self, prefix: Text, value: Text, *, lease: int = 0) -> Enqueued:
         """Create a key under `prefix` that sorts after all keys enqueued there before."""
@@ -282,29 +281,29 @@ class ClientBase:
 
     def lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
         """Return a lock. If its holder dies, the next one gets it after `ttl` seconds."""
-        made = self._portal.run(lambda: self._wrapped.lock(name, ttl=ttl))
+        made = self._wrapped.lock(name, ttl=ttl)
         return SyncClaim(self._portal, made)
 
     def reentrant_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
         """Return a lock that its holder may take again. It is the same lock as `lock(name)`."""
-        made = self._portal.run(lambda: self._wrapped.reentrant_lock(name, ttl=ttl))
+        made = self._wrapped.reentrant_lock(name, ttl=ttl)
         return SyncClaim(self._portal, made)
 
     def semaphore(
         self, name: str, permits: int, *, ttl: float = DEFAULT_TTL_SECONDS
     ) -> SyncSemaphore:
         """Return a semaphore. Up to `permits` clients hold it at once, unless it was resized."""
-        made = self._portal.run(lambda: self._wrapped.semaphore(name, permits, ttl=ttl))
+        made = self._wrapped.semaphore(name, permits, ttl=ttl)
         return SyncSemaphore(self._portal, made)
 
     def read_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
         """Return the read side of a read-write lock: many may hold it at once."""
-        made = self._portal.run(lambda: self._wrapped.read_lock(name, ttl=ttl))
+        made = self._wrapped.read_lock(name, ttl=ttl)
         return SyncClaim(self._portal, made)
 
     def write_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
         """Return the write side of a read-write lock: one holds it, and no reader."""
-        made = self._portal.run(lambda: self._wrapped.write_lock(name, ttl=ttl))
+        made = self._wrapped.write_lock(name, ttl=ttl)
         return SyncClaim(self._portal, made)
 
     def election(
@@ -316,7 +315,7 @@ class ClientBase:
 
     def counter(self, name: str) -> SyncCounter:
         """Return a shared counter."""
-        made = self._portal.run(lambda: self._wrapped.counter(name))
+        made = self._wrapped.counter(name)
         return SyncCounter(self._portal, made)
 
     def sequence(self, name: str, *, batch: int = BATCH) -> SyncSequence:

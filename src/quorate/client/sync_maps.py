@@ -55,7 +55,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         self, key: KeyT, default: Any = None, *, consistency: MapConsistency | None = None
     ) -> Any:
         """Return a key's value, or `default` if it has none."""
-        return self._portal.call(lambda: self._wrapped.get(key, default, consistency=consistency))
+        return self._call(lambda wrapped: wrapped.get(key, default, consistency=consistency))
 
     def get_entry(
         self, key: KeyT, *, after: Version = NEVER, consistency: MapConsistency | None = None
@@ -65,8 +65,8 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         The result is at least as new as the version `after`, at any consistency. For example, pass
         the version that `put` returned, and a read at ONE sees that write.
         """
-        return self._portal.call(
-            lambda: self._wrapped.get_entry(key, after=after, consistency=consistency)
+        return self._call(
+            lambda wrapped: wrapped.get_entry(key, after=after, consistency=consistency)
         )
 
     def put(
@@ -79,15 +79,15 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         consistency: MapConsistency | None = None,
     ) -> Version:
         """Write a key. It expires `ttl` seconds from now, or `max_idle` seconds after a read."""
-        return self._portal.call(
-            lambda: self._wrapped.put(
+        return self._call(
+            lambda wrapped: wrapped.put(
                 key, value, ttl=ttl, max_idle=max_idle, consistency=consistency
             )
         )
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a key. It need not exist."""
-        return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
+        return self._call(lambda wrapped: wrapped.delete(key, consistency=consistency))
 
     def pop(self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -10,6 +11,7 @@ from typing import Final, Protocol
 
 from quorate.dht.client.routes import Make, Routes, key_in, retry_of
 from quorate.dht.requests import AskMaps, MapResponse, MapsStatus
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskMembers, AskRing
@@ -97,6 +99,13 @@ class NodeRouter(Router):
         self._pool.submit(
             route, make, done, retry=retry_of(request), until=until, on_doubt=on_doubt
         )
+
+    def take_line(self, encoded_key: bytes) -> OpenLine | None:
+        """Return the direct line to a key's first owner, if it is free. Any thread may call it."""
+        if time.monotonic() >= self._routes_until:  # only `submit` asks for new routes
+            return None
+        link = self._pool.link_to(self._routes.address_of(encoded_key))
+        return None if link is None else link.direct_line.take()
 
     async def partitions(self) -> int:
         """Return the number of partitions."""

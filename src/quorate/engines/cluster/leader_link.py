@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.engines.cluster.direct_line import DirectLine
 from quorate.engines.cluster.failure_detector import SilenceDetector
 from quorate.engines.cluster.login import Login
 from quorate.errors import (
@@ -125,6 +126,7 @@ class LeaderLink:
         """Why each address could not be reached the last time."""
         self._heard_at = 0
         self.state: ServerConnection = ServerConnection(", ".join(self._seeds))
+        self.direct_line: DirectLine = DirectLine(dialer, decode_response, login)
         self.cluster_id = 0
         self.commit_index = 0
         self.address = ""
@@ -188,6 +190,7 @@ class LeaderLink:
     def move(self, leader: str) -> None:
         """Leave this node, and connect to the leader: at this address, or ("") wherever it is."""
         self._preferred = leader or None
+        self.direct_line.drop()
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close("looking for the leader")
@@ -196,6 +199,7 @@ class LeaderLink:
     async def close(self) -> None:
         """Close the connection, and fail the waiting requests."""
         self._closed = True
+        self.direct_line.drop()
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
         if self._detector is not None:
@@ -275,12 +279,14 @@ class LeaderLink:
         rest.sort(key=lambda address: address == self._silent)
         return [preferred, *rest] if preferred else rest
 
+    def _hello(self) -> Hello:
+        return Hello(PROTOCOL_VERSION, Role.CLIENT, self.cluster_id, features=self._features)
+
     async def _try(self, address: str, pause: float) -> bool:
         """Connect to a node, and use it if it leads. Else return False after the pause."""
-        hello = Hello(PROTOCOL_VERSION, Role.CLIENT, self.cluster_id, features=self._features)
         try:
             connection, welcome = await self._dialer.dial(
-                address, hello, on_frames=self._on_frames, on_lost=self._on_lost
+                address, self._hello(), on_frames=self._on_frames, on_lost=self._on_lost
             )
         except HandshakeRefused as error:
             self._refused = error
@@ -395,6 +401,7 @@ class LeaderLink:
                 pending.fail(pending, None)
             else:
                 self._send(pending)
+        self.direct_line.follow(self.address, self._hello())
         self.state.made(self.address)
         self.on_connected()
 
@@ -404,6 +411,7 @@ class LeaderLink:
         if connection is self._connection:
             self._connection = None
             self._preferred = None
+            self.direct_line.drop()
             self.state.lost(str(error))
             # Reconnect even if no request waits: watches and the next write need the leader soon.
             self.connect()

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from quorate.engines.cluster.direct_line import DirectLine
 from quorate.engines.cluster.failure_detector import SILENCE_TIMEOUT_SECONDS, SilenceDetector
 from quorate.engines.cluster.login import Login
 from quorate.errors import (
@@ -80,6 +81,7 @@ class NodeLink:
         self._queued: dict[Attempt, None] = {}
         self._waiting: dict[int, Attempt] = {}
         self._last = 0
+        self.direct_line: DirectLine = DirectLine(dialer, decode, login)
         self.versions: Mapping[str, int] = {}
         """Those of the node's services, as of the last connection."""
         self.is_silent: bool = False
@@ -131,6 +133,7 @@ class NodeLink:
 
     async def close(self) -> None:
         """Close the connection. The owner closes `scope` first."""
+        self.direct_line.drop()
         connection, silence = self._connection, self._silence
         if connection is None or silence is None:
             return
@@ -148,6 +151,8 @@ class NodeLink:
                 await self._connect()
             if self._login is not None:
                 await self._login.log_in(partial(_answer_to, self._send))
+            if self.is_open:
+                self.direct_line.follow(self.address, self._hello)
         except QuorateError as error:
             failure = error
             if self._connection is not None:
@@ -234,6 +239,7 @@ class NodeLink:
             attempt.on_answer(answer)
 
     def _on_lost(self, _: Connection, error: TransportError) -> None:
+        self.direct_line.drop()
         waiting = list(self._waiting.values())
         self._waiting.clear()
         if waiting:

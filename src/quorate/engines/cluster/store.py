@@ -181,6 +181,9 @@ class ClusterStore:
             limits=self._limits,
             timeout=timeout,
         )
+        self.direct_line = self._link.direct_line
+        self.resend = self._writer.resend
+        """With `direct_line`, for blocking callers that send their requests by themselves."""
         self._watches = Watches(self._link)
         self._link.on_events = self._on_events
         self._link.on_connected = self._watches.reopen
@@ -237,7 +240,7 @@ class ClusterStore:
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> KeyValue | None:
         """Return the key's version, now or at `revision`."""
-        self._check_key(key)
+        self.check_key(key)
         found = await self._read(Get(key, revision), consistency)
         assert found is None or type(found) is KeyValue
         return found
@@ -252,7 +255,7 @@ class ClusterStore:
 
     async def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
         """Write one key and return the revision."""
-        self._check_key(key)
+        self.check_key(key)
         if len(value) > self._limits.value_bytes:
             raise LimitExceeded(
                 f"the value of {key!r} has {len(value)} bytes, the limit is "
@@ -262,7 +265,7 @@ class ClusterStore:
 
     async def delete(self, key: bytes) -> DeleteResult:
         """Delete one key."""
-        self._check_key(key)
+        self.check_key(key)
         result: DeleteResult = await self._writer.write(Delete(key), len(key))
         return result
 
@@ -331,7 +334,7 @@ class ClusterStore:
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a key or a range."""
-        self._check_key(request.key if request.end is None else b"-")
+        self.check_key(request.key if request.end is None else b"-")
         return self._watches.watch(request)
 
     async def compact(self, revision: int) -> None:
@@ -464,7 +467,8 @@ class ClusterStore:
     def _failed(self, name: str, error: BaseException) -> None:
         logger.error("%s failed", name, exc_info=error)
 
-    def _check_key(self, key: bytes) -> None:
+    def check_key(self, key: bytes) -> None:
+        """Raise InvalidRequest for an empty key, and LimitExceeded for one that is too long."""
         if not key:
             raise InvalidRequest("a key has at least one byte")
         if len(key) > self._limits.key_bytes:

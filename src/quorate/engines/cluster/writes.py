@@ -47,7 +47,7 @@ REFUSED_UNSEEN: Final = (RefusalCode.STORAGE, RefusalCode.LIMIT_EXCEEDED)
 class Envelope:
     """A numbered batch of writes, with the futures of its callers."""
 
-    __slots__ = ("body", "futures", "logins", "sequence", "session")
+    __slots__ = ("birth", "body", "futures", "logins", "sequence", "session")
 
     def __init__(self, body: bytes, futures: list[asyncio.Future[Any]]) -> None:
         self.body = body
@@ -55,6 +55,8 @@ class Envelope:
         self.logins = 0
         self.session = 0
         self.sequence = 0
+        self.birth = 0
+        """That of its session, if this is not the writer's."""
 
 
 class Writer:
@@ -106,6 +108,13 @@ class Writer:
             self._loop.call_soon(self._flush)
         return future
 
+    def resend(self, envelope: Envelope) -> asyncio.Future[Any]:
+        """Send a write again that went out on a direct line; the future gives its outcome."""
+        if not envelope.futures:
+            envelope.futures.append(self._loop.create_future())
+            self._send(envelope, self._clock.monotonic(), 1)
+        return envelope.futures[0]
+
     def _flush(self) -> None:
         self._scheduled = False
         if not self._commands:
@@ -132,18 +141,21 @@ class Writer:
         self._used_at = now
         self._sequence += 1
         envelope.session, envelope.sequence = self._session, self._sequence
+        envelope.birth = 0
+        self._send(envelope, now, 0)
 
+    def _send(self, envelope: Envelope, now: int, tries: int) -> None:
         pending = Pending(
             partial(self._payload, envelope),
             partial(self._succeed, envelope),
             partial(self._fail, envelope),
             now + self._timeout,
         )
-        pending.logins = envelope.logins
+        pending.logins, pending.sent = envelope.logins, tries
         try:
             self._link.submit(pending)
         except Unavailable as error:
-            _raise_all(envelope.futures, error)
+            _raise_all(envelope.futures, OutcomeUnknown(str(error)) if tries else error)
 
     def _payload(self, envelope: Envelope, request: int) -> bytes:
         if self._birth < 0:
@@ -154,7 +166,7 @@ class Writer:
             Write(
                 request,
                 envelope.session,
-                self._birth,
+                envelope.birth or self._birth,
                 envelope.sequence,
                 acked_upto,
                 envelope.body,

@@ -121,8 +121,12 @@ class ReloadingContext(ssl.SSLContext):
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
         """Start a connection with the current files."""
+        return self.current().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+
+    def current(self) -> ssl.SSLContext:
+        """Return the context of the current files."""
         self._refresh()
-        return self._current.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+        return self._current
 
     @classmethod
     def _of(cls, protocol: int, config: TlsConfig, make: Callable[[], ssl.SSLContext]) -> Self:

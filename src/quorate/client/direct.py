@@ -1,0 +1,65 @@
+"""Lets a blocking caller do a simple call in its own thread, on a `DirectLine`.
+
+The call runs the usual async method, of a twin of the async object. Below the twin is a store or a
+key client whose methods block, so that the method returns without an event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import cached_property
+from typing import Any, Final, Generic, TypeVar
+
+from quorate.client.portal import Portal
+from quorate.errors import InvalidRequest, OutcomeUnknown
+
+Result = TypeVar("Result")
+Wrapped = TypeVar("Wrapped")
+
+TIMEOUT_SECONDS_MIN: Final = 2.0
+"""A call with a shorter timeout has no time for an attempt on the line."""
+
+
+class DirectCalls(Generic[Wrapped]):
+    """The base of a blocking class that has such calls."""
+
+    _portal: Portal
+    _wrapped: Wrapped
+    _timeout: float
+    """That of the client, once there is a twin."""
+
+    def _make_twin(self) -> Wrapped | None:
+        """Return the twin, or None if this engine has no lines."""
+        raise NotImplementedError
+
+    @cached_property
+    def _twin(self) -> Wrapped | None:
+        return self._make_twin()
+
+    def _call(self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]]) -> Result:
+        twin = self._twin
+        if twin is None or not self._portal.allows_direct_calls(self._timeout):
+            return self._portal.call(lambda: method(self._wrapped))
+        try:
+            method(twin).send(None)
+        except StopIteration as end:
+            result: Result = end.value
+            return result
+        raise AssertionError("a twin never waits for the loop")
+
+
+def finish_on_loop(portal: Portal, resend: Callable[[], Awaitable[Result]]) -> Result:
+    """Return the outcome of a write that may have reached the node. Raises as that write does."""
+    began: list[bool] = []
+
+    def begin() -> Awaitable[Result]:
+        began.append(True)
+        return resend()
+
+    try:
+        return portal.wait_for(begin)
+    except InvalidRequest as error:
+        if began:
+            raise
+        message = "the client was closed, while a write waited for its answer"
+        raise OutcomeUnknown(message) from error

@@ -1,0 +1,25 @@
+"""The part of the blocking key-value store that is written by hand."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
+from quorate.client.kv import AsyncKV
+
+if TYPE_CHECKING:
+    from quorate.engines.cluster import ClusterStore
+    from quorate.store.port import Store
+
+
+class KVBody(DirectCalls[AsyncKV]):
+    """Lets a caller read and write a key of a cluster in its own thread."""
+
+    def _make_twin(self) -> AsyncKV | None:
+        store, timeout = self._wrapped._store, self._wrapped._timeout  # noqa: SLF001  its own twin
+        if not hasattr(store, "direct_line") or timeout < TIMEOUT_SECONDS_MIN:
+            return None
+        from quorate.client.direct_store import DirectStore
+
+        self._timeout = timeout
+        return AsyncKV(cast("Store", DirectStore(self._portal, cast("ClusterStore", store))))

@@ -1,0 +1,230 @@
+"""A second connection beside a link, on which a blocking caller sends a request by itself.
+
+This saves the event loop, and waking two threads. The line only serves the usual case, in which the
+node answers at once. For everything else it is closed, and the caller asks the loop.
+
+Invariant: an exception of a signal handler, at any point, costs no more than the connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+import ssl
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from quorate.engines.cluster.login import Login
+from quorate.errors import FrameInvalid, QuorateError, Unavailable
+from quorate.kv.refusals import error_of
+from quorate.kv.requests import Failed, encode
+from quorate.runtime.lasting_threads import start_thread
+from quorate.runtime.network import RealNetwork
+from quorate.runtime.transport.address import split_address
+from quorate.runtime.transport.connection import FrameReader, encode_frame
+from quorate.runtime.transport.dialer import Dialer
+from quorate.runtime.transport.handshake import MAGIC, Hello, Welcome, decode_answer, encode_hello
+from quorate.runtime.transport.tls import ReloadingContext
+
+REQUEST: Final = 1
+"""The id of every request: a line has one at a time, and ends if that gets no answer."""
+REQUEST_BYTES_MAX: Final = 16 * 1024
+"""An empty socket takes so much at once."""
+RECEIVE_BYTES: Final = 64 * 1024
+WAIT_SECONDS: Final = 0.1
+"""How long a caller waits for its answer before it asks the loop."""
+PAUSE_SECONDS: Final = 5.0
+"""The time between two attempts to open a line."""
+CALLS_BEFORE_OPENING: Final = 16
+"""A short script needs no second connection."""
+
+Decode = Callable[[bytes], Any]
+
+
+class DirectLine:
+    """The line beside one link. The link calls `follow` and `drop`; any thread may `take` it."""
+
+    def __init__(self, dialer: Dialer, decode: Decode, login: Login | None) -> None:
+        self._dialer = dialer
+        self._decode = decode
+        self._login = login
+        self._target: tuple[str, Hello] | None = None
+        self._idle: list[OpenLine] = []
+        self._latest: Callable[[], OpenLine | None] = lambda: None
+        self._calls = 0
+        self._opens_at = 0.0
+
+    def follow(self, address: str, hello: Hello) -> None:
+        """Note that the link is connected to this node, and logged in."""
+        self.drop()
+        if type(self._dialer.network) is RealNetwork:
+            self._target = address, hello
+
+    def drop(self) -> None:
+        """Close the line, because the link has left its node. A caller who has it closes it."""
+        self._target = None
+        self.renew()
+
+    def renew(self) -> None:
+        """Close the line if nobody has it. Later calls open another."""
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().close()
+
+    def take(self) -> OpenLine | None:
+        """Return the line for one `ask`, or None if it is in use or not open."""
+        try:
+            return self._idle.pop()
+        except IndexError:
+            self._open_if_due()
+            return None
+
+    def _open_if_due(self) -> None:
+        target = self._target
+        self._calls += 1
+        if target is None or self._calls < CALLS_BEFORE_OPENING or self._exists():
+            return
+        if (now := time.monotonic()) >= self._opens_at:
+            self._opens_at = now + PAUSE_SECONDS
+            start_thread(lambda: self._open(target))
+
+    def _exists(self) -> bool:
+        line = self._latest()
+        return line is not None and line.close.alive
+
+    def _open(self, target: tuple[str, Hello]) -> None:
+        def put_back(line: OpenLine) -> None:
+            self._idle.append(line)
+            if self._target is not target:
+                with suppress(ValueError):  # somebody else has taken it, and will get here too
+                    self._idle.remove(line)
+                    line.close()
+
+        # The link reports what is wrong with a node.
+        with suppress(QuorateError, OSError):
+            line = OpenLine(_connect(self._dialer, target[0]), self._dialer, self._decode, put_back)
+            try:
+                line.greet(target[1], self._login)
+            except BaseException:
+                line.close()
+                raise
+            self._latest = weakref.ref(line)
+            put_back(line)
+
+
+class OpenLine:
+    """The socket of a line, which one thread uses at a time."""
+
+    def __init__(
+        self,
+        connected: socket.socket,
+        dialer: Dialer,
+        decode: Decode,
+        put_back: Callable[[OpenLine], None],
+    ) -> None:
+        self._socket = connected
+        self._poll = select.poll()
+        self._poll.register(connected, select.POLLIN)
+        self._frames = FrameReader(dialer.limits.frame_bytes)
+        self._greeting_seconds = dialer.limits.handshake_seconds
+        self._decode = decode
+        self._put_back = put_back
+        # A line that an exception has taken from its caller is closed without a warning.
+        self.close: weakref.finalize[[], OpenLine] = weakref.finalize(self, connected.close)
+        self.close.atexit = False
+        self.commit_index = 0
+        """As of the handshake."""
+        self.session = self.sequence = 0
+        """For the writes of the store."""
+
+    def greet(self, hello: Hello, login: Login | None) -> None:
+        """Do the handshake and log in. Raises Unavailable, and the node's refusal."""
+        seconds = self._greeting_seconds
+        greeting = MAGIC + encode_frame(encode_hello(hello))
+        welcome = self._exchange(greeting, lambda frames: decode_answer(frames[0]), seconds)
+        if not isinstance(welcome, Welcome):
+            raise Unavailable("the node takes no more connections")
+        self.commit_index = welcome.commit_index
+
+        async def ask(make: Callable[[int], Any]) -> Any:
+            answer = self._exchange(encode_frame(encode(make(REQUEST))), self._answer_in, seconds)
+            if answer is None:
+                raise Unavailable("the node did not answer in time")
+            if isinstance(answer, Failed):
+                raise error_of(answer.refusal)
+            return answer
+
+        if login is not None:
+            asyncio.run(login.log_in(ask))
+
+    def ask(self, request: bytes, is_usual: Callable[[Any], bool]) -> Any:
+        """Send an encoded request, and return the answer, or None if none came in time.
+
+        This gives the line back if the answer `is_usual`, and closes it otherwise.
+        """
+        is_kept = False
+        try:
+            answer = self._exchange(encode_frame(request), self._answer_in, WAIT_SECONDS)
+            is_kept = is_usual(answer)
+            return answer
+        finally:
+            if is_kept:
+                self._put_back(self)
+            else:
+                self.close()
+
+    def _exchange(self, data: bytes, find: Callable[[list[bytes]], Any], seconds: float) -> Any:
+        until = time.monotonic() + seconds
+        try:
+            if self._socket.send(data) < len(data):
+                return None
+            while seconds > 0 and self._poll.poll(seconds * 1000):
+                try:
+                    received = self._socket.recv(RECEIVE_BYTES)
+                except (ssl.SSLWantReadError, BlockingIOError):
+                    pass  # a part of a record, or one without data
+                else:
+                    if not received:
+                        return None
+                    frames = self._frames.feed(received)
+                    if frames and (found := find(frames)) is not None:
+                        return found
+                seconds = until - time.monotonic()
+        except FrameInvalid:
+            pass
+        except OSError as error:
+            if error.errno is None:  # not the socket's: a signal handler has raised TimeoutError
+                raise
+        return None
+
+    def _answer_in(self, frames: list[bytes]) -> Any:
+        """Return the answer among the frames. The node also sends news, which the link gets too."""
+        for frame in frames:
+            try:
+                answer = self._decode(frame)
+            except msgspec.MsgspecError:
+                continue
+            if getattr(answer, "id", 0) == REQUEST:
+                return answer
+        return None
+
+
+def _connect(dialer: Dialer, address: str) -> socket.socket:
+    host, port = split_address(address)
+    connected = socket.create_connection((host, port), dialer.limits.handshake_seconds)
+    try:
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if (tls := dialer.tls) is not None:
+            tls = tls.current() if isinstance(tls, ReloadingContext) else tls
+            connected = tls.wrap_socket(connected, server_hostname=host)
+        connected.setblocking(False)  # noqa: FBT003  it takes no keyword
+    except BaseException:
+        connected.close()
+        raise
+    return connected
