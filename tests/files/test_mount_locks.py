@@ -163,19 +163,23 @@ def test_a_wait_ends_by_a_signal_or_with_the_lock_which_ends_with_its_process(
         fcntl.lockf(file, NOW)
 
 
+def revoke_locks(two: Machines, descriptor: int) -> None:
+    """End the lease of a file's locks in a way that its mount does not hear of."""
+
+    async def revoke(client: AsyncClient) -> None:
+        for lock in (await client.store.range(prefix_range(ENTRIES + OPEN))).items:
+            if os.fstat(descriptor).st_ino.to_bytes(8).hex().encode() in lock.key:
+                await client.store.revoke(lock.lease)
+
+    run_as(two.url, ROOT, revoke)
+
+
 def test_a_holder_that_lost_its_lease_gets_errors_and_publishes_nothing(two: Machines) -> None:
     (two.here / "a").write_bytes(b"old")
     stale = os.open(two.here / "a", os.O_RDWR)
     fcntl.flock(stale, NOW)
     os.write(stale, b"stale bytes")
-
-    async def revoke(client: AsyncClient) -> None:
-        """End the lease in a way that its mount does not hear of."""
-        for lock in (await client.store.range(prefix_range(ENTRIES + OPEN))).items:
-            if os.fstat(stale).st_ino.to_bytes(8).hex().encode() in lock.key:
-                await client.store.revoke(lock.lease)
-
-    run_as(two.url, ROOT, revoke)
+    revoke_locks(two, stale)
     with (two.there / "a").open("r+b") as holder:
         fcntl.flock(holder, fcntl.LOCK_EX)
         holder.write(b"new")
@@ -185,6 +189,35 @@ def test_a_holder_that_lost_its_lease_gets_errors_and_publishes_nothing(two: Mac
     with (two.here / "a").open("rb") as again:
         fcntl.flock(again, fcntl.LOCK_SH)
         assert again.read() == two.client.files.read(f"{two.path}/a") == b"new"
+
+
+STORE_LATE = """
+import mmap, resource
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+file = open(sys.argv[1], "r+b")
+fcntl.flock(file, fcntl.LOCK_EX)
+mapped = mmap.mmap(file.fileno(), 0)
+print("mapped", flush=True)
+sys.stdin.read()
+mapped[:3] = b"old"
+"""
+
+
+def test_a_holder_that_lost_its_lease_shares_no_pages_with_later_programs(two: Machines) -> None:
+    (two.here / "a").write_bytes(b"...")
+    with python(STORE_LATE, two.here / "a") as stale, (two.here / "a").open("rb", 0) as witness:
+        assert line_of(stale) == "mapped"
+        revoke_locks(two, witness.fileno())
+        with (two.there / "a").open("r+b", 0) as holder:
+            fcntl.flock(holder, fcntl.LOCK_EX)
+            holder.write(b"new")
+        until(lambda: not works(lambda: os.fsync(witness.fileno())))
+        with (two.here / "a").open("r+b") as later, mmap.mmap(later.fileno(), 0) as mapped:
+            assert mapped[:] == b"new"
+            stale.communicate()
+            assert mapped[:] == b"new"
+            assert os.path.sameopenfile(later.fileno(), witness.fileno())
+    assert two.client.files.read(f"{two.path}/a") == b"new"
 
 
 @pytest.mark.parametrize(

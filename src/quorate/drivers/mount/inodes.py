@@ -1,6 +1,7 @@
 """The files and directories that the kernel knows.
 
-Invariant: an inode stands for one file, whatever its path. A file that replaces it gets another.
+Invariant: an inode stands for one file, whatever its path. A file that replaces it gets another,
+and so does one that has lost its locks.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ class Inode:
         """Whether this mount has removed or replaced it. Then nobody expects writes to appear."""
         self.is_in_trash = False
         """Whether it can be restored after that. Then its writes have to appear again."""
+        self.is_retired = False
+        """Whether lookups give its file another inode, with pages of its own."""
         self.cached: object = None
         """Stands for the bytes that the kernel may have cached."""
 
@@ -119,7 +122,8 @@ class Inodes:
             parent = None
         self._unplace(inode)
         inode.parent, inode.names = parent, names
-        self._by_place[parent, names] = inode
+        if not inode.is_retired:
+            self._by_place[parent, names] = inode
 
     def saw(self, inode: Inode, found: Found, tick: int) -> None:
         """Note what a read has returned that began at a tick."""
@@ -136,6 +140,11 @@ class Inodes:
     def remove(self, inode: Inode) -> None:
         """Note that no path leads to an inode any more."""
         inode.is_removed = True
+        self._unlist(inode)
+
+    def retire(self, inode: Inode) -> None:
+        """Leave an inode to the programs that have it open."""
+        inode.is_retired = True
         self._unlist(inode)
 
     def forget(self, inode: Inode, references: int) -> bool:

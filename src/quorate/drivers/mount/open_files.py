@@ -168,6 +168,8 @@ class OpenFiles:
         if tenure is not None and tenure.is_lost and not file.is_lost:
             logger.error("the locks on %s are lost: open it again", shown(file.editor.path))
             file.is_lost = True
+            # Mappings of one inode share their pages, which the kernel writes with any handle.
+            self._inodes.retire(file.inode)
             if self._files.get(file.inode) is file:
                 del self._files[file.inode]
             self._start(self.discard(file))
@@ -181,10 +183,15 @@ class OpenFiles:
         return found
 
     async def open(self, inode: Inode, flags: int) -> int:
-        """Open the version that an inode has, and return a handle. `renew_pages` has to follow."""
+        """Open the version that an inode has, and return a handle. `renew_pages` has to follow.
+
+        Raises ESTALE if the inode has lost its locks: then the kernel looks the name up again.
+        """
         if inode in self._files:
             with suppress(OSError):
                 self.check(self._files[inode])
+        if inode.is_retired:
+            raise error(errno.ESTALE)
         file = self._files.get(inode)
         if file is None:
             file = self._files[inode] = OpenFile(inode, self._access)
