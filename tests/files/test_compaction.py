@@ -11,6 +11,7 @@ from tests.seeds import rest_in_soak
 
 from quorate.drivers.mount.metadata import Owner, status_of
 from quorate.errors import DiskFull
+from quorate.files.client import download
 from quorate.files.client import editor as editing
 from quorate.files.client.files import Files
 from quorate.files.client.layout import Layout
@@ -308,5 +309,48 @@ def test_racing_writers_copies_and_joins_keep_all_bytes_and_revive_no_extent(
                 assert await files.read("both") == expected + old + b"!"
                 assert (await files.locations("both"))[-1].end == editor.size
         assert indexed > 10
+
+    with_files(body)
+
+
+@pytest.mark.parametrize("size", [10 * MIB, 100 * KIB])
+def test_what_was_overwritten_or_cut_off_leaves_the_disks_without_a_publish(size: int) -> None:
+    async def body(files: Files) -> None:
+        async def used() -> int:
+            return sum(disk.used for disk in await files.disks())
+
+        editor, kept = await files.editor("scratch", create=True), b""
+        for number in range(1, 13):
+            await editor.write(bytes([number]) * (10 * MIB), len(kept))
+            await editor.truncate(size)
+            kept += bytes([number])
+            assert await editor.read() == kept + bytes([number]) * (size - len(kept))
+            assert await used() < 4 * size + 20 * MIB
+        await editor.publish()
+        assert await files.read("scratch", 0, len(kept)) == kept
+
+    with_files(body)
+
+
+def test_a_read_keeps_the_unpublished_bytes_that_it_has_begun_with(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def body(files: Files) -> None:
+        async def slow(*arguments):
+            reading.set()
+            await cut.wait()
+            for _ in range(100):
+                await asyncio.sleep(0)
+            return await read(*arguments)
+
+        editor = await files.editor("scratch", create=True)
+        await editor.write(b"x" * (20 * MIB))
+        reading, cut, read = asyncio.Event(), asyncio.Event(), download._read_extent
+        monkeypatch.setattr(download, "_read_extent", slow)
+        reader = asyncio.create_task(editor.read(0, 3))
+        await reading.wait()
+        cut.set()
+        await editor.truncate(0)
+        assert await reader == b"xxx"
 
     with_files(body)

@@ -22,6 +22,7 @@ from collections.abc import (
     Container,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from itertools import accumulate
@@ -193,6 +194,19 @@ class Compaction:
             for place, each in enumerate(_placed(parts), 1)
             if tiny[place] and (tiny[place - 1] or tiny[place + 1])
         ]
+
+
+def sparse_extents(layout: Layout, sizes: Mapping[int, int], spare: int) -> set[int]:
+    """Return which of some extents to empty: none, unless they waste over `spare` bytes."""
+    live = _live_bytes(part for _, part in layout if part.extent in sizes)
+    if not _is_wasteful(sum(sizes.values()) - spare, sum(live.values())):
+        return set()
+    return {number for number, size in sizes.items() if 2 * live[number] < size}
+
+
+async def emptied(disks: ExtentIO, layout: Layout, extents: Container[int]) -> Layout:
+    """Return a layout of the same bytes without some extents, which no index may use."""
+    return await _moved(disks, layout, [each for each in layout if each[1].extent in extents])
 
 
 def _is_wasteful(stored: int, live: int) -> bool:

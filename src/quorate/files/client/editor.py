@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Final, NamedTuple, Self
@@ -27,7 +27,14 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.files.client.chunk_router import ChunkRouter
-from quorate.files.client.compaction import EXTENTS_MAX, Compaction, ExtentIO, is_crowded
+from quorate.files.client.compaction import (
+    EXTENTS_MAX,
+    Compaction,
+    ExtentIO,
+    emptied,
+    is_crowded,
+    sparse_extents,
+)
 from quorate.files.client.download import Place, fetch, indexes_of, place_of
 from quorate.files.client.holds import Holds
 from quorate.files.client.in_doubt import InDoubtCommit, content_in
@@ -114,6 +121,8 @@ class FileEditor:
         """The uploads of new extents, whose permits keep the nodes from deleting them."""
         self._own: dict[bytes, bytes] = {}
         """The last small extents that it has written, by their ids. Compactions need them."""
+        self._reads: set[asyncio.Event] = set()
+        """One for each read that is under way, which sets it at its end."""
         self._reset()
         self._follow(found)
 
@@ -208,6 +217,14 @@ class FileEditor:
         ):
             async with self._lock:
                 await self._end_upload()
+        self._reads.add(ended := asyncio.Event())
+        try:
+            return await self._fetch(start, end)
+        finally:
+            self._reads.remove(ended)
+            ended.set()
+
+    async def _fetch(self, start: int, end: int) -> bytes:
         sources, parts = self._sources, [part for _, part in self._layout.between(start, end)]
         # Before anything is awaited, since others may write meanwhile.
         held = [self._held_bytes(part) for part in reversed(parts) if part.extent == HELD]
@@ -276,6 +293,10 @@ class FileEditor:
             self._dirty.truncate(size)
             self.changes += 1
             self._written_ms = self._access.tree.now_ms
+            with suppress(
+                QuorateError
+            ):  # the size is set, and a later write tries again
+                await self._free_unpublished()
 
     async def extend(self, size: int) -> None:
         """Let the file have at least so many bytes. It never cuts off what others have written."""
@@ -556,7 +577,48 @@ class FileEditor:
         if len(self._held) + len(data) > most:
             await self._send()
             self._in_order = True
+            with suppress(DiskFull, FileDamaged):  # as in a compaction
+                await self._free_unpublished()
         self._hold(start, memoryview(data))
+
+    async def _free_unpublished(self) -> None:
+        """Let the nodes delete what was sent, and then overwritten or cut off.
+
+        A publish would do that, but a busy file may get none for long, and a removed one never.
+        """
+        uploads = self._unindexed_uploads()
+        sizes = {number: upload.size for number, upload in uploads.items()}
+        sparse = sparse_extents(self._layout, sizes, HELD_BYTES)
+        if not sparse:
+            return
+        await self._end_upload()
+        # These first, since the others need room on the disks.
+        unused = sparse - {part.extent for _, part in self._layout}
+        await self._delete({number: uploads[number] for number in unused})
+        disks = ExtentIO(self._pieces, self._store)
+        self._layout = await emptied(disks, self._layout, sparse)
+        await self._delete({number: uploads[number] for number in sparse - unused})
+
+    def _unindexed_uploads(self) -> dict[int, Upload]:
+        """Return the unpublished extents by number, but for those of a refused version's index."""
+        if not self._unpublished:
+            return {}
+        uses = self._sources.uses
+        numbers = {self._extents[each].id: each for each in self._new if each in self._extents}
+        if self._upload is not None:
+            numbers[self._upload.file] = self._uploading
+        indexed = {*uses, *itertools.chain.from_iterable(uses.values())}
+        found = ((numbers.get(upload.file), upload) for upload in self._unpublished)
+        return {n: upload for n, upload in found if n is not None and n not in indexed}
+
+    async def _delete(self, uploads: Mapping[int, Upload]) -> None:
+        """Delete unpublished extents that the layout has lost, once no read needs them."""
+        for ended in list(self._reads):
+            await ended.wait()
+        for number, upload in uploads.items():
+            del self._new[number], self._extents[number]
+            self._unpublished.remove(upload)
+            await upload.give_up()
 
     def _merge(self, found: Found) -> None:
         """Put the changes on another version, as if they had been made there."""
