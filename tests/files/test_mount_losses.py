@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.files import test_mount, test_mount_outages
+from tests.files.test_mount import works
 from tests.files.test_mount_outages import Mounts
 from tests.files.two_mounts import error_of
 from tests.waiting import until
@@ -23,6 +24,7 @@ from quorate.store.types import prefix_end
 pytestmark = test_mount.pytestmark
 mounts = test_mount_outages.mounts
 APPEND = os.O_WRONLY | os.O_APPEND
+MIB = 1 << 20
 
 
 @contextmanager
@@ -107,3 +109,42 @@ def test_an_idle_reader_does_not_keep_expired_bytes(mounts: Mounts) -> None:
         until(lambda: path.stat().st_size == len(b"old"))
         append(path, b" new")
         assert os.pread(reader, 100, 0) == b"old new"
+
+
+def test_a_removed_file_leaves_little_of_its_overwritten_bytes_on_the_disks(mounts: Mounts) -> None:
+    with (
+        quorate.Client(mounts.cluster.url, timeout=60) as client,
+        opened(mounts.hard / "file", os.O_RDWR) as scratch,
+    ):
+        (mounts.hard / "file").unlink()
+        for number in range(12):
+            os.pwrite(scratch, bytes([number]) * (10 * MIB), 0)
+        until(lambda: client.files.disks()[0].used < 50 * MIB)
+        os.posix_fadvise(scratch, 0, 0, os.POSIX_FADV_DONTNEED)
+        assert os.pread(scratch, 20 * MIB, 0) == bytes([11]) * (10 * MIB)
+
+
+def stream(descriptor: int, mebibytes: int) -> None:
+    for _ in range(mebibytes):
+        os.write(descriptor, bytes(MIB))
+
+
+def test_a_stream_ends_at_the_quota_and_keeps_what_was_accepted(mounts: Mounts) -> None:
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=len(b"old") + 12 * MIB)
+        with opened(mounts.hard / "file", APPEND) as log:
+            assert error_of(stream, log, 30) == "EDQUOT"
+            os.fsync(log)
+            assert client.files.info("top/file").size == len(b"old") + 12 * MIB
+
+
+def test_a_removed_file_needs_room_in_the_quota_until_it_is_closed(mounts: Mounts) -> None:
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=20 * MIB)
+        with opened(mounts.hard / "log", APPEND | os.O_CREAT) as log:
+            with opened(mounts.hard / "file", os.O_RDWR) as scratch:
+                (mounts.hard / "file").unlink()
+                assert error_of(stream, scratch, 30) == "EDQUOT"
+                os.pwrite(scratch, bytes(10 * MIB), 0)  # this needs no more room
+                assert error_of(stream, log, 10) == "EDQUOT"
+            until(lambda: works(lambda: stream(log, 1)))

@@ -26,14 +26,22 @@ from quorate.drivers.mount.inodes import Inode, Inodes
 from quorate.drivers.mount.metadata import Change, after_write, changed_ms_of, error
 from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.read_ahead import ReadAhead
+from quorate.drivers.mount.space import quota_room
 from quorate.drivers.mount.write_back import WriteBack
-from quorate.errors import DiskFull, FileChanged, QuorateError, Refused, Unavailable
+from quorate.errors import (
+    DirectoryQuotaExceeded,
+    DiskFull,
+    FileChanged,
+    QuorateError,
+    Refused,
+    Unavailable,
+)
 from quorate.files.client.editor import Access, FileEditor
 from quorate.files.client.in_doubt import HistoryGone
 from quorate.files.client.locks import FencedTree
 from quorate.files.client.tree import Path, shown
 from quorate.files.client.upload import PermitEnded
-from quorate.files.entries import Entry
+from quorate.files.entries import Entry, top_in
 
 RETRY_SECONDS: Final = 5.0
 """How long to wait before the changes of a file are sent again."""
@@ -44,6 +52,8 @@ HELD_BYTES: Final = 256 * 1024 * 1024
 """How much of all files together may wait in memory for the nodes."""
 DIRTY_CHECK_BYTES: Final = 32 * 1024 * 1024
 """Check the amount of dirty data after this many written bytes."""
+UNASKED_BYTES: Final = 8 * 1024 * 1024
+"""By how much a file grows unpublished before its quota is read, and between two such reads."""
 REFUSALS: Final = (Refused, DiskFull)
 """The errors by which the cluster answers that it does not take some bytes."""
 LOSSES: Final = (PermitEnded, HistoryGone)
@@ -77,6 +87,10 @@ class OpenFile:
         """The editor's count before the unpublished bytes."""
         self.has_appends = False
         """Whether unpublished bytes will move if another client appends first."""
+        self.written_bytes = 0
+        """How much was written since the last publish."""
+        self.allowed_growth = UNASKED_BYTES
+        """Beyond this, the quota has to be read again."""
         self.write_back: WriteBack | None = None
         """The schedule of the unpublished bytes."""
         self.timer: asyncio.Task[None] | None = None
@@ -98,6 +112,12 @@ class OpenFile:
         self.has_appends = self.is_overdue = False
         self.failure = None
         self.write_back, self.merges = None, self.editor.merges
+        self.written_bytes, self.allowed_growth = 0, UNASKED_BYTES
+
+    def growth(self, start: int = 0, size: int = 0) -> int:
+        """Return how much room its unpublished bytes need in a quota, also with one more write."""
+        longer = max(self.editor.size, start + size) - self.editor.found.entry.size
+        return max(0, min(longer, self.written_bytes + size))  # holes fill no disk
 
     @property
     def has_news(self) -> bool:
@@ -241,7 +261,10 @@ class OpenFiles:
         if file.is_overdue and not is_mapped:
             await self.publish(file)
         async with file.committing:
+            if not is_mapped:
+                await self._need_room(file, file.editor.size if appends else start, len(data))
             end = await file.editor.write(data, None if appends else start)
+            file.written_bytes += len(data)
             file.note_change()
             file.has_appends |= appends
             self._schedule(file, len(data))
@@ -251,6 +274,26 @@ class OpenFiles:
         if self._unchecked_bytes >= DIRTY_CHECK_BYTES:
             self._unchecked_bytes = 0
             await persist(self._make_room)
+
+    async def _need_room(self, file: OpenFile, start: int, size: int) -> None:
+        """Raise DirectoryQuotaExceeded if a write would not fit.
+
+        Commits count exactly, but a stream gets none until it pauses, and a removed file never.
+        """
+        if file.written_bytes + size <= file.allowed_growth:
+            return  # the usual case, without adding up the size of the entry
+        growth, path = file.growth(start, size), file.editor.path
+        if growth <= max(file.allowed_growth, file.growth()):
+            return
+        room = await quota_room(self._access, path)
+        if room is None:
+            file.allowed_growth = growth + UNASKED_BYTES
+            return
+        others = [each for each in self._files.values() if each.written_bytes and each is not file]
+        room -= sum(each.growth() for each in others if top_in(each.editor.path) == top_in(path))
+        if growth > room:
+            raise DirectoryQuotaExceeded(f"the quota has no room for more of {shown(path)}")
+        file.allowed_growth = min(room, growth + UNASKED_BYTES)
 
     async def _make_room(self) -> None:
         editors = [each.editor for each in self._files.values() if each.editor.held_bytes]

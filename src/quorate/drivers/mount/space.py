@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
-from quorate.errors import Unavailable
+from quorate.errors import PermissionDenied, Unavailable
 from quorate.files.client.editor import Access
 from quorate.files.client.quotas import read_quota
 from quorate.files.client.tree import Path
@@ -29,3 +30,13 @@ async def read_space(access: Access, path: Path) -> tuple[int, int]:
     if quota is not None and quota.max_bytes is not None:
         return min(total, quota.max_bytes), min(free, max(0, quota.max_bytes - quota.bytes))
     return total, free
+
+
+async def quota_room(access: Access, file: Path) -> int | None:
+    """Return how many more bytes the quota of a file's top directory allows; None without one."""
+    with suppress(PermissionDenied):  # the file may have been moved, and its commit decides
+        top = await access.tree.find(file[:1]) if len(file) > 1 else None
+        quota = None if top is None else await read_quota(access.tree.store, top)
+        if quota is not None and quota.max_bytes is not None:
+            return quota.max_bytes - quota.bytes
+    return None
