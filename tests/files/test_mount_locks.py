@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from tests.files import test_mount
+from tests.files.mount_process import Mount
 from tests.files.test_mount import works
 from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
 from tests.teams.teams import ROOT, run_as
@@ -28,6 +29,7 @@ from quorate.files.entries import (
     ENTRIES,
     OPEN,
     REMOVED_FROM,
+    WRITERS,
     Entry,
     Kind,
     decode_entry,
@@ -271,6 +273,28 @@ def test_a_refused_unlock_ends_the_lease_of_its_top_directory(
             accounts.grant_permission(TOP, right)
         lost = error_of(os.write, second, b"1")
     assert (refusal, lost) == ("EACCES", "EIO")
+
+
+def test_a_mount_keeps_leases_only_where_it_has_locks(mounts: Machines, tmp_path: Path) -> None:
+    async def tops(client: AsyncClient) -> set[bytes]:
+        page = await client.store.range(prefix_range(WRITERS))
+        return {each.value for each in page.items if each.value.startswith(b"job")}
+
+    with ExitStack() as stack:
+        stack.callback(Mount(mounts.url, tmp_path, "", "--user", f"root:{ROOT.password}").end)
+        files = []
+        for name in ("job1", "job2", "job3"):
+            (tmp_path / name).mkdir()
+            files.append(stack.enter_context((tmp_path / name / "lock").open("wb", 0)))
+            fcntl.flock(files[-1], NOW)
+        held, unlocked, closed = files
+        fcntl.flock(unlocked, fcntl.LOCK_UN)
+        closed.close()
+        until(lambda: run_as(mounts.url, ROOT, tops) == {b"job1"})
+        fcntl.flock(unlocked, NOW)
+        for file in (held, unlocked):
+            file.write(b"still locked")
+            os.fsync(file)
 
 
 def test_the_nodes_delete_a_guard_once_its_locks_have_ended(two: Machines) -> None:

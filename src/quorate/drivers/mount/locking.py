@@ -48,6 +48,8 @@ RANGES_MAX: Final = 1_000
 """How many separate ranges of one file the programs on one mount can lock."""
 POLL_SECONDS: Final = 1.0
 """How often a waiter looks whether the lease of a holder has ended."""
+UNUSED_SECONDS: Final = 5.0
+"""How long a lease stays at least for the next lock in its top directory."""
 CLOSING_SECONDS: Final = 0.1
 """How long `flock` waits even with LOCK_NB: a mount hears of a close after that has returned."""
 WAL_INDEX: Final = "-shm"
@@ -158,6 +160,8 @@ class Locks:
         self._numbers = itertools.count()
         self._watched: set[int] = set()
         """The leases whose loss is awaited."""
+        self._ending: asyncio.Task[None] | None = None
+        """Ends the leases that have no locks, for as long as there are any leases."""
 
     async def end(self) -> None:
         """Give up all locks."""
@@ -251,7 +255,7 @@ class Locks:
             return False  # no program had a lock, so nothing is lost: go on with a new lease
         if claim == before:
             return True
-        tenure = locks.tenure or await self._tenures.of(top_in(file.editor.path))
+        tenure = locks.tenure or await self._tenure_of(top_in(file.editor.path))
         locks.tenure, locks.stored = tenure, None
         if tenure.lease.id not in self._watched:
             self._watched.add(tenure.lease.id)
@@ -269,6 +273,21 @@ class Locks:
         if locks.stored == []:
             locks.forget_lease()
         return is_written
+
+    async def _tenure_of(self, top: bytes) -> LockLease:
+        try:
+            return await self._tenures.of(top)
+        finally:
+            if self._ending is None or self._ending.done():
+                self._ending = self._scope.spawn(self._end_unused_leases(), "mount-leases")
+
+    async def _end_unused_leases(self) -> None:
+        def in_use() -> set[bytes]:
+            return {each.tenure.top for each in self._locks.values() if each.tenure is not None}
+
+        while not self._tenures.is_idle:
+            await asyncio.sleep(UNUSED_SECONDS)
+            await self._tenures.end_unused(in_use)
 
     async def _await_loss(self, lease: int, lost: asyncio.Event) -> None:
         """Drop the cached pages of holders at once: reads of these never reach the mount."""

@@ -11,8 +11,7 @@ only while the lease of its locks lives.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -75,7 +74,12 @@ class LockLeases:
         self, store: Store, new_keeper: Callable[[], LeaseKeeper], chance: Randomness
     ) -> None:
         self._store = store
-        self._keepers: defaultdict[bytes, LeaseKeeper] = defaultdict(new_keeper)
+        self._new_keeper = new_keeper
+        self._keepers: dict[bytes, LeaseKeeper] = {}
+        self._spare: list[LeaseKeeper] = []
+        """Keepers without leases. They are used again, since a store may refer to each for ever."""
+        self._asked: set[bytes] = set()
+        """The top directories whose tenure was needed since the last `end_unused`."""
         self._chance = chance
         self._getting = SetupLock()
         self._tenures: dict[bytes, LockLease] = {}
@@ -89,6 +93,9 @@ class LockLeases:
         if not (able.lease_changes and able.range_compare):
             raise UnsupportedByEngine(f"{able.engine} has no locks on files")
         async with self._getting.held():
+            self._asked.add(top)
+            if top not in self._keepers:
+                self._keepers[top] = self._spare.pop() if self._spare else self._new_keeper()
             tenure = self._tenures.get(top)
             if tenure is not None and tenure.fence.ended:
                 tenure.lease.lost.set()
@@ -98,6 +105,25 @@ class LockLeases:
                 birth = await self._store.put(permit_key(number), top, lease=lease.id)
                 tenure = self._tenures[top] = LockLease(lease, Permit(number, lease.id, birth), top)
             return tenure
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no lease is renewed."""
+        return not self._keepers
+
+    async def end_unused(self, in_use: Callable[[], Container[bytes]]) -> None:
+        """End the tenures of top directories that were not used since the last call.
+
+        A keeper would renew them for ever, since each lease has the key of its fence.
+        """
+        async with self._getting.held():
+            used, asked, self._asked = in_use(), self._asked, set()
+            unused = [top for top in self._keepers if top not in used and top not in asked]
+            keepers = [self._keepers.pop(top) for top in unused]
+            for top in unused:
+                self._tenures.pop(top, None)
+        await asyncio.gather(*(keeper.close() for keeper in keepers))
+        self._spare += keepers
 
     async def close(self) -> None:
         """End all tenures, and their locks."""
