@@ -212,3 +212,25 @@ def test_no_file_has_a_negative_size(files: SyncFiles) -> None:
     with files.open("a", "r+b") as file, pytest.raises(ValueError, match="no place -1"):
         file.truncate(-1)
     assert files.read("a") == b"precious"
+
+
+@pytest.mark.parametrize("is_there", [False, True])
+def test_of_two_who_open_a_file_to_write_and_read_the_last_to_close_wins(
+    files: SyncFiles, *, is_there: bool
+) -> None:
+    if is_there:
+        files.write("a/new", b"")
+    with files.open("a/new", "w+b") as last, files.open("a/new", "w+b") as first:
+        first.write(b"first and long")
+        last.seek(1)
+        last.write(b"last")
+    assert files.read("a/new") == b"\0last"
+
+
+def test_of_two_who_must_create_a_file_the_second_is_refused(files: SyncFiles) -> None:
+    second = files.open("a/new", "x+b")
+    with files.open("a/new", "x+b") as first:
+        first.write(b"first")
+    with pytest.raises(FileExistsError):
+        second.close()
+    assert files.read("a/new") == b"first"

@@ -75,11 +75,11 @@ def buffered_editor(
 async def editor_for(files: Files, path: str, mode: str) -> FileEditor:
     """Return the editor of a file that is opened with this mode."""
     editor = await files.editor(path, create="r" not in mode)
-    editor.appends = "a" in mode
+    editor.appends, editor.overwrites = "a" in mode, "w" in mode
     if "x" in mode and editor.found.revision:
         raise PathExists(f"{path} exists already")
-    if "w" in mode and editor.size:
-        await editor.truncate(0)
+    if "w" in mode:
+        await editor.truncate(0)  # also if it is empty now: others may fill it before this closes
     return editor
 
 

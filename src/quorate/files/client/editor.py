@@ -94,6 +94,8 @@ class FileEditor:
     """How often the changes were put on a version that somebody else has written meanwhile."""
     appends = False
     """Whether to append to a file that somebody else creates first, and not raise PathExists."""
+    overwrites = False
+    """Whether to put all changes on such a file, and not raise PathExists."""
 
     def __init__(self, access: Access, path: Path, found: Found) -> None:
         self.path = path
@@ -293,9 +295,7 @@ class FileEditor:
             self._dirty.truncate(size)
             self.changes += 1
             self._written_ms = self._access.tree.now_ms
-            with suppress(
-                QuorateError
-            ):  # the size is set, and a later write tries again
+            with suppress(QuorateError):  # the size is set, and a later write tries again
                 await self._free_unpublished()
 
     async def extend(self, size: int) -> None:
@@ -460,7 +460,7 @@ class FileEditor:
         if await self._has_appeared(found):
             self._reset()
             self._follow(found)
-        elif self.found.revision or (self.appends and self._only_appended()):
+        elif self.found.revision or self.overwrites or (self.appends and self._only_appended()):
             self._merge(found)
 
     async def _has_appeared(self, found: Found) -> bool:
