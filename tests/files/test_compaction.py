@@ -14,6 +14,7 @@ from quorate.errors import DiskFull
 from quorate.files.client import download
 from quorate.files.client import editor as editing
 from quorate.files.client.files import Files
+from quorate.files.client.indexes import IndexReader
 from quorate.files.client.layout import Layout
 from quorate.files.client.tree import Stage
 from quorate.files.client.upload import Upload
@@ -168,6 +169,30 @@ def test_a_sparse_file_with_an_index_frees_what_was_overwritten() -> None:
         shown = status_of(editor.found.entry, 1, Owner(0, 0))
         assert shown.blocks * 512 < 4 * 1_000 * PAGE
 
+    with_files(body)
+
+
+@pytest.mark.parametrize("stride", [2 * PAGE, 1 << 30])
+def test_short_cuts_of_a_file_with_an_index_cost_what_they_cut_off(
+    monkeypatch: pytest.MonkeyPatch, stride: int
+) -> None:
+    async def counted(*arguments):
+        expanded.append(len(found := await expand(*arguments)))
+        return found
+
+    async def body(files: Files) -> None:
+        editor = await files.editor("a", create=True)
+        for number in range(2_000):
+            await editor.write(bytes(PAGE), number * stride)
+        await editor.publish()
+        monkeypatch.setattr(IndexReader, "expand", counted)
+        for left in range(1_990, 0, -10):
+            await editor.truncate(left * stride)
+            await editor.publish()
+            assert stored(editor.found.entry) < 4 * left * PAGE + 200 * KIB
+        assert sum(expanded) < 20 * 4_000
+
+    expand, expanded = IndexReader.expand, []
     with_files(body)
 
 

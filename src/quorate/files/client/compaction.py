@@ -28,7 +28,14 @@ from collections.abc import (
 from itertools import accumulate
 from typing import Final, NamedTuple, TypeAlias
 
-from quorate.files.client.indexes import RECORD, IndexReader, Sources, encode_index, used_by
+from quorate.files.client.indexes import (
+    RECORD,
+    IndexReader,
+    Sources,
+    encode_index,
+    sources_of,
+    used_by,
+)
 from quorate.files.client.layout import Layout
 from quorate.files.entries import HOLE, Entry, Slice
 
@@ -47,6 +54,8 @@ TINY_BYTES: Final = 256
 """Smaller slices are joined with their like."""
 GROWTH: Final = 1.25
 """The indexes are searched for garbage whenever the extents have grown by this factor."""
+SAMPLES: Final = 16
+"""And whenever a cut takes one of so many bytes, which are spread evenly over the extents."""
 
 Pieces: TypeAlias = AsyncGenerator[bytes | memoryview, None]
 
@@ -89,7 +98,7 @@ class Compaction:
 
     async def run(self, disks: ExtentIO, indexes: IndexReader) -> None:
         """Make all steps. Raises the errors of reads and writes."""
-        if self.may_waste_space():
+        if self._has_grown_wasteful() or await self._has_cut_much(indexes):
             await self._free_space(disks, indexes)
         while similar := self._to_merge():
             opened = self._sources.leading_to(similar)
@@ -113,7 +122,10 @@ class Compaction:
         return data, indexes
 
     def may_waste_space(self) -> bool:
-        """Return whether it is time to look for garbage."""
+        """Return whether it may be time to look for garbage."""
+        return self._has_grown_wasteful() or self._has_cut_an_index()
+
+    def _has_grown_wasteful(self) -> bool:
         data, indexes = self._sizes()
         stored = sum(data.values()) + sum(indexes.values())
         if _is_wasteful(stored, sum(_live_bytes(self._parts()).values())):
@@ -122,8 +134,29 @@ class Compaction:
             return False
         # Only the indexes know how much of them is holes, and reading them must be seldom.
         earlier = sum(extent.size for extent in self._before.extents)
-        is_shorter = self.layout.size < self._before.size
-        return is_shorter or int(math.log(stored, GROWTH)) > int(math.log(earlier + 1, GROWTH))
+        return int(math.log(stored, GROWTH)) > int(math.log(earlier + 1, GROWTH))
+
+    def _has_cut_an_index(self) -> bool:
+        return self.layout.size < self._before.size and bool(self._sizes()[1])
+
+    async def _has_cut_much(self, indexes: IndexReader) -> bool:
+        """Return whether this cut pays for a search of all indexes. Only what it cuts off is read.
+
+        Entries keep no sum of earlier cuts, so samples have to tell how much has gone.
+        """
+        if not self._has_cut_an_index():
+            return False
+        sources, parts = sources_of(self._before)
+        end = Layout(parts).between(self.layout.size, self._before.size)
+        cut = await indexes.expand(sources, (part for _, part in end))
+        data = {n: each.size for n, each in sources.extents.items() if n not in sources.uses}
+        starts = dict(zip(data, accumulate(data.values(), initial=0), strict=False))
+        step = sum(data.values()) // SAMPLES + 1
+        return any(
+            -(starts[part.extent] + part.first) % step < part.size
+            for part in cut
+            if part.extent != HOLE
+        )
 
     async def _free_space(self, disks: ExtentIO, indexes: IndexReader) -> None:
         flat = await self._expanded(indexes, self._sources.uses)
