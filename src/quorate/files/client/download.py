@@ -10,7 +10,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorate.errors import FileDamaged, QuorateError, Unavailable
+from quorate.errors import DiskFull, FileDamaged, InvalidRequest, QuorateError, Unavailable
 from quorate.files.checksums import are_right
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.indexes import IndexReader, sources_of
@@ -205,9 +205,15 @@ async def _read_extent(router: ChunkRouter, extent: Extent, start: int, end: int
     until = asyncio.get_running_loop().time() + router.timeout
 
     async def read(node: int) -> memoryview:
-        answer = await router.ask(
-            node, lambda number: ReadChunk(number, extent.id, chunk, first, size), until=until
-        )
+        try:
+            answer = await router.ask(
+                node, lambda number: ReadChunk(number, extent.id, chunk, first, size), until=until
+            )
+        except (InvalidRequest, DiskFull) as error:
+            # The refusals have no code for a failed read, so nodes report it with these.
+            raise FileDamaged(
+                f"a part of the file is lost: node {node:x} can't read its copy: {error}"
+            ) from error
         assert isinstance(answer, ChunkBlocks)
         if len(answer.data) < needed or not are_right(answer.data, answer.sums):
             # Let the node see the damage, so that it reports it and fetches a good copy.
