@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import pytest
 from tests.files import test_mount, test_mount_outages
 from tests.files.test_mount import works
 from tests.files.test_mount_outages import Mounts
@@ -17,6 +18,7 @@ from tests.files.two_mounts import error_of
 from tests.waiting import until
 
 import quorate
+from quorate.errors import FileDamaged
 from quorate.files.client.editor import HELD_BYTES
 from quorate.files.entries import WRITERS
 from quorate.store.types import prefix_end
@@ -60,6 +62,36 @@ def test_bytes_that_an_unlock_drops_fail_the_next_fsync(mounts: Mounts) -> None:
             os.write(writer, b" new")
             os.fsync(writer)
     assert stored(mounts) == b"old new"
+
+
+def test_each_writer_is_told_once_that_bytes_were_dropped(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client, ExitStack() as stack:
+        client.files.set_quota("top", max_bytes=100_000)
+        first, second = (stack.enter_context(opened(path, APPEND)) for _ in range(2))
+        third = os.open(path, APPEND)
+        fcntl.flock(first, fcntl.LOCK_SH)
+        for writer in (first, second, third):
+            os.write(writer, bytes(50_000))
+        assert error_of(fcntl.flock, first, fcntl.LOCK_UN) == "EDQUOT"
+        assert not works(lambda: os.close(third))
+        append(path, b" new")  # this writer has lost nothing
+        for writer in (first, second):
+            assert error_of(os.fsync, writer) == "EDQUOT"
+            os.fsync(writer)
+    assert stored(mounts) == b"old new"
+
+
+def test_a_chunk_whose_only_copy_is_gone_is_reported_as_damage(mounts: Mounts) -> None:
+    (node,) = mounts.cluster.nodes
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        for name in ("a", "b"):
+            client.files.write(f"top/{name}", bytes(MIB))
+        for chunk in list(node.directory.rglob("chunks/**/*-0")):
+            chunk.unlink()
+        with pytest.raises(FileDamaged, match=r"can't read its copy.*No such file"):
+            client.files.read("top/a")
+    assert error_of((mounts.hard / "b").read_bytes) == "EIO"
 
 
 def test_a_lease_that_ends_before_a_lock_is_granted_costs_nothing(mounts: Mounts) -> None:

@@ -71,8 +71,8 @@ class OpenFile:
         self.editor = FileEditor(access._replace(tree=self.tree), inode.path, inode.found)
         self.is_lost = False
         """Whether the lease of its locks has ended. It has to be opened again."""
-        self.users = 0
-        """How many times it is open."""
+        self.handles: set[int] = set()
+        """One for each time that it is open."""
         self.writers = 0
         """How many of them are for writing."""
         self.is_cut_in_vain = False
@@ -100,7 +100,18 @@ class OpenFile:
         """Why the last commit of the unpublished bytes has failed."""
         self.unanswered_until = 0.0
         self.dropped: QuorateError | OSError | None = None
-        """Why written bytes were given up, until an fsync or close has reported it."""
+        """Why written bytes were given up, until the first fsync or close has reported it."""
+        self.untold: dict[int, QuorateError | OSError] = {}
+        """The same for each handle that was open by then, until its own fsync or close."""
+
+    @property
+    def users(self) -> int:
+        """How many times it is open."""
+        return len(self.handles)
+
+    def note_drop(self, trouble: QuorateError | OSError) -> None:
+        """Let the next fsync or close of each handle say why bytes were given up, as Linux does."""
+        self.dropped, self.untold = trouble, dict.fromkeys(self.handles, trouble)
 
     @property
     def is_due(self) -> bool:
@@ -217,8 +228,10 @@ class OpenFiles:
             file = self._files[inode] = OpenFile(inode, self._access)
         if inode.cached is None:
             inode.cached = _bytes_of(file.editor.found.entry)
-        file.users += 1
         handle = next(self._numbers)
+        file.handles.add(handle)
+        if file.dropped is not None:
+            file.untold[handle] = file.dropped
         writes = flags & os.O_ACCMODE != os.O_RDONLY
         file.writers += writes
         self._handles[handle] = Handle(file, ReadAhead(file.editor), writes)
@@ -351,7 +364,8 @@ class OpenFiles:
                 file.is_cut_in_vain = not has_bytes
                 raise  # it has no newer versions, and programs here go on with the new size
             except QuorateError as trouble:
-                file.dropped = trouble if has_bytes else file.dropped
+                if has_bytes:
+                    file.note_drop(trouble)
                 await self.discard(file)
                 raise
         self._renew_pages_soon(file)
@@ -387,12 +401,13 @@ class OpenFiles:
         self._renew_pages_soon(file)
         return published
 
-    async def flush(self, file: OpenFile) -> None:
+    async def flush(self, handle: int) -> None:
         """Publish, and wait until the kernel shows the bytes of others that this has merged."""
+        file = self._handles[handle].file
         await persist(partial(self._commit, file))
         await self.renew_pages(file)
-        trouble, file.dropped = file.dropped, None
-        if trouble is not None:
+        if (trouble := file.untold.pop(handle, None)) is not None:
+            file.dropped = None
             raise trouble
 
     async def renew_pages(self, file: OpenFile) -> None:
@@ -502,7 +517,8 @@ class OpenFiles:
     def close(self, handle: int) -> None:
         """Note that a program has closed a file."""
         file, _, writes = self._handles.pop(handle)
-        file.users -= 1
+        file.handles.remove(handle)
+        file.untold.pop(handle, None)
         file.writers -= writes
         if not file.writers:
             file.dropped = None  # the next writer has lost nothing
@@ -551,7 +567,7 @@ class OpenFiles:
         if file.editor.is_changed:
             logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
             if file.writers:
-                file.dropped = trouble
+                file.note_drop(trouble)
         await self.discard(file)
 
     async def discard(self, file: OpenFile) -> None:

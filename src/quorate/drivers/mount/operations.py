@@ -337,7 +337,7 @@ class Operations:
     async def fsync(self, request: Request) -> None:
         """Publish a file, with its bytes on several disks."""
         (handle,) = wire.NUMBER.unpack_from(request.body)
-        await self._files.flush(self._files[handle].file)
+        await self._files.flush(handle)
 
     async def flush(self, request: Request) -> None:
         """Publish a file that a process closes, and give up the `fcntl` locks of this process."""
@@ -345,7 +345,7 @@ class Operations:
         file, _, writes = self._files[handle]
         try:
             if writes:
-                await self._files.flush(file)
+                await self._files.flush(handle)
         finally:
             await self._locks.unlock(file, whole_file(LockKind.FCNTL, owner), is_mapped=False)
 
