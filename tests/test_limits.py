@@ -20,7 +20,7 @@ from quorate.engines.cassandra.settings import BUCKETS_MAX
 from quorate.engines.objects.threads import THREADS
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
-from quorate.files.client import files, links, locks, tree, writers
+from quorate.files.client import files, links, locks, stage, writers
 from quorate.files.objects import collector
 from quorate.files.objects.layout import OBJECT_BYTES
 from quorate.files.server import garbage_collector
@@ -223,7 +223,7 @@ WRITTEN: Final = {
     "what they write while the disks are full": [growth.ALLOWANCE_BYTES, growth.BYTES_PER_SECOND],
     "the name of a consumer group, or a transactional id": [offsets.NAME_BYTES_MAX],
     "partitions that one transaction consumes from": [PARTITIONS_SAFE],
-    "directories that move to another top directory, if one has a quota": [tree.DIRECTORIES_MAX],
+    "directories that move to another top directory, if one has a quota": [stage.DIRECTORIES_MAX],
     "symbolic links on the way to a file": [links.LINKS_MAX],
     "copies of a top directory": [files.COPIES_MAX],
     "the key of an object": [s3.names.KEY_BYTES_MAX],

@@ -712,7 +712,7 @@ MUTANTS = (
     ),
     Mutant(
         "two clients create the same directory",
-        FILES + "client/tree.py",
+        FILES + "client/stage.py",
         "                for key in self._relied\n",
         "                for key in ()\n",
     ),
