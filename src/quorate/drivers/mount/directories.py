@@ -124,6 +124,13 @@ class Directories:
         """Return whether `shown` is up to date."""
         return inode in self._watches and self._summaries[inode].id == inode.found.entry.id
 
+    def is_current(self, inode: Inode) -> bool:
+        """Return whether `follow` has nothing to do."""
+        if not self.is_followed(inode):
+            return False
+        summary = self._summaries[inode]
+        return summary.subdirectories is None or time.monotonic() < summary.asked_until
+
     async def follow(self, inode: Inode) -> None:
         """Read a directory and watch it. If that was done, only ask for names that are new."""
         summary = self._summaries.get(inode)
@@ -131,7 +138,7 @@ class Directories:
             await self._read(inode)
         elif inode not in self._watches:
             await self._catch_up(inode, summary)
-        elif summary.subdirectories is not None and time.monotonic() >= summary.asked_until:
+        elif not self.is_current(inode):
             # The watch may be a moment late, and programs look for what others have just written.
             known = max(summary.set_revision, summary.changed_revision)
             names = content_of(summary.id, HIDDEN, COUNTED_MAX)

@@ -110,6 +110,22 @@ class FileSystem:
         elif await self._is_in_place(inode) and inode.is_directory:
             await self._directories.follow(inode)
 
+    def lookup_at_once(self, parent: Inode, name: str, thread: int) -> Inode | None:
+        """Return the inode of a directory that was read ahead, or None if `lookup` is needed."""
+        steps = self._walks.take(thread, parent, name)
+        if not steps:
+            return None
+        inode, found, tick = steps[0]
+        if not inode.matches(found) or not self._directories.is_current(inode):
+            self._walks.expect(thread, steps)
+            return None
+        _path_in(parent, name)
+        inode.references += 1
+        self.inodes.saw(inode, found, tick)
+        inode.is_from_listing, parent.last_entered = False, name
+        self._walks.expect(thread, steps[1:])
+        return inode
+
     async def lookup(self, parent: Inode, name: str, thread: int) -> Inode:
         """Return the inode of a name. Raises PathMissing."""
         path, tick = _path_in(parent, name), self.inodes.tick
@@ -152,15 +168,20 @@ class FileSystem:
     async def _read_ahead(self, parent: Inode, path: Path) -> tuple[Found | None, list[Step]]:
         """Read a name, and with the same request the directories that are likely to follow."""
         stage, tick = self._tree.stage(), self.inodes.tick
-        below = {each: each.path for each in self._walks.likely(parent, path[-1])}
-        await stage.prepare([path, *list(below.values())[-1:]])
-        found, steps = await self._read_name(parent, path, stage), []
-        for inode, there in below.items():
-            entry = await _find(stage, there)
-            if entry is None or not inode.is_directory or not inode.matches(entry):
+        below = self._walks.likely(parent, path[-1])
+        deepest = (*path, *(each.names[-1] for each in below))
+        await stage.prepare([deepest])
+        way = [] if parent.is_removed else await stage.find_each(deepest)
+        above = len(path) - 1
+        is_there = not above or (len(way) >= above and parent.matches(way[above - 1]))
+        if not is_there or parent.is_removed or parent.path != path[:-1]:
+            return await self._read_name(parent, path, stage), []
+        steps = []
+        for inode, entry in zip(below, way[len(path) :], strict=False):
+            if not inode.is_directory or not inode.matches(entry):
                 break
             steps.append(Step(inode, entry, tick))
-        return found, steps
+        return way[above] if len(way) > above else None, steps
 
     async def _read_name(self, parent: Inode, path: Path, stage: Stage) -> Found | None:
         if parent.is_removed:

@@ -228,6 +228,21 @@ class Stage:
             return None
         return await self._look(key_of(parent, path[-1]))
 
+    async def find_each(self, path: Path) -> list[Found]:
+        """Return what each name of a path stands for, from the top, as far as the path leads."""
+        directory = ROOT
+        way: list[Found] = []
+        for length, name in enumerate(path, 1):
+            found = await self._look(key_of(directory, name))
+            if found is None:
+                break
+            way.append(found)
+            if found.entry.kind is not Kind.DIRECTORY:
+                break
+            directory = found.entry.id
+            self._known.learn(path[:length], directory)
+        return way
+
     async def version_at(self, path: Path) -> KeyValue:
         """Return the key and value that the commit relies on. Raises PathMissing."""
         version = self._read.get((await self._place(path))[0])
