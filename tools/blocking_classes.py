@@ -148,7 +148,7 @@ ASYNC_ONLY: Final = {
     *("store", "maps", "atlas", "held", "follow", "tree", "reader_of"),
     *("pages", "found_pages", "change_pages", "keys", "values", "batches", "all_pages"),
     *("stream_parts", "pieces", "publish_as", "refresh", "shown", "begin", "is_in", "is_in_body"),
-    *("open_transaction", "snapshot", "streams", "poll_changes", "identity", "router"),
+    *("open_transaction", "snapshot", "streams", "poll_changes", "identity", "router", "next_edge"),
 }
 HOMES: Final = {each: name for name, module in MODULES.items() for each in module.classes}
 """The module of each blocking class."""

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from tests.files import test_mount
+from tests.files.test_mount import works
 from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
 from tests.waiting import until
 
@@ -445,6 +446,39 @@ def test_the_name_of_a_directory_is_free_once_another_mount_has_removed_it(two: 
         assert (two.there / name).is_dir()
         (two.here / name).rmdir()
         (two.there / name).write_bytes(b"")
+
+
+def data_in(descriptor: int) -> list[tuple[int, int]]:
+    """Return the ranges between a file's holes, as `cp` finds them."""
+    found, end = [], 0
+    while works(lambda end=end: os.lseek(descriptor, end, os.SEEK_DATA)):
+        start = os.lseek(descriptor, end, os.SEEK_DATA)
+        found.append((start, end := os.lseek(descriptor, start, os.SEEK_HOLE)))
+    assert error_of(os.lseek, descriptor, end, os.SEEK_DATA) == "ENXIO"
+    return found
+
+
+@pytest.mark.parametrize(("count", "each"), [(3, 4 << 20), (600, 4096)])
+def test_programs_find_the_holes_of_a_file(two: Machines, count: int, each: int) -> None:
+    written = [(number << 30, (number << 30) + each) for number in range(1, count + 1)]
+    with (two.here / "a").open("wb", 0) as writer:
+        for start, end in written:
+            os.pwrite(writer.fileno(), bytes(end - start), start)
+        assert data_in(writer.fileno()) == written
+        writer.truncate(size := 1 << 50)
+    with (two.there / "a").open("rb", 0) as reader:
+        assert data_in(reader.fileno()) == written
+        assert reader.seek(5, os.SEEK_HOLE) == 5
+        for place in (-1, size):
+            assert error_of(reader.seek, place, os.SEEK_HOLE) == "ENXIO"
+
+
+def test_what_was_stored_into_a_mapping_is_no_hole(two: Machines) -> None:
+    with (two.here / "a").open("w+b", 0) as file:
+        file.truncate(3 * mmap.PAGESIZE)
+        with mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[-1] = 1
+            assert data_in(file.fileno()) == [(2 * mmap.PAGESIZE, 3 * mmap.PAGESIZE)]
 
 
 def test_each_directory_of_a_deep_path_is_current(two: Machines) -> None:

@@ -169,6 +169,8 @@ class Handle(NamedTuple):
     file: OpenFile
     ahead: ReadAhead
     writes: bool
+    may_map: bool
+    """Whether it is open to read and write, as a mapping that changes the file needs."""
 
 
 class OpenFiles:
@@ -233,8 +235,9 @@ class OpenFiles:
         if file.dropped is not None:
             file.untold[handle] = file.dropped
         writes = flags & os.O_ACCMODE != os.O_RDONLY
+        may_map = flags & os.O_ACCMODE == os.O_RDWR
         file.writers += writes
-        self._handles[handle] = Handle(file, ReadAhead(file.editor), writes)
+        self._handles[handle] = Handle(file, ReadAhead(file.editor), writes, may_map)
         try:
             if _bytes_of(inode.found.entry) != _bytes_of(file.editor.found.entry):
                 await self._commit_for_reader(file)  # only that puts own changes on top of others
@@ -246,7 +249,7 @@ class OpenFiles:
 
     async def read(self, handle: int, start: int, size: int) -> bytes:
         """Return some bytes; fewer at the end of the file."""
-        file, ahead, _ = self.usable(handle)
+        file, ahead, *_ = self.usable(handle)
         if file.has_appends and not (file.is_overdue and isinstance(file.failure, REFUSALS)):
             try:
                 await self._commit(file)  # only that gives them their place
@@ -256,6 +259,17 @@ class OpenFiles:
         if file.editor.is_expired:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
         return await ahead.read(start, size)
+
+    async def seek(self, handle: int, start: int, *, hole: bool) -> int:
+        """Return the first place from `start` on that is in a hole, or is not. Raises ENXIO."""
+        file = self.usable(handle).file
+        if any(self._handles[each].may_map for each in file.handles):
+            await self.drop_pages(file)  # or a copy would skip what was stored into a mapped hole
+        size = file.editor.size
+        place = await file.editor.next_edge(start, hole=hole) if 0 <= start < size else None
+        if place is None or (place >= size and not hole):
+            raise error(errno.ENXIO)
+        return place
 
     async def _commit_for_reader(self, file: OpenFile) -> None:
         """Publish if that is possible. An error is for those who have written."""
@@ -516,7 +530,7 @@ class OpenFiles:
 
     def close(self, handle: int) -> None:
         """Note that a program has closed a file."""
-        file, _, writes = self._handles.pop(handle)
+        file, _, writes, _ = self._handles.pop(handle)
         file.handles.remove(handle)
         file.untold.pop(handle, None)
         file.writers -= writes

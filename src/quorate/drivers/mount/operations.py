@@ -308,6 +308,11 @@ class Operations:
         handle, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request.body)
         return await self._files.read(handle, offset, size)
 
+    async def lseek(self, request: Request) -> bytes:
+        """Return where the next hole or the next data begin. The kernel does all other seeks."""
+        handle, offset, whence = wire.LSEEK_IN.unpack_from(request.body)
+        return wire.NUMBER.pack(await self._files.seek(handle, offset, hole=whence == os.SEEK_HOLE))
+
     async def write(self, request: Request) -> bytes:
         """Write some bytes."""
         handle, offset, size, origin, flags = wire.TRANSFER_IN.unpack_from(request.body)
@@ -346,7 +351,7 @@ class Operations:
     async def flush(self, request: Request) -> None:
         """Publish a file that a process closes, and give up the `fcntl` locks of this process."""
         handle, _, owner = wire.CLOSE_IN.unpack_from(request.body)
-        file, _, writes = self._files[handle]
+        file, _, writes, _ = self._files[handle]
         try:
             if writes:
                 await self._files.flush(handle)

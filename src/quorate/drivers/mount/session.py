@@ -74,7 +74,7 @@ FEATURES: Final = (
 """Not O_TRUNC within an open: the kernel would then leave the setuid bit of the file."""
 UNTIMED: Final = frozenset(
     Opcode[name]
-    for name in "OPEN READ WRITE SETATTR FALLOCATE FSYNC FLUSH RELEASE SETLK SETLKW".split()  # noqa: SIM905  shorter
+    for name in "OPEN READ LSEEK WRITE SETATTR FALLOCATE FSYNC FLUSH RELEASE SETLK SETLKW".split()  # noqa: SIM905  shorter
 )
 """Requests that may move many bytes, or wait for a lock. Each of their steps has a timeout."""
 HARMLESS: Final = frozenset(

@@ -51,6 +51,7 @@ class Opcode(enum.IntEnum):
     BATCH_FORGET = 42
     FALLOCATE = 43
     RENAME2 = 45
+    LSEEK = 46
 
 
 # What the kernel is asked for at the start.
@@ -96,6 +97,7 @@ TRANSFER_IN: Final = Struct("=QQII8xI4x")
 CLOSE_IN: Final = Struct("=Q4xIQ")
 """Of FLUSH and RELEASE: handle, flags, lock owner."""
 FALLOCATE_IN: Final = Struct("=QQQI4x")
+LSEEK_IN: Final = Struct("=QqI4x")
 LOCK_IN: Final = Struct("=QQQQIII4x")
 """Handle, owner, first and last byte, type, process, flags."""
 LOCK_OUT: Final = Struct("=QQII")

@@ -44,7 +44,17 @@ from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.tree import Found, Path, Stage, Tree, shown
 from quorate.files.client.upload import Permit, Upload
 from quorate.files.client.writers import BeginUpload
-from quorate.files.entries import HOLE, ID_BYTES, VERSIONED, Entry, Extent, Kind, Slice, identity_of
+from quorate.files.entries import (
+    BLOCK_BYTES,
+    HOLE,
+    ID_BYTES,
+    VERSIONED,
+    Entry,
+    Extent,
+    Kind,
+    Slice,
+    identity_of,
+)
 from quorate.files.requests import PIECE_BYTES
 
 HELD_BYTES: Final = 8 * 1024 * 1024
@@ -240,6 +250,22 @@ class FileEditor:
         ]
         async with aclosing(fetch(self._access.router, places)) as pieces:
             return b"".join([piece async for piece in pieces])
+
+    async def next_edge(self, start: int, *, hole: bool) -> int:
+        """Return the first place from `start` on that is in a hole, or is not; else the size."""
+        indexes, window = indexes_of(self._access.router), BLOCK_BYTES
+        while start < self.size:
+            _, first = next(self._layout.between(start, self.size))
+            parts = [first]
+            if first.extent in self._sources.uses:
+                some = Slice(first.extent, first.first, min(first.size, window))
+                parts = await indexes.expand(self._sources, [some])
+                window *= 2  # so the cost follows the distance, and not the size of the index
+            for part in parts:
+                if (part.extent == HOLE) == hole:
+                    return start
+                start += part.size
+        return self.size
 
     def _held_bytes(self, part: Slice) -> bytes:
         return bytes(memoryview(self._held)[part.first : part.first + part.size])
