@@ -81,8 +81,8 @@ class Operations:
     def at_once(self, request: Request) -> bytes | None:
         """Return the reply to a frequent request if that needs no waiting."""
         if request.opcode == wire.Opcode.LOOKUP:
-            parent, (name,) = self._inodes[request.inode], _names(request.body)
-            found = self.system.lookup_at_once(parent, name, request.thread)
+            parent, names = self._inodes[request.inode], _names(request.body)
+            found = self.system.lookup_at_once(parent, names[0], request.thread)
             return None if found is None else self._entry(found)
         if request.opcode == wire.Opcode.GETATTR:
             inode = self._inodes[request.inode]
