@@ -65,11 +65,11 @@ def test_a_mount_gives_up_a_forgotten_commit_once_its_writer_was_told(
             await files.write(file, memoryview(b"mine."), 4, appends=True, is_mapped=False)
             lose_next_answer(monkeypatch, happens=True)
             with pytest.raises(OutcomeUnknown):
-                await files.flush(file)
+                await files.flush(writer)
             await append(client, b"theirs.")
             await forget_history(client)
             with pytest.raises(HistoryGone):
-                await files.flush(file)
+                await files.flush(writer)
             files.close(writer)
             await asyncio.sleep(0)  # the close goes on in a task
             await files.synchronize(file)
