@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from tests.files import test_mount
+from tests.files.mount_process import Mount
 from tests.files.test_mount import works
 from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
 from tests.teams.teams import ROOT, run_as
@@ -28,6 +29,7 @@ from quorate.files.entries import (
     ENTRIES,
     OPEN,
     REMOVED_FROM,
+    WRITERS,
     Entry,
     Kind,
     decode_entry,
@@ -163,19 +165,23 @@ def test_a_wait_ends_by_a_signal_or_with_the_lock_which_ends_with_its_process(
         fcntl.lockf(file, NOW)
 
 
+def revoke_locks(two: Machines, descriptor: int) -> None:
+    """End the lease of a file's locks in a way that its mount does not hear of."""
+
+    async def revoke(client: AsyncClient) -> None:
+        for lock in (await client.store.range(prefix_range(ENTRIES + OPEN))).items:
+            if os.fstat(descriptor).st_ino.to_bytes(8).hex().encode() in lock.key:
+                await client.store.revoke(lock.lease)
+
+    run_as(two.url, ROOT, revoke)
+
+
 def test_a_holder_that_lost_its_lease_gets_errors_and_publishes_nothing(two: Machines) -> None:
     (two.here / "a").write_bytes(b"old")
     stale = os.open(two.here / "a", os.O_RDWR)
     fcntl.flock(stale, NOW)
     os.write(stale, b"stale bytes")
-
-    async def revoke(client: AsyncClient) -> None:
-        """End the lease in a way that its mount does not hear of."""
-        for lock in (await client.store.range(prefix_range(ENTRIES + OPEN))).items:
-            if os.fstat(stale).st_ino.to_bytes(8).hex().encode() in lock.key:
-                await client.store.revoke(lock.lease)
-
-    run_as(two.url, ROOT, revoke)
+    revoke_locks(two, stale)
     with (two.there / "a").open("r+b") as holder:
         fcntl.flock(holder, fcntl.LOCK_EX)
         holder.write(b"new")
@@ -185,6 +191,35 @@ def test_a_holder_that_lost_its_lease_gets_errors_and_publishes_nothing(two: Mac
     with (two.here / "a").open("rb") as again:
         fcntl.flock(again, fcntl.LOCK_SH)
         assert again.read() == two.client.files.read(f"{two.path}/a") == b"new"
+
+
+STORE_LATE = """
+import mmap, resource
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+file = open(sys.argv[1], "r+b")
+fcntl.flock(file, fcntl.LOCK_EX)
+mapped = mmap.mmap(file.fileno(), 0)
+print("mapped", flush=True)
+sys.stdin.read()
+mapped[:3] = b"old"
+"""
+
+
+def test_a_holder_that_lost_its_lease_shares_no_pages_with_later_programs(two: Machines) -> None:
+    (two.here / "a").write_bytes(b"...")
+    with python(STORE_LATE, two.here / "a") as stale, (two.here / "a").open("rb", 0) as witness:
+        assert line_of(stale) == "mapped"
+        revoke_locks(two, witness.fileno())
+        with (two.there / "a").open("r+b", 0) as holder:
+            fcntl.flock(holder, fcntl.LOCK_EX)
+            holder.write(b"new")
+        until(lambda: not works(lambda: os.fsync(witness.fileno())))
+        with (two.here / "a").open("r+b") as later, mmap.mmap(later.fileno(), 0) as mapped:
+            assert mapped[:] == b"new"
+            stale.communicate()
+            assert mapped[:] == b"new"
+            assert os.path.sameopenfile(later.fileno(), witness.fileno())
+    assert two.client.files.read(f"{two.path}/a") == b"new"
 
 
 @pytest.mark.parametrize(
@@ -238,6 +273,28 @@ def test_a_refused_unlock_ends_the_lease_of_its_top_directory(
             accounts.grant_permission(TOP, right)
         lost = error_of(os.write, second, b"1")
     assert (refusal, lost) == ("EACCES", "EIO")
+
+
+def test_a_mount_keeps_leases_only_where_it_has_locks(mounts: Machines, tmp_path: Path) -> None:
+    async def tops(client: AsyncClient) -> set[bytes]:
+        page = await client.store.range(prefix_range(WRITERS))
+        return {each.value for each in page.items if each.value.startswith(b"job")}
+
+    with ExitStack() as stack:
+        stack.callback(Mount(mounts.url, tmp_path, "", "--user", f"root:{ROOT.password}").end)
+        files = []
+        for name in ("job1", "job2", "job3"):
+            (tmp_path / name).mkdir()
+            files.append(stack.enter_context((tmp_path / name / "lock").open("wb", 0)))
+            fcntl.flock(files[-1], NOW)
+        held, unlocked, closed = files
+        fcntl.flock(unlocked, fcntl.LOCK_UN)
+        closed.close()
+        until(lambda: run_as(mounts.url, ROOT, tops) == {b"job1"})
+        fcntl.flock(unlocked, NOW)
+        for file in (held, unlocked):
+            file.write(b"still locked")
+            os.fsync(file)
 
 
 def test_the_nodes_delete_a_guard_once_its_locks_have_ended(two: Machines) -> None:

@@ -10,12 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import pytest
 from tests.files import test_mount, test_mount_outages
+from tests.files.test_mount import works
 from tests.files.test_mount_outages import Mounts
 from tests.files.two_mounts import error_of
 from tests.waiting import until
 
 import quorate
+from quorate.errors import FileDamaged
 from quorate.files.client.editor import HELD_BYTES
 from quorate.files.entries import WRITERS
 from quorate.store.types import prefix_end
@@ -23,6 +26,7 @@ from quorate.store.types import prefix_end
 pytestmark = test_mount.pytestmark
 mounts = test_mount_outages.mounts
 APPEND = os.O_WRONLY | os.O_APPEND
+MIB = 1 << 20
 
 
 @contextmanager
@@ -58,6 +62,36 @@ def test_bytes_that_an_unlock_drops_fail_the_next_fsync(mounts: Mounts) -> None:
             os.write(writer, b" new")
             os.fsync(writer)
     assert stored(mounts) == b"old new"
+
+
+def test_each_writer_is_told_once_that_bytes_were_dropped(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client, ExitStack() as stack:
+        client.files.set_quota("top", max_bytes=100_000)
+        first, second = (stack.enter_context(opened(path, APPEND)) for _ in range(2))
+        third = os.open(path, APPEND)
+        fcntl.flock(first, fcntl.LOCK_SH)
+        for writer in (first, second, third):
+            os.write(writer, bytes(50_000))
+        assert error_of(fcntl.flock, first, fcntl.LOCK_UN) == "EDQUOT"
+        assert not works(lambda: os.close(third))
+        append(path, b" new")  # this writer has lost nothing
+        for writer in (first, second):
+            assert error_of(os.fsync, writer) == "EDQUOT"
+            os.fsync(writer)
+    assert stored(mounts) == b"old new"
+
+
+def test_a_chunk_whose_only_copy_is_gone_is_reported_as_damage(mounts: Mounts) -> None:
+    (node,) = mounts.cluster.nodes
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        for name in ("a", "b"):
+            client.files.write(f"top/{name}", bytes(MIB))
+        for chunk in list(node.directory.rglob("chunks/**/*-0")):
+            chunk.unlink()
+        with pytest.raises(FileDamaged, match=r"can't read its copy.*No such file"):
+            client.files.read("top/a")
+    assert error_of((mounts.hard / "b").read_bytes) == "EIO"
 
 
 def test_a_lease_that_ends_before_a_lock_is_granted_costs_nothing(mounts: Mounts) -> None:
@@ -107,3 +141,42 @@ def test_an_idle_reader_does_not_keep_expired_bytes(mounts: Mounts) -> None:
         until(lambda: path.stat().st_size == len(b"old"))
         append(path, b" new")
         assert os.pread(reader, 100, 0) == b"old new"
+
+
+def test_a_removed_file_leaves_little_of_its_overwritten_bytes_on_the_disks(mounts: Mounts) -> None:
+    with (
+        quorate.Client(mounts.cluster.url, timeout=60) as client,
+        opened(mounts.hard / "file", os.O_RDWR) as scratch,
+    ):
+        (mounts.hard / "file").unlink()
+        for number in range(12):
+            os.pwrite(scratch, bytes([number]) * (10 * MIB), 0)
+        until(lambda: client.files.disks()[0].used < 50 * MIB)
+        os.posix_fadvise(scratch, 0, 0, os.POSIX_FADV_DONTNEED)
+        assert os.pread(scratch, 20 * MIB, 0) == bytes([11]) * (10 * MIB)
+
+
+def stream(descriptor: int, mebibytes: int) -> None:
+    for _ in range(mebibytes):
+        os.write(descriptor, bytes(MIB))
+
+
+def test_a_stream_ends_at_the_quota_and_keeps_what_was_accepted(mounts: Mounts) -> None:
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=len(b"old") + 12 * MIB)
+        with opened(mounts.hard / "file", APPEND) as log:
+            assert error_of(stream, log, 30) == "EDQUOT"
+            os.fsync(log)
+            assert client.files.info("top/file").size == len(b"old") + 12 * MIB
+
+
+def test_a_removed_file_needs_room_in_the_quota_until_it_is_closed(mounts: Mounts) -> None:
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=20 * MIB)
+        with opened(mounts.hard / "log", APPEND | os.O_CREAT) as log:
+            with opened(mounts.hard / "file", os.O_RDWR) as scratch:
+                (mounts.hard / "file").unlink()
+                assert error_of(stream, scratch, 30) == "EDQUOT"
+                os.pwrite(scratch, bytes(10 * MIB), 0)  # this needs no more room
+                assert error_of(stream, log, 10) == "EDQUOT"
+            until(lambda: works(lambda: stream(log, 1)))

@@ -26,14 +26,22 @@ from quorate.drivers.mount.inodes import Inode, Inodes
 from quorate.drivers.mount.metadata import Change, after_write, changed_ms_of, error
 from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.read_ahead import ReadAhead
+from quorate.drivers.mount.space import quota_room
 from quorate.drivers.mount.write_back import WriteBack
-from quorate.errors import DiskFull, FileChanged, QuorateError, Refused, Unavailable
+from quorate.errors import (
+    DirectoryQuotaExceeded,
+    DiskFull,
+    FileChanged,
+    QuorateError,
+    Refused,
+    Unavailable,
+)
 from quorate.files.client.editor import Access, FileEditor
 from quorate.files.client.in_doubt import HistoryGone
 from quorate.files.client.locks import FencedTree
 from quorate.files.client.tree import Path, shown
 from quorate.files.client.upload import PermitEnded
-from quorate.files.entries import Entry
+from quorate.files.entries import Entry, top_in
 
 RETRY_SECONDS: Final = 5.0
 """How long to wait before the changes of a file are sent again."""
@@ -44,6 +52,8 @@ HELD_BYTES: Final = 256 * 1024 * 1024
 """How much of all files together may wait in memory for the nodes."""
 DIRTY_CHECK_BYTES: Final = 32 * 1024 * 1024
 """Check the amount of dirty data after this many written bytes."""
+UNASKED_BYTES: Final = 8 * 1024 * 1024
+"""By how much a file grows unpublished before its quota is read, and between two such reads."""
 REFUSALS: Final = (Refused, DiskFull)
 """The errors by which the cluster answers that it does not take some bytes."""
 LOSSES: Final = (PermitEnded, HistoryGone)
@@ -61,8 +71,8 @@ class OpenFile:
         self.editor = FileEditor(access._replace(tree=self.tree), inode.path, inode.found)
         self.is_lost = False
         """Whether the lease of its locks has ended. It has to be opened again."""
-        self.users = 0
-        """How many times it is open."""
+        self.handles: set[int] = set()
+        """One for each time that it is open."""
         self.writers = 0
         """How many of them are for writing."""
         self.is_cut_in_vain = False
@@ -77,6 +87,10 @@ class OpenFile:
         """The editor's count before the unpublished bytes."""
         self.has_appends = False
         """Whether unpublished bytes will move if another client appends first."""
+        self.written_bytes = 0
+        """How much was written since the last publish."""
+        self.allowed_growth = UNASKED_BYTES
+        """Beyond this, the quota has to be read again."""
         self.write_back: WriteBack | None = None
         """The schedule of the unpublished bytes."""
         self.timer: asyncio.Task[None] | None = None
@@ -86,7 +100,18 @@ class OpenFile:
         """Why the last commit of the unpublished bytes has failed."""
         self.unanswered_until = 0.0
         self.dropped: QuorateError | OSError | None = None
-        """Why written bytes were given up, until an fsync or close has reported it."""
+        """Why written bytes were given up, until the first fsync or close has reported it."""
+        self.untold: dict[int, QuorateError | OSError] = {}
+        """The same for each handle that was open by then, until its own fsync or close."""
+
+    @property
+    def users(self) -> int:
+        """How many times it is open."""
+        return len(self.handles)
+
+    def note_drop(self, trouble: QuorateError | OSError) -> None:
+        """Let the next fsync or close of each handle say why bytes were given up, as Linux does."""
+        self.dropped, self.untold = trouble, dict.fromkeys(self.handles, trouble)
 
     @property
     def is_due(self) -> bool:
@@ -98,6 +123,12 @@ class OpenFile:
         self.has_appends = self.is_overdue = False
         self.failure = None
         self.write_back, self.merges = None, self.editor.merges
+        self.written_bytes, self.allowed_growth = 0, UNASKED_BYTES
+
+    def growth(self, start: int = 0, size: int = 0) -> int:
+        """Return how much room its unpublished bytes need in a quota, also with one more write."""
+        longer = max(self.editor.size, start + size) - self.editor.found.entry.size
+        return max(0, min(longer, self.written_bytes + size))  # holes fill no disk
 
     @property
     def has_news(self) -> bool:
@@ -138,6 +169,8 @@ class Handle(NamedTuple):
     file: OpenFile
     ahead: ReadAhead
     writes: bool
+    may_map: bool
+    """Whether it is open to read and write, as a mapping that changes the file needs."""
 
 
 class OpenFiles:
@@ -168,6 +201,8 @@ class OpenFiles:
         if tenure is not None and tenure.is_lost and not file.is_lost:
             logger.error("the locks on %s are lost: open it again", shown(file.editor.path))
             file.is_lost = True
+            # Mappings of one inode share their pages, which the kernel writes with any handle.
+            self._inodes.retire(file.inode)
             if self._files.get(file.inode) is file:
                 del self._files[file.inode]
             self._start(self.discard(file))
@@ -181,20 +216,28 @@ class OpenFiles:
         return found
 
     async def open(self, inode: Inode, flags: int) -> int:
-        """Open the version that an inode has, and return a handle. `renew_pages` has to follow."""
+        """Open the version that an inode has, and return a handle. `renew_pages` has to follow.
+
+        Raises ESTALE if the inode has lost its locks: then the kernel looks the name up again.
+        """
         if inode in self._files:
             with suppress(OSError):
                 self.check(self._files[inode])
+        if inode.is_retired:
+            raise error(errno.ESTALE)
         file = self._files.get(inode)
         if file is None:
             file = self._files[inode] = OpenFile(inode, self._access)
         if inode.cached is None:
             inode.cached = _bytes_of(file.editor.found.entry)
-        file.users += 1
         handle = next(self._numbers)
+        file.handles.add(handle)
+        if file.dropped is not None:
+            file.untold[handle] = file.dropped
         writes = flags & os.O_ACCMODE != os.O_RDONLY
+        may_map = flags & os.O_ACCMODE == os.O_RDWR
         file.writers += writes
-        self._handles[handle] = Handle(file, ReadAhead(file.editor), writes)
+        self._handles[handle] = Handle(file, ReadAhead(file.editor), writes, may_map)
         try:
             if _bytes_of(inode.found.entry) != _bytes_of(file.editor.found.entry):
                 await self._commit_for_reader(file)  # only that puts own changes on top of others
@@ -206,7 +249,7 @@ class OpenFiles:
 
     async def read(self, handle: int, start: int, size: int) -> bytes:
         """Return some bytes; fewer at the end of the file."""
-        file, ahead, _ = self.usable(handle)
+        file, ahead, *_ = self.usable(handle)
         if file.has_appends and not (file.is_overdue and isinstance(file.failure, REFUSALS)):
             try:
                 await self._commit(file)  # only that gives them their place
@@ -216,6 +259,17 @@ class OpenFiles:
         if file.editor.is_expired:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
         return await ahead.read(start, size)
+
+    async def seek(self, handle: int, start: int, *, hole: bool) -> int:
+        """Return the first place from `start` on that is in a hole, or is not. Raises ENXIO."""
+        file = self.usable(handle).file
+        if any(self._handles[each].may_map for each in file.handles):
+            await self.drop_pages(file)  # or a copy would skip what was stored into a mapped hole
+        size = file.editor.size
+        place = await file.editor.next_edge(start, hole=hole) if 0 <= start < size else None
+        if place is None or (place >= size and not hole):
+            raise error(errno.ENXIO)
+        return place
 
     async def _commit_for_reader(self, file: OpenFile) -> None:
         """Publish if that is possible. An error is for those who have written."""
@@ -234,7 +288,10 @@ class OpenFiles:
         if file.is_overdue and not is_mapped:
             await self.publish(file)
         async with file.committing:
+            if not is_mapped:
+                await self._need_room(file, file.editor.size if appends else start, len(data))
             end = await file.editor.write(data, None if appends else start)
+            file.written_bytes += len(data)
             file.note_change()
             file.has_appends |= appends
             self._schedule(file, len(data))
@@ -244,6 +301,26 @@ class OpenFiles:
         if self._unchecked_bytes >= DIRTY_CHECK_BYTES:
             self._unchecked_bytes = 0
             await persist(self._make_room)
+
+    async def _need_room(self, file: OpenFile, start: int, size: int) -> None:
+        """Raise DirectoryQuotaExceeded if a write would not fit.
+
+        Commits count exactly, but a stream gets none until it pauses, and a removed file never.
+        """
+        if file.written_bytes + size <= file.allowed_growth:
+            return  # the usual case, without adding up the size of the entry
+        growth, path = file.growth(start, size), file.editor.path
+        if growth <= max(file.allowed_growth, file.growth()):
+            return
+        room = await quota_room(self._access, path)
+        if room is None:
+            file.allowed_growth = growth + UNASKED_BYTES
+            return
+        others = [each for each in self._files.values() if each.written_bytes and each is not file]
+        room -= sum(each.growth() for each in others if top_in(each.editor.path) == top_in(path))
+        if growth > room:
+            raise DirectoryQuotaExceeded(f"the quota has no room for more of {shown(path)}")
+        file.allowed_growth = min(room, growth + UNASKED_BYTES)
 
     async def _make_room(self) -> None:
         editors = [each.editor for each in self._files.values() if each.editor.held_bytes]
@@ -301,7 +378,8 @@ class OpenFiles:
                 file.is_cut_in_vain = not has_bytes
                 raise  # it has no newer versions, and programs here go on with the new size
             except QuorateError as trouble:
-                file.dropped = trouble if has_bytes else file.dropped
+                if has_bytes:
+                    file.note_drop(trouble)
                 await self.discard(file)
                 raise
         self._renew_pages_soon(file)
@@ -337,12 +415,13 @@ class OpenFiles:
         self._renew_pages_soon(file)
         return published
 
-    async def flush(self, file: OpenFile) -> None:
+    async def flush(self, handle: int) -> None:
         """Publish, and wait until the kernel shows the bytes of others that this has merged."""
+        file = self._handles[handle].file
         await persist(partial(self._commit, file))
         await self.renew_pages(file)
-        trouble, file.dropped = file.dropped, None
-        if trouble is not None:
+        if (trouble := file.untold.pop(handle, None)) is not None:
+            file.dropped = None
             raise trouble
 
     async def renew_pages(self, file: OpenFile) -> None:
@@ -451,8 +530,9 @@ class OpenFiles:
 
     def close(self, handle: int) -> None:
         """Note that a program has closed a file."""
-        file, _, writes = self._handles.pop(handle)
-        file.users -= 1
+        file, _, writes, _ = self._handles.pop(handle)
+        file.handles.remove(handle)
+        file.untold.pop(handle, None)
         file.writers -= writes
         if not file.writers:
             file.dropped = None  # the next writer has lost nothing
@@ -501,7 +581,7 @@ class OpenFiles:
         if file.editor.is_changed:
             logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
             if file.writers:
-                file.dropped = trouble
+                file.note_drop(trouble)
         await self.discard(file)
 
     async def discard(self, file: OpenFile) -> None:

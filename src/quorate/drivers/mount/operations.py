@@ -80,6 +80,10 @@ class Operations:
 
     def at_once(self, request: Request) -> bytes | None:
         """Return the reply to a frequent request if that needs no waiting."""
+        if request.opcode == wire.Opcode.LOOKUP:
+            parent, names = self._inodes[request.inode], _names(request.body)
+            found = self.system.lookup_at_once(parent, names[0], request.thread)
+            return None if found is None else self._entry(found)
         if request.opcode == wire.Opcode.GETATTR:
             inode = self._inodes[request.inode]
             return self._status(inode) if self.system.is_current(inode) else None
@@ -304,6 +308,11 @@ class Operations:
         handle, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request.body)
         return await self._files.read(handle, offset, size)
 
+    async def lseek(self, request: Request) -> bytes:
+        """Return where the next hole or the next data begin. The kernel does all other seeks."""
+        handle, offset, whence = wire.LSEEK_IN.unpack_from(request.body)
+        return wire.NUMBER.pack(await self._files.seek(handle, offset, hole=whence == os.SEEK_HOLE))
+
     async def write(self, request: Request) -> bytes:
         """Write some bytes."""
         handle, offset, size, origin, flags = wire.TRANSFER_IN.unpack_from(request.body)
@@ -337,15 +346,15 @@ class Operations:
     async def fsync(self, request: Request) -> None:
         """Publish a file, with its bytes on several disks."""
         (handle,) = wire.NUMBER.unpack_from(request.body)
-        await self._files.flush(self._files[handle].file)
+        await self._files.flush(handle)
 
     async def flush(self, request: Request) -> None:
         """Publish a file that a process closes, and give up the `fcntl` locks of this process."""
         handle, _, owner = wire.CLOSE_IN.unpack_from(request.body)
-        file, _, writes = self._files[handle]
+        file, _, writes, _ = self._files[handle]
         try:
             if writes:
-                await self._files.flush(file)
+                await self._files.flush(handle)
         finally:
             await self._locks.unlock(file, whole_file(LockKind.FCNTL, owner), is_mapped=False)
 
