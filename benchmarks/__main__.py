@@ -21,6 +21,7 @@ from quorate.protocol.raft import core
 
 BENCHMARKS: Final = {
     "coordination": (),
+    "blocking": (),
     "recipes": ("--rounds", "3"),
     "maps": ("--seconds", "0.7"),
     "maps.equals": ("--seconds", "1"),

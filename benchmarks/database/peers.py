@@ -47,6 +47,9 @@ class Peer(Protocol):
     async def open(self) -> None:
         """Start it, create the tables, and connect."""
 
+    async def prepare(self, statement: str) -> str:
+        """Run a statement, and return the URL or the port for other clients."""
+
     async def insert(self, key: int) -> None:
         """Insert one row, as a transaction of its own."""
 
@@ -90,6 +93,14 @@ class Quorate(Peer):
         await self._database.executemany(
             "INSERT INTO account VALUES (?, 1000)", [(key,) for key in range(ACCOUNTS)]
         )
+
+    @property
+    def pids(self) -> list[int]:
+        return [node.pid for node in self._cluster.nodes]
+
+    async def prepare(self, statement: str) -> str:
+        await self._database.execute(statement)
+        return self._cluster.url
 
     async def insert(self, key: int) -> None:
         await self._database.execute("INSERT INTO item VALUES (?, ?, ?)", (key, NAME, key))
@@ -180,6 +191,10 @@ class PostgreSql(Peer):
             await self._pool.execute(text)
         rows = [(key, 1000) for key in range(ACCOUNTS)]
         await self._pool.executemany("INSERT INTO account VALUES ($1, $2)", rows)
+
+    async def prepare(self, statement: str) -> str:
+        await self._pool.execute(statement)
+        return str(self._ports[0])
 
     async def insert(self, key: int) -> None:
         await self._pool.execute("INSERT INTO item VALUES ($1, $2, $3)", key, NAME, key)
@@ -274,6 +289,10 @@ class Galera(Peer):
                 await cursor.execute(text)
             rows = [(key, 1000) for key in range(ACCOUNTS)]
             await cursor.executemany("INSERT INTO account VALUES (%s, %s)", rows)
+
+    async def prepare(self, statement: str) -> str:
+        await self._execute(statement, ())
+        return str(self._ports[0])
 
     async def insert(self, key: int) -> None:
         await self._execute("INSERT INTO item VALUES (%s, %s, %s)", (key, NAME, key))

@@ -259,13 +259,13 @@ class Redis(Servers):
     name = "Redis"
 
     async def open(self) -> None:
-        self._primary, *replicas, sentinel = free_ports(4)
-        for port in (self._primary, *replicas):
-            follows = () if port == self._primary else ("--replicaof", "127.0.0.1", self._primary)
+        self.primary, *replicas, sentinel = free_ports(4)
+        for port in (self.primary, *replicas):
+            follows = () if port == self.primary else ("--replicaof", "127.0.0.1", self.primary)
             own = ("--bind", "127.0.0.1", "--port", port, "--save", "", *follows)
             syncs = ("--appendonly", "yes", "--appendfsync", "always")
             self.start(port, "redis-server", *own, *syncs, "--repl-diskless-sync-delay", 0)
-        self._client = redis.Redis(port=self._primary)
+        self._client = redis.Redis(port=self.primary)
 
         async def has_replicas() -> None:
             assert await self._client.wait(2, 100) == 2
@@ -273,7 +273,7 @@ class Redis(Servers):
         await eventually(has_replicas)
         settings = self.directory / "sentinel.conf"
         settings.write_text(
-            f"bind 127.0.0.1\nport {sentinel}\nsentinel monitor m 127.0.0.1 {self._primary} 1\n"
+            f"bind 127.0.0.1\nport {sentinel}\nsentinel monitor m 127.0.0.1 {self.primary} 1\n"
             "sentinel down-after-milliseconds m 1000\n"
         )
         self.start(sentinel, "redis-server", settings, "--sentinel")

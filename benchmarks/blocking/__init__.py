@@ -1,0 +1,1 @@
+"""One call at a time, with the usual blocking client of each system."""
