@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from quorate.dht.keys import KeyPlacement
-from quorate.dht.messages import Reply, Request, StoreHint
+from quorate.dht.messages import Reply, StoreHint
 from quorate.dht.requests import NEVER, Version
 from quorate.dht.server.conflicts import merged
 from quorate.dht.server.drops import DroppingStorage
@@ -269,7 +269,8 @@ class _Operation:
         self.level = level
         self.parts = parts
         self.number = 0
-        self._until = self.operations.now() + CALL_TIMEOUT_NS
+        self.begun = self.operations.now()
+        self._until = self.begun + CALL_TIMEOUT_NS
         self._machine: WriteOperation | ReadOperation | ScanOperation
 
     def begin(self) -> None:
@@ -290,7 +291,7 @@ class _Operation:
         operations = self.operations
         operations.wake(self.number, output.deadline)
         for node, request in output.send:
-            operations.send(node, self.asked(node, request))
+            self.send(node, request)
         if output.settled:
             operations.end(self.number)
         ending = output.ending
@@ -319,9 +320,9 @@ class _Operation:
         """Repeat it under a new placement, in which the keys may have different owners."""
         raise NotImplementedError
 
-    def asked(self, _: int, request: leaderless.Request) -> Request:
-        """Return the request to send to a node."""
-        return request
+    def send(self, node: int, request: leaderless.Request) -> None:
+        """Send a request to an owner."""
+        self.operations.send(node, request)
 
     def refusal(self, ending: Ending) -> Refusal:
         """Return the refusal for too few replies."""
@@ -366,6 +367,8 @@ class _Write(_Operation):
         self.epoch = 0
         """The epoch that the records are from."""
         self._for: dict[int, int] = {}
+        self._spare: Sequence[int] = ()
+        """The owners that get the write a moment later, because a quorum is enough."""
         self._writing: WriteOperation
 
     def machine(self, number: int, placement: KeyPlacement) -> WriteOperation:
@@ -373,6 +376,8 @@ class _Write(_Operation):
         key = self._drafts[0].key if self._drafts else self._records[0][0]
         owners, self._for = self.coordinator.standing_in(placement.owners(key), self.level)
         self.epoch = placement.epoch
+        if self.level is MapConsistency.QUORUM and len(self._drafts) == 1:
+            self._spare = self.operations.spare_owners(owners, self.begun)
         reaches = self.operations.reaches
         self._writing = WriteOperation(
             number,
@@ -395,15 +400,21 @@ class _Write(_Operation):
                 self.coordinator.hint(node, kept)
         super().take(output)
 
-    def asked(self, node: int, request: leaderless.Request) -> Request:
-        """Return the request to send to a node; a substitute gets hints, as it owns no such key."""
+    def send(self, node: int, request: leaderless.Request) -> None:
+        """Send a request to an owner; a substitute gets hints, as it owns no such key."""
         owner = self._for.get(node)
-        if owner is None or not isinstance(request, Store):
-            return request
-        return StoreHint(request.operation, request.epoch, owner, request.records)
+        if node in self._spare:
+            self.operations.hold(node, request)
+        elif owner is None or not isinstance(request, Store):
+            self.operations.send(node, request)
+        else:
+            hint = StoreHint(request.operation, request.epoch, owner, request.records)
+            self.operations.send(node, hint)
 
     def done(self, ending: Ending) -> None:
         """Repeat the writes that lost to a greater time, with a time above it."""
+        if self._spare:
+            self.operations.note_quorum(self.begun)
         for place in self._places:
             self._versions[place] = self._version
         if not ending.overtaken or not self._drafts:

@@ -22,6 +22,11 @@ SECOND: Final = 1_000_000_000
 SILENCE_NS: Final = SECOND
 """A node that owes a reply for this long counts as silent."""
 SHORTEST_DELAY: Final = 0.0005
+HOLD_SECONDS: Final = 0.02
+"""How long writes gather for an owner that no quorum needs, to share a frame and a sync."""
+QUICK_NS: Final = 5_000_000
+EAGER_NS: Final = 2 * SECOND
+"""After a write that was not `QUICK_NS`, all owners get writes at once for so long."""
 RPC_TIMEOUT_NS: Final = 2 * SECOND
 """How long `ask` waits for the reply of one owner."""
 
@@ -76,6 +81,9 @@ class PeerRequests:
         """By node: since when it owes a reply."""
         self._asked: dict[int, int] = {}
         """By node: when it was asked last."""
+        self._held: list[tuple[int, Request]] = []
+        self._holding: asyncio.TimerHandle | None = None
+        self._eager_until = 0
         self.on_recovered: Callable[[int], None] = lambda _: None
         """Called when a silent node replies again."""
 
@@ -141,6 +149,28 @@ class PeerRequests:
             self._silent_since.setdefault(node, now)
             self._post(node, request)
 
+    def spare_owners(self, owners: Owners, at: int) -> Sequence[int]:
+        """Return the owners that may get a quorum write later. None, unless all goes quickly."""
+        if at < self._eager_until or len(owners) > 1 or self.node not in owners[0]:
+            return ()
+        return self.preference(owners)[len(owners[0]) // 2 + 1 :]
+
+    def hold(self, node: int, request: Request) -> None:
+        """Send a request within `HOLD_SECONDS`, together with others."""
+        self._held.append((node, request))
+        if self._holding is None:
+            self._holding = self._loop.call_later(HOLD_SECONDS, self._send_held)
+
+    def note_quorum(self, begun: int) -> None:
+        """Note that a write has its quorum. If it was slow, the spare owner may be the faster."""
+        if (now := self.now()) - begun > QUICK_NS:
+            self._eager_until = now + EAGER_NS
+
+    def _send_held(self) -> None:
+        held, self._held, self._holding = self._held, [], None
+        for node, request in held:
+            self.send(node, request)
+
     def tell(self, node: int, decision: Decision) -> None:
         """Send an owner what Paxos decided for a key."""
         if node == self.node:
@@ -172,6 +202,9 @@ class PeerRequests:
 
     def close(self) -> None:
         """End all operations."""
+        if self._holding is not None:
+            self._holding.cancel()
+            self._send_held()
         for operation in list(self._running):
             self.end(operation)
 
