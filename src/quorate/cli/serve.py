@@ -101,6 +101,9 @@ LISTS: Final = {
     ),
 }
 """The options that may be given several times."""
+SWITCH_SECONDS: Final = 0.0005
+"""How long a thread that computes, such as that of a scrub, may keep the event loop waiting after
+each of its system calls. With Python's 5 ms, a write would take several times as long meanwhile."""
 
 
 def run(arguments: list[str]) -> int:
@@ -112,6 +115,7 @@ def run(arguments: list[str]) -> int:
     refuse_root(config.data_dir)
     configure_logs()
     _allow_open_files()
+    sys.setswitchinterval(SWITCH_SECONDS)
     if parsed.parent:
         _die_with(parsed.parent)
     # Until the node runs, a signal ends the process at once, also while a large store is read.
