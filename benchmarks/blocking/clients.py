@@ -73,7 +73,7 @@ def _common(client: Any) -> Calls:
         "map put": lambda: prices.put(_key(), VALUE),
         "map get": lambda: prices.get(_key()),
         "send a message": lambda: topic.send(VALUE),
-        "write a small file": lambda: client.files.write(f"files/{_own('')}/{_key()}", VALUE),
+        "write a small file": lambda: client.files.write(f"files/{_own('')}/{next(_rows)}", VALUE),
     }
 
 

@@ -71,6 +71,8 @@ from quorate.store.types import (
 MILLISECOND: Final = 1_000_000
 RECENT: Final = 1_000 * MILLISECOND
 """How long a change may rely on what was read before."""
+NEW_FILES: Final = 8
+"""After so many new files, the next is expected to be new. A wrong guess costs a commit."""
 COPIES_MIN: Final = 2
 """How many nodes must have new bytes when they get a name."""
 KNOWN_MAX: Final = 10_000
@@ -138,6 +140,17 @@ class RecentCache:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._versions: dict[bytes, tuple[int, KeyValue | None]] = {}
+        self._new_files = 0
+        """How many files in a row were put where none had been."""
+
+    def note_put(self, *, is_new: bool) -> None:
+        """Note whether a file that is put has replaced another."""
+        self._new_files = self._new_files + 1 if is_new else 0
+
+    def guess_absent(self, key: bytes) -> None:
+        """Let an unknown file count as missing, if this client has only written new ones lately."""
+        if self._new_files >= NEW_FILES and not self.of([key]):
+            self.learn(key, None)
 
     def learn(self, key: bytes, version: KeyValue | None) -> None:
         """Remember the version of a key, or None if it does not exist."""
@@ -261,6 +274,7 @@ class Stage:
             raise PathIsDirectory("this is the directory that has all others")
         key = key_of(await self._make_directories(path[:-1]), path[-1])
         found = await self._look(key)
+        self._recent.note_put(is_new=found is None)
         if found is not None and found.entry.kind is Kind.DIRECTORY:
             raise PathIsDirectory(f"{shown(path)} is a directory")
         if found is not None and new:

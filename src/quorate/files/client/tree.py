@@ -128,6 +128,12 @@ class Tree:
         """Return the key of a path that was just found; empty if that is unknown."""
         return self._known.directories.key_of(path)
 
+    def expect_new(self, path: Path) -> None:
+        """Save the next change of a file its read, if the file is likely to be new."""
+        # `own_copies` believes what is known of a top directory.
+        if len(path) > 1 and (key := self.key_of(path)):
+            self._known.recent.guess_absent(key)
+
     async def own_copies(self, top: Path, *, fresh: bool = False) -> int:
         """Return a top directory's own number of copies, or 0. It may be a moment old."""
         stage = self.stage()

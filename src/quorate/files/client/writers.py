@@ -268,6 +268,8 @@ async def _publish(
     try:
         finishing = [writer.finish() for writer in writers]
         await (finishing[0] if len(finishing) == 1 else asyncio.gather(*finishing))  # saves a task
+        if len(writers) == 1 and publish is None and writers[0].wanted.expected is None:
+            tree.expect_new(writers[0].wanted.path)
         return await tree.change(put_all, [writer.wanted.path for writer in writers], publish)
     except QuorateError as error:
         # If it is unknown whether they appeared, the nodes find out.
