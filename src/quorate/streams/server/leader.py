@@ -109,15 +109,19 @@ class ShardLeader:
         elif isinstance(request, Write):
             self._write(request, reply)
         else:
-            reading = self._fetch(request) if isinstance(request, Fetch) else self._inspect(request)
-            task = self._replica.scope.spawn(reading, "shard-read")
-            task.add_done_callback(partial(self._reply, request, reply))
+            task = self._replica.scope.spawn(self._read(request, reply), "shard-read")
+            task.add_done_callback(partial(self._redirect_if_failed, request, reply))
 
-    def _reply(
-        self, request: ShardRequest, reply: Callable[[Any], None], task: asyncio.Task[Any]
+    async def _read(self, request: Fetch | Inspect, reply: Callable[[Any], None]) -> None:
+        # Not from the task's callback: a turn later, the consumer would wait behind the producer.
+        reading = self._fetch(request) if isinstance(request, Fetch) else self._inspect(request)
+        reply(await reading or self._redirect(request))
+
+    def _redirect_if_failed(
+        self, request: ShardRequest, reply: Callable[[Any], None], task: asyncio.Task[None]
     ) -> None:
-        answer = None if task.cancelled() or task.exception() else task.result()
-        reply(answer or self._redirect(request))
+        if task.cancelled() or task.exception():
+            reply(self._redirect(request))
 
     def _redirect(self, request: ShardRequest) -> Failed:
         return Failed(request.id, self._replica.log.not_leader, self._replica.log.leader_address)
