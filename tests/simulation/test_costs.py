@@ -1,7 +1,8 @@
-"""What each kind of operation costs three nodes and a client: syncs, messages and bytes.
+"""What each kind of operation costs three nodes and a client.
 
-The simulator counts them, so the result does not depend on the machine. A message is one write to
-a connection. Heartbeats and other background work are included.
+The simulator counts it, so the result does not depend on the machine. Heartbeats and other
+background work are included. `tests/client/test_direct_calls.py` counts the wake-ups of a blocking
+caller, and `python -m benchmarks.blocking` measures processor time and all system calls.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ import pytest
 
 from quorate import AsyncClient, MapWrites
 from quorate.node.config import Tuning
+from quorate.simulation.loop import ProcessLoop
 from quorate.simulation.network import Stream
 from quorate.simulation.plan import draw_plan
+from quorate.simulation.process import VirtualBackground
 from quorate.simulation.workloads import Mix
 from quorate.simulation.world import World
 from quorate.store.port import Limits
@@ -31,7 +34,12 @@ TOLERANCE = 0.12
 class Cost(NamedTuple):
     syncs: float
     messages: float
+    """Writes to a connection. Each costs three system calls, and wakes its receiver."""
     bytes: float
+    hand_overs: float
+    """Work for another thread, other than syncs of the log. Each wakes two threads."""
+    callbacks: float
+    """Those that the event loops schedule, such as the steps of tasks: they stand for CPU time."""
 
 
 async def put(client: AsyncClient, number: int) -> None:
@@ -94,6 +102,12 @@ async def file_read(client: AsyncClient, number: int) -> None:
     await client.files.read("file")
 
 
+async def send_message(client: AsyncClient, number: int) -> None:
+    if not number:
+        await client.topic("topic").create()
+    await client.topic("topic").send(VALUE)
+
+
 async def transaction(client: AsyncClient, number: int) -> None:
     async with client.transaction() as changes:
         changes.put(f"key/{number}", VALUE)
@@ -101,20 +115,21 @@ async def transaction(client: AsyncClient, number: int) -> None:
 
 Operation = Callable[[AsyncClient, int], Awaitable[None]]
 COSTS: dict[Operation, Cost] = {
-    put: Cost(2.0, 4.0, 331),
-    put_64_at_once: Cost(2.0, 4.0, 15_000),
-    get: Cost(0.0, 4.0, 49),
-    lock: Cost(4.0, 8.1, 946),
-    queue: Cost(6.1, 20.2, 2_220),
-    map_put: Cost(3.0, 6.2, 475),
-    map_get: Cost(0.0, 4.1, 63),
-    serial_map_put: Cost(2.0, 6.1, 1_020),
-    sql_insert: Cost(2.0, 8.3, 576),
-    sql_query: Cost(0.0, 8.2, 167),
-    small_file: Cost(5.1, 14.2, 1_990),
-    file_of_100_kb: Cost(8.1, 14.1, 302_000),
-    file_read: Cost(0.0, 6.0, 100_000),
-    transaction: Cost(2.0, 4.0, 464),
+    put: Cost(2.0, 4.0, 331, 0.0, 9),
+    put_64_at_once: Cost(2.0, 4.0, 15_000, 0.0, 201),
+    get: Cost(0.0, 4.0, 49, 0.0, 7),
+    lock: Cost(4.0, 8.1, 948, 0.0, 21),
+    queue: Cost(6.1, 20.3, 2_290, 0.0, 46),
+    map_put: Cost(2.4, 4.7, 462, 0.0, 8),
+    map_get: Cost(0.0, 4.0, 69, 0.0, 7),
+    serial_map_put: Cost(2.0, 6.1, 1_020, 0.0, 9),
+    sql_insert: Cost(2.0, 8.2, 590, 3.3, 15),
+    sql_query: Cost(0.0, 8.2, 176, 2.0, 14),
+    small_file: Cost(5.0, 10.8, 2_060, 3.0, 32),
+    file_of_100_kb: Cost(8.1, 10.8, 302_000, 9.0, 32),
+    file_read: Cost(0.0, 6.0, 100_000, 1.0, 15),
+    send_message: Cost(2.0, 4.0, 479, 0.0, 12),
+    transaction: Cost(2.0, 4.0, 464, 0.0, 16),
 }
 
 
@@ -135,9 +150,18 @@ def cost_of(operation: Operation, monkeypatch: pytest.MonkeyPatch) -> Cost:
         sent.update(messages=1, bytes=len(data))
         write(stream, data)
 
+    def count_calls(kind: type, method: str, name: str, step: int = 1) -> None:
+        called = getattr(kind, method)
+
+        def counted(*given: object, **named: object) -> object:
+            sent[name] += step
+            return called(*given, **named)
+
+        monkeypatch.setattr(kind, method, counted)
+
     def count() -> None:
         syncs = sum(machine.files.sync_count for machine in world.machines.values())
-        counts.append(Cost(syncs, sent["messages"], sent["bytes"]))
+        counts.append(Cost(syncs, *(sent[name] for name in Cost._fields[1:])))
 
     async def measure(_context: object, client: AsyncClient, *_: object) -> None:
         await operation(client, 0)  # it connects, and creates what the others use
@@ -149,6 +173,9 @@ def cost_of(operation: Operation, monkeypatch: pytest.MonkeyPatch) -> Cost:
         count()
 
     monkeypatch.setattr(Stream, "write", count_write)
+    count_calls(ProcessLoop, "call_soon", "callbacks")
+    count_calls(VirtualBackground, "start", "hand_overs")
+    count_calls(VirtualBackground, "sync", "hand_overs", -1)  # a real node lets the kernel do it
     world = World(plan, Mix((measure,)))
     assert not world.run().violations
     return Cost(*((after - before) / ROUNDS for before, after in zip(*counts, strict=True)))
