@@ -63,8 +63,7 @@ class DirectLine:
     def follow(self, address: str, hello: Hello) -> None:
         """Note that the link is connected to this node, and logged in."""
         self.drop()
-        if type(self._dialer.network) is RealNetwork:
-            self._target = address, hello
+        self._target = address, hello
 
     def drop(self) -> None:
         """Close the line, because the link has left its node. A caller who has it closes it."""
@@ -90,7 +89,8 @@ class DirectLine:
         self._calls += 1
         if target is None or self._calls < CALLS_BEFORE_OPENING or self._exists():
             return
-        if (now := time.monotonic()) >= self._opens_at:
+        now = time.monotonic()
+        if now >= self._opens_at and type(self._dialer.network) is RealNetwork:
             self._opens_at = now + PAUSE_SECONDS
             start_thread(lambda: self._open(target))
 
