@@ -11,6 +11,7 @@ import msgspec
 from quorate.dht.functions import ValueEncoding, check_finite
 from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
+from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
 
 Value = TypeVar("Value")
@@ -36,9 +37,11 @@ class _TypedCodec(Codec[Value]):
 
     def __init__(self, kind: type[Value], wire: Any) -> None:
         self._kind = kind
-        self._sorted: Callable[[Value], bytes] = wire.Encoder(order="deterministic").encode
-        self._unsorted: Callable[[Value], bytes] = wire.Encoder().encode
-        self._decode: Callable[[bytes], Value] = wire.Decoder(kind).decode
+        self._sorted: Callable[[Value], bytes] = wire.Encoder(
+            enc_hook=encode_model, order="deterministic"
+        ).encode
+        self._unsorted: Callable[[Value], bytes] = wire.Encoder(enc_hook=encode_model).encode
+        self._decode: Callable[[bytes], Value] = wire.Decoder(kind, dec_hook=decode_model).decode
 
     @cached_property
     def shape(self) -> bytes:

@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
 
 Value = TypeVar("Value")
@@ -52,8 +53,8 @@ class _Text(ValueCodec[str]):
 class _Json(ValueCodec[Any]):
     def __init__(self, kind: Any) -> None:
         self._name = kind.__name__ if isinstance(kind, type) else str(kind)
-        self._encode = msgspec.json.Encoder().encode
-        self._decode = msgspec.json.Decoder(kind).decode
+        self._encode = msgspec.json.Encoder(enc_hook=encode_model).encode
+        self._decode = msgspec.json.Decoder(kind, dec_hook=decode_model).decode
 
     def encode(self, value: Any) -> bytes:
         # A message that nobody can read would stay, and stop every consumer.
