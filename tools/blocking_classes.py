@@ -169,7 +169,7 @@ BY_HAND: Final = {
 PAGES: Final = {
     ("KV", "items"): "pages",
     ("SyncMap", "items"): "pages",
-    ("SyncDatabase", "changes"): "changes",
+    ("SyncDatabase", "watch"): "watch",
     ("SyncMap", "find"): "found_pages",
     ("SyncMergingMap", "items"): "pages",
     ("SyncDatabase", "stream"): "batches",
@@ -339,7 +339,6 @@ def _method(method: Function, owner: str) -> Iterator[str]:
     parameters = ast.unparse(method.args).replace("check: Check", f"check: {BLOCKING_CHECK}")
     assert method.returns is not None
     returns = _translate(method.returns)
-    called = PAGES.get((owner, method.name), method.name)
     yield ""
     yield from (f"    @{each.removeprefix('async')}" for each in decorators)
     yield f"    def {method.name}({parameters}) -> {returns}:"
@@ -347,6 +346,15 @@ def _method(method: Function, owner: str) -> Iterator[str]:
         yield "        ..."
         return
     yield _docstring(method, f"{owner}.{method.name}")
+    if any(each.startswith("deprecated(") for each in decorators):
+        yield f"        {ast.unparse(method.body[-1]).replace('await ', '')}"
+    else:
+        yield from _body(method, owner, decorators, returns)
+
+
+def _body(method: Function, owner: str, decorators: set[str], returns: str) -> Iterator[str]:
+    """Give the lines that call the async method, and wait for it."""
+    called = PAGES.get((owner, method.name), method.name)
     yield from _collections(method.args)
     target = f"self._wrapped.{called}"
     call = f"{target}({', '.join(_arguments(method.args))})"

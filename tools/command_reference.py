@@ -153,7 +153,9 @@ def _actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 def _subcommands(parser: argparse.ArgumentParser) -> Mapping[str, argparse.ArgumentParser]:
     choices = (each.choices for each in _actions(parser))
-    return next((each for each in choices if isinstance(each, Mapping)), {})
+    found = next((each for each in choices if isinstance(each, Mapping)), {})
+    # A former name is another key for the same parser.
+    return {name: each for name, each in found.items() if each.prog.endswith(f" {name}")}
 
 
 def _usage(parser: argparse.ArgumentParser) -> str:

@@ -99,11 +99,23 @@ def _page_of(module: str) -> str:
 
 def _entry(thing: Any, imported: str | None) -> str:
     heading = f"    options:\n      heading: {imported or thing.__name__}\n"
+    if hidden := "|".join(_hidden_in(thing)):
+        heading += f'      filters: ["!^_", "!^test_", "!^({hidden})$"]\n'
     if inspect.isclass(thing) and issubclass(thing, Exception):
         heading += "      inherited_members: false\n"
     return (
         f"::: {thing.__module__}.{thing.__qualname__}\n{heading}      toc_label: {thing.__name__}"
     )
+
+
+def _hidden_in(thing: Any) -> list[str]:
+    members = inspect.getmembers_static(thing) if inspect.isclass(thing) else []
+    functions = ((name, getattr(each, "fget", each)) for name, each in members)
+    return [
+        name
+        for name, each in functions
+        if inspect.isfunction(each) and not public_api.is_shown(each)
+    ]
 
 
 def _describe(path: str, value: object) -> str:

@@ -17,6 +17,13 @@ MODULES: Final = (
     *(f"quorate.transactions.{name}" for name in ("grpc", "celery")),
 )
 """What programs import from."""
+LOW_LEVEL: Final = (
+    *("AsyncClient.maps", "AsyncClient.streams", "Files.tree", "Znodes.router", "Place.watch"),
+    *("FileEditor.locate", "FileEditor.shown", "FileEditor.refresh", "FileEditor.publish_as"),
+    "SyncFileEditor.locate",
+    *("Connection.run", "Connection.run_many", "Connection.run_one", "Connection.two_phase"),
+)
+"""What our own commands, gateways and drivers use. It stays, but the manual does not show it."""
 
 
 def exported() -> dict[str, Any]:
@@ -58,8 +65,13 @@ def functions_of(thing: Any) -> Iterator[Any]:
             member = inspect.getattr_static(thing, name)
             for holder in ("fget", "func", "__func__"):
                 member = getattr(member, holder, member)
-            if inspect.isfunction(member) and is_ours(member):
+            if inspect.isfunction(member) and is_ours(member) and is_shown(member):
                 yield member
+
+
+def is_shown(function: Any) -> bool:
+    """Return False for a former name, and for what is `LOW_LEVEL`."""
+    return not hasattr(function, "__deprecated__") and function.__qualname__ not in LOW_LEVEL
 
 
 def is_ours(value: object) -> bool:

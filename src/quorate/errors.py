@@ -33,6 +33,7 @@
     ├── LockError
     │   ├── LockLost                the lock's lease may have expired
     │   ├── LockTimeout             the lock did not become free in time
+    │   │   └── WaitTimeout         the wait for a queue, barrier, latch or rate limit timed out
     │   ├── LockNotHeld             this task does not hold the lock
     │   └── StaleToken              a resource has already seen a newer fencing token
     ├── TransactionError
@@ -268,6 +269,13 @@ class LockLost(LockError):
 
 class LockTimeout(LockError, TimeoutError):
     """The lock did not become free in time; the caller no longer waits for it."""
+
+
+class WaitTimeout(LockTimeout):
+    """The wait for an element of a queue, a barrier, a latch or a rate limit has timed out.
+
+    It is a `LockTimeout`, because earlier releases raised that.
+    """
 
 
 class LockNotHeld(LockError):

@@ -1,6 +1,7 @@
 """The public names of `import quorate`, which imports this module only when one is first used.
 
-The names for maps and sorting are loaded when they are used themselves: most programs have neither.
+Every error is here, and every type that a call returns, unless its part has a public module. The
+types of a part are loaded only when they are used themselves.
 """
 
 from typing import TYPE_CHECKING, Any, Final
@@ -10,10 +11,23 @@ from quorate.client.kv import delete, get, put
 from quorate.dht.writes import MapWrites
 from quorate.errors import (
     AccountRefused,
+    Alarmed,
+    BranchInUse,
+    BranchLost,
+    BranchRefused,
     ChangeUnknown,
     Compacted,
     ConfigurationError,
+    ConnectionLost,
+    DirectoryNotEmpty,
+    DirectoryQuotaExceeded,
+    DiskFull,
+    FileChanged,
+    FileDamaged,
+    FileRefused,
+    FrameInvalid,
     FutureRevision,
+    HandshakeRefused,
     InvalidRequest,
     LeaseExists,
     LeaseNotFound,
@@ -22,18 +36,41 @@ from quorate.errors import (
     LockLost,
     LockNotHeld,
     LockTimeout,
+    LogDamaged,
     MembershipRefused,
     NameTooLong,
     NoInstance,
+    NotLeader,
     OutcomeUnknown,
+    PathExists,
+    PathIsDirectory,
+    PathMissing,
+    PathNotDirectory,
     PermissionDenied,
     QuorateError,
     QuotaExceeded,
     Refused,
+    RowChanged,
+    ServiceFailed,
+    ServiceRefused,
+    SnapshotDamaged,
+    SortFailed,
     StaleToken,
+    StatementFailed,
+    StorageError,
+    StorageFailed,
+    TableDamaged,
+    TransactionConflict,
+    TransactionError,
+    TransactionExists,
+    TransactionLost,
+    TransactionMissing,
+    TransactionUndone,
+    TransportError,
     Unauthenticated,
     Unavailable,
     UnsupportedByEngine,
+    WaitTimeout,
 )
 from quorate.loading import LazyModule
 from quorate.runtime.transport.tls import TlsConfig
@@ -57,32 +94,159 @@ from quorate.store.accounts import Access, Permission
 from quorate.store.credentials import Credentials
 
 if TYPE_CHECKING:
+    from quorate.backup.backups import Backups
+    from quorate.backup.manifest import BackupInfo
+    from quorate.client.event_stream import EventStream
+    from quorate.client.sync_backups import SyncBackups
+    from quorate.client.sync_base import SyncAccounts
+    from quorate.client.sync_database import SyncDatabase, SyncTransaction
+    from quorate.client.sync_files import (
+        SyncFileEditor,
+        SyncFileReader,
+        SyncFiles,
+        SyncFileTransaction,
+        SyncFileWriter,
+    )
+    from quorate.client.sync_maps import (
+        SyncMap,
+        SyncMergingCounter,
+        SyncMergingFields,
+        SyncMergingMap,
+        SyncMergingRegister,
+        SyncMergingSet,
+        SyncMergingSiblings,
+    )
+    from quorate.client.sync_mixins import Events
+    from quorate.client.sync_recipes import (
+        SyncBarrier,
+        SyncConfig,
+        SyncCounter,
+        SyncDoubleBarrier,
+        SyncElection,
+        SyncGroup,
+        SyncInstanceView,
+        SyncLatch,
+        SyncMembership,
+        SyncQueue,
+        SyncRateLimiter,
+        SyncRegistration,
+        SyncRegistry,
+        SyncSemaphore,
+        SyncSequence,
+    )
+    from quorate.client.sync_topic import SyncTopic
+    from quorate.client.sync_transactions import SyncDistributedTransaction, SyncTransactions
+    from quorate.client.sync_znodes import SyncZnodes
+    from quorate.client.topic_mixins import SyncProducer
     from quorate.dht.client.changes import ChangesMissed, MapChange
     from quorate.dht.client.codecs import JsonCodec
     from quorate.dht.client.listing import MapInfo
+    from quorate.dht.client.maps import Map, MapEntry
+    from quorate.dht.client.merging_maps import (
+        MergingCounter,
+        MergingFields,
+        MergingMap,
+        MergingRegister,
+        MergingSet,
+        MergingSiblings,
+        Siblings,
+    )
     from quorate.dht.client.near_cache import NearCache
     from quorate.dht.functions import EditableEntry
+    from quorate.dht.requests import Version
+    from quorate.engines.cluster.group_recovery import GroupRecovery
+    from quorate.files.client.check import CopyReport, NodeDisk
+    from quorate.files.client.editor import FileEditor
+    from quorate.files.client.files import (
+        ChunkPlace,
+        FileCapabilities,
+        FileReader,
+        Files,
+        PathChange,
+        PathInfo,
+        RemovedPath,
+    )
+    from quorate.files.client.quotas import DirectoryQuota
+    from quorate.files.client.writers import FileTransaction, FileWriter
     from quorate.protocol.leaderless import MapConsistency
+    from quorate.recipes.claim import Claimant
+    from quorate.recipes.queues import FailedElement
     from quorate.sorting import sort, sort_async
+    from quorate.sql.client.checking import CopyCheck
+    from quorate.sql.client.database import Database, Transaction
+    from quorate.sql.client.listing import DatabaseInfo
+    from quorate.sql.client.recovery import DatabaseRecovery
+    from quorate.sql.client.result import Result, Row
+    from quorate.sql.client.snapshot import DatabaseSnapshot
+    from quorate.sql.requests import ChangedRow
+    from quorate.store.accounts import AccountList, Accounts
+    from quorate.store.compare import Attribute
+    from quorate.streams.client.listing import GroupInfo, TopicInfo
     from quorate.streams.client.message import Message
+    from quorate.streams.client.producer import Producer
+    from quorate.streams.client.sender import Position
+    from quorate.streams.client.topic import Topic
+    from quorate.transactions import DistributedTransaction
+    from quorate.tree.client.znodes import Znodes
+    from quorate.tree.znodes import Znode
 
 __all__ = [
     "Access",
+    "AccountList",
     "AccountRefused",
+    "Accounts",
+    "Alarmed",
     "AsyncClient",
+    "Attribute",
+    "BackupInfo",
+    "Backups",
+    "BranchInUse",
+    "BranchLost",
+    "BranchRefused",
     "ChangeUnknown",
+    "ChangedRow",
     "ChangesMissed",
+    "ChunkPlace",
+    "Claimant",
     "Client",
     "CommitResult",
     "Compacted",
     "ConfigurationError",
+    "ConnectionLost",
+    "CopyCheck",
+    "CopyReport",
     "Credentials",
+    "Database",
+    "DatabaseInfo",
+    "DatabaseRecovery",
+    "DatabaseSnapshot",
     "DeleteResult",
+    "DirectoryNotEmpty",
+    "DirectoryQuota",
+    "DirectoryQuotaExceeded",
+    "DiskFull",
+    "DistributedTransaction",
     "EditableEntry",
     "Event",
     "EventKind",
+    "EventStream",
+    "Events",
+    "FailedElement",
+    "FileCapabilities",
+    "FileChanged",
+    "FileDamaged",
+    "FileEditor",
+    "FileReader",
+    "FileRefused",
+    "FileTransaction",
+    "FileWriter",
+    "Files",
+    "FrameInvalid",
     "FutureRevision",
     "Grant",
+    "GroupInfo",
+    "GroupRecovery",
+    "HandshakeRefused",
     "InvalidRequest",
     "JsonCodec",
     "KeyValue",
@@ -93,29 +257,111 @@ __all__ = [
     "LockLost",
     "LockNotHeld",
     "LockTimeout",
+    "LogDamaged",
+    "Map",
     "MapChange",
     "MapConsistency",
+    "MapEntry",
     "MapInfo",
     "MapWrites",
     "MembershipRefused",
+    "MergingCounter",
+    "MergingFields",
+    "MergingMap",
+    "MergingRegister",
+    "MergingSet",
+    "MergingSiblings",
     "Message",
     "NameTooLong",
     "NearCache",
     "NoInstance",
+    "NodeDisk",
+    "NotLeader",
     "OutcomeUnknown",
+    "PathChange",
+    "PathExists",
+    "PathInfo",
+    "PathIsDirectory",
+    "PathMissing",
+    "PathNotDirectory",
     "Permission",
     "PermissionDenied",
+    "Position",
+    "Producer",
     "QuorateError",
     "QuotaExceeded",
     "RangeResult",
     "ReadConsistency",
     "Refused",
+    "RemovedPath",
+    "Result",
+    "Row",
+    "RowChanged",
+    "ServiceFailed",
+    "ServiceRefused",
+    "Siblings",
+    "SnapshotDamaged",
+    "SortFailed",
     "StaleToken",
+    "StatementFailed",
+    "StorageError",
+    "StorageFailed",
+    "SyncAccounts",
+    "SyncBackups",
+    "SyncBarrier",
+    "SyncConfig",
+    "SyncCounter",
+    "SyncDatabase",
+    "SyncDistributedTransaction",
+    "SyncDoubleBarrier",
+    "SyncElection",
+    "SyncFileEditor",
+    "SyncFileReader",
+    "SyncFileTransaction",
+    "SyncFileWriter",
+    "SyncFiles",
+    "SyncGroup",
+    "SyncInstanceView",
+    "SyncLatch",
+    "SyncMap",
+    "SyncMembership",
+    "SyncMergingCounter",
+    "SyncMergingFields",
+    "SyncMergingMap",
+    "SyncMergingRegister",
+    "SyncMergingSet",
+    "SyncMergingSiblings",
+    "SyncProducer",
+    "SyncQueue",
+    "SyncRateLimiter",
+    "SyncRegistration",
+    "SyncRegistry",
+    "SyncSemaphore",
+    "SyncSequence",
+    "SyncTopic",
+    "SyncTransaction",
+    "SyncTransactions",
+    "SyncZnodes",
+    "TableDamaged",
     "TlsConfig",
+    "Topic",
+    "TopicInfo",
+    "Transaction",
+    "TransactionConflict",
+    "TransactionError",
+    "TransactionExists",
+    "TransactionLost",
+    "TransactionMissing",
+    "TransactionUndone",
+    "TransportError",
     "Unauthenticated",
     "Unavailable",
     "UnsupportedByEngine",
+    "Version",
+    "WaitTimeout",
     "WatchDetail",
+    "Znode",
+    "Znodes",
     "create_revision",
     "delete",
     "get",
@@ -128,17 +374,73 @@ __all__ = [
     "version",
 ]
 
+_NAMES_BY_MODULE: Final = {
+    LazyModule("quorate.backup.backups"): "Backups",
+    LazyModule("quorate.backup.manifest"): "BackupInfo",
+    LazyModule("quorate.client.event_stream"): "EventStream",
+    LazyModule("quorate.client.sync_backups"): "SyncBackups",
+    LazyModule("quorate.client.sync_base"): "SyncAccounts",
+    LazyModule("quorate.client.sync_database"): "SyncDatabase SyncTransaction",
+    LazyModule(
+        "quorate.client.sync_files"
+    ): "SyncFileEditor SyncFileReader SyncFileTransaction SyncFileWriter SyncFiles",
+    LazyModule("quorate.client.sync_maps"): (
+        "SyncMap SyncMergingCounter SyncMergingFields SyncMergingMap SyncMergingRegister "
+        "SyncMergingSet SyncMergingSiblings "
+    ),
+    LazyModule("quorate.client.sync_mixins"): "Events",
+    LazyModule("quorate.client.sync_recipes"): (
+        "SyncBarrier SyncConfig SyncCounter SyncDoubleBarrier SyncElection SyncGroup "
+        "SyncInstanceView SyncLatch SyncMembership SyncQueue SyncRateLimiter SyncRegistration "
+        "SyncRegistry SyncSemaphore SyncSequence "
+    ),
+    LazyModule("quorate.client.sync_topic"): "SyncTopic",
+    LazyModule("quorate.client.sync_transactions"): "SyncDistributedTransaction SyncTransactions",
+    LazyModule("quorate.client.sync_znodes"): "SyncZnodes",
+    LazyModule("quorate.client.topic_mixins"): "SyncProducer",
+    LazyModule("quorate.dht.client.changes"): "ChangesMissed MapChange",
+    LazyModule("quorate.dht.client.codecs"): "JsonCodec",
+    LazyModule("quorate.dht.client.listing"): "MapInfo",
+    LazyModule("quorate.dht.client.maps"): "Map MapEntry",
+    LazyModule("quorate.dht.client.merging_maps"): (
+        "MergingCounter MergingFields MergingMap MergingRegister MergingSet MergingSiblings "
+        "Siblings "
+    ),
+    LazyModule("quorate.dht.client.near_cache"): "NearCache",
+    LazyModule("quorate.dht.functions"): "EditableEntry",
+    LazyModule("quorate.dht.requests"): "Version",
+    LazyModule("quorate.engines.cluster.group_recovery"): "GroupRecovery",
+    LazyModule("quorate.files.client.check"): "CopyReport NodeDisk",
+    LazyModule("quorate.files.client.editor"): "FileEditor",
+    LazyModule(
+        "quorate.files.client.files"
+    ): "ChunkPlace FileCapabilities FileReader Files PathChange PathInfo RemovedPath",
+    LazyModule("quorate.files.client.quotas"): "DirectoryQuota",
+    LazyModule("quorate.files.client.writers"): "FileTransaction FileWriter",
+    LazyModule("quorate.protocol.leaderless"): "MapConsistency",
+    LazyModule("quorate.recipes.claim"): "Claimant",
+    LazyModule("quorate.recipes.queues"): "FailedElement",
+    LazyModule("quorate.sorting"): "sort sort_async",
+    LazyModule("quorate.sql.client.checking"): "CopyCheck",
+    LazyModule("quorate.sql.client.database"): "Database Transaction",
+    LazyModule("quorate.sql.client.listing"): "DatabaseInfo",
+    LazyModule("quorate.sql.client.recovery"): "DatabaseRecovery",
+    LazyModule("quorate.sql.client.result"): "Result Row",
+    LazyModule("quorate.sql.client.snapshot"): "DatabaseSnapshot",
+    LazyModule("quorate.sql.requests"): "ChangedRow",
+    LazyModule("quorate.store.accounts"): "AccountList Accounts",
+    LazyModule("quorate.store.compare"): "Attribute",
+    LazyModule("quorate.streams.client.listing"): "GroupInfo TopicInfo",
+    LazyModule("quorate.streams.client.message"): "Message",
+    LazyModule("quorate.streams.client.producer"): "Producer",
+    LazyModule("quorate.streams.client.sender"): "Position",
+    LazyModule("quorate.streams.client.topic"): "Topic",
+    LazyModule("quorate.transactions"): "DistributedTransaction",
+    LazyModule("quorate.tree.client.znodes"): "Znodes",
+    LazyModule("quorate.tree.znodes"): "Znode",
+}
 _LOADED_WHEN_USED: Final = {
-    "ChangesMissed": LazyModule("quorate.dht.client.changes"),
-    "EditableEntry": LazyModule("quorate.dht.functions"),
-    "JsonCodec": LazyModule("quorate.dht.client.codecs"),
-    "MapChange": LazyModule("quorate.dht.client.changes"),
-    "MapConsistency": LazyModule("quorate.protocol.leaderless"),
-    "NearCache": LazyModule("quorate.dht.client.near_cache"),
-    "MapInfo": LazyModule("quorate.dht.client.listing"),
-    "Message": LazyModule("quorate.streams.client.message"),
-    "sort": LazyModule("quorate.sorting"),
-    "sort_async": LazyModule("quorate.sorting"),
+    name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()
 }
 """The modules of names that are not imported above."""
 

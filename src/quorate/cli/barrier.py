@@ -17,7 +17,7 @@ from quorate.cli.options import (
     new_parser,
 )
 from quorate.client.async_client import AsyncClient
-from quorate.errors import LockTimeout
+from quorate.errors import WaitTimeout
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -76,7 +76,7 @@ async def _wait(client: AsyncClient, name: str, wait_timeout: float | None) -> N
         async with asyncio.timeout(wait_timeout):
             await client.barrier(name).wait()
     except TimeoutError as error:
-        raise LockTimeout(
+        raise WaitTimeout(
             f"the barrier {name!r} was not lifted within {wait_timeout:g} s: "
             "wait longer, or lift it"
         ) from error

@@ -13,6 +13,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.barrier
     import quorate.cli.cap
     import quorate.cli.copies
+    import quorate.cli.database
     import quorate.cli.demo
     import quorate.cli.dev
     import quorate.cli.doctor
@@ -83,7 +84,11 @@ GROUPS: Final = {
         "map": (LazyModule("quorate.cli.map"), "read, write, save, restore and repair maps"),
         "files": (LazyModule("quorate.cli.files"), "list, copy, move and remove files"),
         "mount": (LazyModule("quorate.cli.mount"), "show the files as a directory of this machine"),
-        "sql": (LazyModule("quorate.cli.sql"), "run SQL on databases; load and save SQLite files"),
+        "sql": (LazyModule("quorate.cli.sql"), "run SQL on a database"),
+        "database": (
+            LazyModule("quorate.cli.database"),
+            "list, load, save, check and drop databases",
+        ),
         "znode": (
             LazyModule("quorate.cli.znode"),
             "list, get, put and delete ZooKeeper's znodes",

@@ -369,7 +369,7 @@ def _content_of(path: str) -> Content:
             f"{path} is compressed: unpack it first, or pip install pyarrow"
         ) from error
     if content.begin.startswith(b"SQLite format 3\0"):
-        raise InvalidRequest(f"{path} is a database: load it with quorate sql DATABASE --load")
+        raise InvalidRequest(f"{path} is a database: load it with quorate database load")
     try:
         refuse_binary(path, content)
     except InvalidRequest as error:

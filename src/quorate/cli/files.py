@@ -321,7 +321,7 @@ async def _copies(files: Files, arguments: argparse.Namespace) -> None:
     if arguments.default or arguments.count is not None:
         await files.set_copies(path, arguments.count)
         return
-    for top in [path] if path else await files.buckets():
+    for top in [path] if path else await files.list_buckets():
         copies = await files.copies(top)
         if arguments.json:
             print(json.dumps({"path": top, "copies": copies}))

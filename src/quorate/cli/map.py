@@ -109,6 +109,15 @@ def _add_whole_maps(commands: Any) -> None:
         example="quorate map list --json",
     )
     _add_places(listing)
+    info = add_command(
+        commands,
+        "info",
+        "show a map's kind and its number of entries; exit with 1 if it has none",
+        about="This reads the whole map.",
+        example="quorate map info sessions",
+    )
+    info.add_argument("map")
+    _add_places(info)
     drop = add_command(
         commands,
         "drop",
@@ -256,6 +265,25 @@ async def _list(client: AsyncClient, arguments: argparse.Namespace) -> int:
     return 0
 
 
+async def _info(client: AsyncClient, arguments: argparse.Namespace) -> int:
+    name = arguments.map
+    found: list[tuple[str, int]] = []
+    for each in await client.list_maps():
+        if each.name == name and each.kind == "merging":
+            pages = client.merging_map(name).pages()
+            found.append((each.kind, sum([len(page) async for page in pages])))
+        elif each.name == name:
+            writes = MapWrites.SERIAL if each.kind == "serial" else MapWrites.PLAIN
+            found.append((each.kind, await client.map(name, writes=writes).count()))
+    if not found:
+        print(f"quorate: there is no map {name!r}", file=sys.stderr)
+        return EXIT_ABSENT
+    for kind, entries in found:
+        described = {"name": name, "kind": kind, "entries": entries}
+        print(json.dumps(described) if arguments.json else f"{kind} map, entries: {entries}")
+    return 0
+
+
 async def _drop(client: AsyncClient, arguments: argparse.Namespace) -> int:
     existed = await client.maps.drop(arguments.map, arguments.kind)
     if not existed:
@@ -361,6 +389,7 @@ _COMMANDS = {
     "delete": _delete,
     "scan": _scan,
     "list": _list,
+    "info": _info,
     "drop": _drop,
     "stats": _stats,
     "repair": _repair,

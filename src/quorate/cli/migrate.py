@@ -265,7 +265,7 @@ async def _warn_of_what_stays(source: AsyncClient, arguments: argparse.Namespace
                 file=sys.stderr,
             )
     with suppress(QuorateError):
-        if databases := await source.databases():
+        if databases := await source.list_databases():
             print(
                 f"the databases, such as {databases[0].name!r}, are not moved: they stay on the "
                 "source's nodes",

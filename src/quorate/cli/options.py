@@ -67,6 +67,12 @@ def add_command(
     return commands.add_parser(name, help=short, **_help(text, example))
 
 
+def add_former_name(commands: Commands, former: str, name: str) -> None:
+    """Let a command be called as in an earlier release. No help shows that name."""
+    commands.choices[name].set_defaults(command=name)
+    commands.choices[former] = commands.choices[name]
+
+
 def _help(about: str, example: str) -> dict[str, Any]:
     return {
         "description": about,

@@ -64,7 +64,8 @@ def build_parser() -> argparse.ArgumentParser:
     )
     failed.add_argument("name")
     failed.add_argument("--retry", metavar="ID", help="put this one back into the queue")
-    failed.add_argument("--drop", metavar="ID", help="delete this one")
+    failed.add_argument("--delete", dest="drop", metavar="ID", help="delete this one")
+    failed.add_argument("--drop", help=argparse.SUPPRESS)  # its former name
     add_connection(failed)
     return parser
 
@@ -106,7 +107,7 @@ async def _size(client: AsyncClient, arguments: argparse.Namespace) -> int:
 
 async def _failed(client: AsyncClient, arguments: argparse.Namespace) -> int:
     queue = client.queue(arguments.name)
-    for identifier, act in ((arguments.retry, queue.retry), (arguments.drop, queue.drop)):
+    for identifier, act in ((arguments.retry, queue.retry), (arguments.delete, queue.delete)):
         if identifier is not None and not await act(identifier):
             raise InvalidRequest(f"no element {identifier!r} was set aside")
     if arguments.retry is None and arguments.drop is None:

@@ -100,7 +100,7 @@ async def _list(client: AsyncClient, arguments: argparse.Namespace) -> int:
 
 
 async def _watch(client: AsyncClient, arguments: argparse.Namespace) -> int:
-    async for kind, instance in client.registry(arguments.name).changes():
+    async for kind, instance in client.registry(arguments.name).watch():
         if arguments.json:
             print(json.dumps({"kind": kind, **_document(instance)}), flush=True)
         else:

@@ -29,12 +29,12 @@ def only(known: Sequence[str]) -> str:
 
 def unknown(name: str) -> InvalidRequest:
     """Return the error for a database that does not exist."""
-    return InvalidRequest(f"there is no database {name}: see quorate sql --list")
+    return InvalidRequest(f"there is no database {name}: see quorate database list")
 
 
 async def load(client: AsyncClient, parsed: argparse.Namespace) -> int:
     """Copy a file into a database, or each file of a directory into one of its name."""
-    known = [each.name for each in await client.databases()]
+    known = [each.name for each in await client.list_databases()]
     for name, file in _sources(Path(parsed.load), parsed.database, known).items():
         with progress("rows") as on_progress:
             rows = await client.database(name).load(
@@ -47,7 +47,7 @@ async def load(client: AsyncClient, parsed: argparse.Namespace) -> int:
 
 async def save(client: AsyncClient, parsed: argparse.Namespace) -> int:
     """Write a database to a file, or all databases to a directory."""
-    known = [each.name for each in await client.databases()]
+    known = [each.name for each in await client.list_databases()]
     if parsed.database and parsed.database not in known:
         raise unknown(parsed.database)
     consistency = ReadConsistency.STALE if parsed.stale else ReadConsistency.LINEARIZABLE

@@ -136,7 +136,7 @@ async def _databases(client: AsyncClient, until: float) -> list[dict[str, Any]]:
     """Return the SQL databases that the user may see."""
     try:
         async with asyncio.timeout_at(until):
-            return [asdict(database) for database in await client.databases()]
+            return [asdict(database) for database in await client.list_databases()]
     except (QuorateError, TimeoutError):
         return []
 

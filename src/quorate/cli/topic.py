@@ -22,6 +22,7 @@ from quorate.cli.options import (
     add_command,
     add_commands,
     add_connection,
+    add_former_name,
     new_parser,
     size,
 )
@@ -55,12 +56,19 @@ def build_parser() -> argparse.ArgumentParser:
         about="More partitions move keys, and so break their order.",
         example="quorate topic configure orders --keep forever",
     )
-    delete = add_command(
+    info = add_command(
         commands,
-        "delete",
-        "delete a topic with its messages and its groups' offsets",
-        example="quorate topic delete orders",
+        "info",
+        "show a topic's settings, and the offsets and size of each partition",
+        example="quorate topic info orders",
     )
+    drop = add_command(
+        commands,
+        "drop",
+        "delete a topic with its messages and its groups' offsets",
+        example="quorate topic drop orders",
+    )
+    add_former_name(commands, "delete", "drop")
     recover = add_command(
         commands,
         "recover",
@@ -69,12 +77,12 @@ def build_parser() -> argparse.ArgumentParser:
         example="quorate topic recover orders --force",
     )
     add_force(recover)
-    for command in (create, configure, delete, recover):
+    for command in (create, configure, info, drop, recover):
         command.add_argument("name")
     for command in (create, configure):
         _add_settings(command)
     others = (*_messages(commands), *_groups(commands))
-    for command in (listing, create, configure, delete, recover, *others):
+    for command in (listing, create, configure, info, drop, recover, *others):
         add_connection(command)
     return parser
 
@@ -160,7 +168,10 @@ def _groups(commands: Commands) -> Sequence[argparse.ArgumentParser]:
         example="quorate topic groups\nquorate topic groups billing",
     )
     groups.add_argument("group", nargs="?")
-    groups.add_argument("--delete", action="store_true", help="delete this group's offsets")
+    groups.add_argument(
+        "--drop", dest="delete", action="store_true", help="delete this group's offsets"
+    )
+    groups.add_argument("--delete", action="store_true", help=argparse.SUPPRESS)  # its former name
     seek = add_command(
         commands,
         "seek",
@@ -210,7 +221,8 @@ def run(arguments: list[str]) -> int:
         "list": _list,
         "create": _create,
         "configure": _configure,
-        "delete": _delete,
+        "info": _info,
+        "drop": _drop,
         "recover": _recover,
         "groups": _list_groups,
         "seek": _seek,
@@ -222,7 +234,7 @@ def run(arguments: list[str]) -> int:
 
 
 async def _list(client: AsyncClient, arguments: argparse.Namespace) -> None:
-    topics = await client.topics()
+    topics = await client.list_topics()
     if arguments.json:
         print(json.dumps([_document(each) for each in topics]))
         return
@@ -239,6 +251,21 @@ async def _list(client: AsyncClient, arguments: argparse.Namespace) -> None:
         for each in topics
     ]
     _print_table(("topic", "partitions", "offsets", "size", "keeps"), rows, "there is no topic")
+
+
+async def _info(client: AsyncClient, arguments: argparse.Namespace) -> None:
+    topic = await client.topic(arguments.name).info()
+    if topic is None:
+        raise no_topic(arguments.name)
+    if arguments.json:
+        print(json.dumps(_document(topic)))
+        return
+    print(f"keeps: {_kept(topic)}\nlargest message: {decimal(topic.message_bytes)}")
+    rows = [
+        (index, each.start, each.end, decimal(each.size_bytes))
+        for index, each in enumerate(topic.partitions)
+    ]
+    _print_table(("partition", "first offset", "next offset", "size"), rows, "")
 
 
 def _document(topic: TopicInfo) -> dict[str, Any]:
@@ -278,8 +305,8 @@ async def _configure(client: AsyncClient, arguments: argparse.Namespace) -> None
     _report(arguments, "configured")
 
 
-async def _delete(client: AsyncClient, arguments: argparse.Namespace) -> None:
-    if not await client.topic(arguments.name).delete():
+async def _drop(client: AsyncClient, arguments: argparse.Namespace) -> None:
+    if not await client.topic(arguments.name).drop():
         raise no_topic(arguments.name)
     _report(arguments, "deleted")
 
@@ -301,10 +328,10 @@ async def _list_groups(client: AsyncClient, arguments: argparse.Namespace) -> No
     name = arguments.group
     if arguments.delete and name is None:
         raise InvalidRequest("name the group to delete")
-    if arguments.delete and await client.delete_consumer_group(name):
+    if arguments.delete and await client.drop_consumer_group(name):
         _report(argparse.Namespace(name=name, json=arguments.json), "deleted")
         return
-    groups = await client.consumer_groups(name)
+    groups = await client.list_consumer_groups(name)
     if name is not None and not groups:
         raise InvalidRequest(f"there is no consumer group {name!r}")
     elsewhere = "in the cluster" if client.streams.context.kafka else "in Kafka"

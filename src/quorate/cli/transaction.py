@@ -12,7 +12,13 @@ import msgspec
 
 from quorate.cli import undo_triggers
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, new_parser
+from quorate.cli.options import (
+    add_command,
+    add_commands,
+    add_connection,
+    add_former_name,
+    new_parser,
+)
 from quorate.cli.worker_program import load_program
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing
@@ -80,18 +86,19 @@ def build_parser() -> argparse.ArgumentParser:
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
         command.add_argument("id", help="the transaction's name, its id, or the id's beginning")
-        if name == "show":
+        if name == "info":
             command.add_argument(
                 "--values", action="store_true", help="also the arguments and results of open steps"
             )
         if name == "skip":
             command.add_argument("part", type=int, help="the part's number")
         add_connection(command)
+    add_former_name(commands, "show", "info")
     return parser
 
 
 _DECISIONS = {
-    "show": "show the parts of a transaction",
+    "info": "show the parts of a transaction",
     "retry": "try again to end a transaction that needs manual resolution",
     "skip": "treat a part as ended, after you have committed or undone it manually",
     "commit": "commit an open plan whose steps are all done",
@@ -119,7 +126,7 @@ def run(arguments: list[str]) -> int:
             await _work(client, usual if parsed.at_once is None else parsed.at_once)
         else:
             found = await _find(client, parsed.id)
-            if parsed.command == "show":
+            if parsed.command == "info":
                 await _show(client, found, parsed)
             else:
                 await _decide(client, found, parsed)

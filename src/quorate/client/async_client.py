@@ -44,6 +44,7 @@ from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
 from quorate.runtime.ports import Ports
 from quorate.runtime.real_ports import real_ports
+from quorate.runtime.renamed import deprecated
 from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.accounts import Accounts, HasAccounts
@@ -319,7 +320,7 @@ class AsyncClient:
 
         return Database(self._database_router(), self._randomness, name)
 
-    async def databases(self) -> list[lazy.DatabaseInfo]:
+    async def list_databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
         Raises `UnsupportedByEngine` if the engine has none.
@@ -327,6 +328,11 @@ class AsyncClient:
         from quorate.sql.client.listing import list_databases
 
         return await list_databases(self._database_router())
+
+    @deprecated("use list_databases", category=None)
+    async def databases(self) -> list[lazy.DatabaseInfo]:
+        """Call `list_databases`."""
+        return await self.list_databases()
 
     @overload
     def topic(
@@ -376,24 +382,39 @@ class AsyncClient:
         settings = settings_of(keep, keep_bytes, compact, message_bytes)
         return self.streams.topic(name, values, partitions, settings)
 
-    async def topics(self) -> list[lazy.TopicInfo]:
+    async def list_topics(self) -> list[lazy.TopicInfo]:
         """Return the topics that the user may read or write, with their offsets and sizes."""
         return await self.streams.topics()
 
-    async def consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
+    @deprecated("use list_topics", category=None)
+    async def topics(self) -> list[lazy.TopicInfo]:
+        """Call `list_topics`."""
+        return await self.list_topics()
+
+    async def list_consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
         """Return the consumer groups, or the one with a name, with their offsets and their lag."""
         return await self.streams.groups(name)
 
-    async def delete_consumer_group(self, name: str) -> bool:
+    @deprecated("use list_consumer_groups", category=None)
+    async def consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
+        """Call `list_consumer_groups`."""
+        return await self.list_consumer_groups(name)
+
+    async def drop_consumer_group(self, name: str) -> bool:
         """Delete a group's offsets, and return whether it had any.
 
         Raises InvalidRequest while it has consumers.
         """
         return await self.streams.delete_group(name)
 
+    @deprecated("use drop_consumer_group", category=None)
+    async def delete_consumer_group(self, name: str) -> bool:
+        """Call `drop_consumer_group`."""
+        return await self.drop_consumer_group(name)
+
     @property
     def streams(self) -> lazy.Streams:
-        """What lies below all topics, for gateways and backups."""
+        """The low-level stream client, for gateways and backups."""
         if self._streams is None:
             self._check_open()
             parts = self._store, self._keeper, self._scope, self._ports.clock, self._randomness
@@ -456,7 +477,7 @@ class AsyncClient:
                 self._randomness,
                 lambda: self.files,
                 self.database,
-                self.databases,
+                self.list_databases,
                 lambda: self.streams,
             )
         return self._transactions
@@ -550,13 +571,14 @@ class AsyncClient:
         return router
 
     @property
+    @deprecated("use maps", category=None)
     def atlas(self) -> lazy.MapClient:
-        """Another name for `maps`."""
+        """Return `maps`."""
         return self.maps
 
     @property
     def maps(self) -> lazy.MapClient:
-        """Administers all maps. Raises `UnsupportedByEngine` if the engine has none."""
+        """The low-level map client, for commands. Raises `UnsupportedByEngine` without maps."""
         if self._maps is None:
             self._check_open()
             from quorate.dht.client.map_client import MapClient

@@ -36,7 +36,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
-from quorate.runtime.renamed import renamed
+from quorate.runtime.renamed import deprecated, renamed
 from quorate.store.accounts import AccountList, Accounts, Permission
 from quorate.store.types import (
     CommitResult,
@@ -449,12 +449,17 @@ class ClientBase:
             self._portal, self._portal.run(lambda: self._wrapped.database(name))
         )
 
-    def databases(self) -> list[lazy.DatabaseInfo]:
+    def list_databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
         Raises `UnsupportedByEngine` if the engine has none.
         """
-        return self._portal.call(self._wrapped.databases)
+        return self._portal.call(self._wrapped.list_databases)
+
+    @deprecated("use list_databases", category=None)
+    def databases(self) -> list[lazy.DatabaseInfo]:
+        """Call `list_databases`."""
+        return self.list_databases()
 
     @overload
     def topic(
@@ -516,20 +521,35 @@ class ClientBase:
             ),
         )
 
-    def topics(self) -> list[lazy.TopicInfo]:
+    def list_topics(self) -> list[lazy.TopicInfo]:
         """Return the topics that the user may read or write, with their offsets and sizes."""
-        return self._portal.call(self._wrapped.topics)
+        return self._portal.call(self._wrapped.list_topics)
 
-    def consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
+    @deprecated("use list_topics", category=None)
+    def topics(self) -> list[lazy.TopicInfo]:
+        """Call `list_topics`."""
+        return self.list_topics()
+
+    def list_consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
         """Return the consumer groups, or the one with a name, with their offsets and their lag."""
-        return self._portal.call(lambda: self._wrapped.consumer_groups(name))
+        return self._portal.call(lambda: self._wrapped.list_consumer_groups(name))
 
-    def delete_consumer_group(self, name: str) -> bool:
+    @deprecated("use list_consumer_groups", category=None)
+    def consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
+        """Call `list_consumer_groups`."""
+        return self.list_consumer_groups(name)
+
+    def drop_consumer_group(self, name: str) -> bool:
         """Delete a group's offsets, and return whether it had any.
 
         Raises InvalidRequest while it has consumers.
         """
-        return self._portal.call(lambda: self._wrapped.delete_consumer_group(name))
+        return self._portal.call(lambda: self._wrapped.drop_consumer_group(name))
+
+    @deprecated("use drop_consumer_group", category=None)
+    def delete_consumer_group(self, name: str) -> bool:
+        """Call `drop_consumer_group`."""
+        return self.drop_consumer_group(name)
 
     def transaction(
         self,

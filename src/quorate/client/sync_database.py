@@ -10,6 +10,7 @@ from os import PathLike
 
 from quorate.client.database_mixins import DatabaseBody, TransactionBody
 from quorate.client.portal import Portal, collected, follow, iterate
+from quorate.runtime.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
 from quorate.sql.client.database import Database, Given, OnProgress, Position, Transaction
 from quorate.sql.client.listing import DatabaseInfo
@@ -114,9 +115,14 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
             self._wrapped.batches(sql, parameters, consistency=consistency, timeout=timeout),
         )
 
-    def about(self) -> DatabaseInfo | None:
+    def info(self) -> DatabaseInfo | None:
         """Return where the database is, and how large; None if it does not exist yet."""
-        return self._portal.call(self._wrapped.about)
+        return self._portal.call(self._wrapped.info)
+
+    @deprecated("use info", category=None)
+    def about(self) -> DatabaseInfo | None:
+        """Call `info`."""
+        return self.info()
 
     def drop(self) -> bool:
         """Delete the database with all its rows, for good. Return False if it did not exist.
@@ -187,10 +193,10 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         return self._portal.call(lambda: self._wrapped.recover(force=force))
 
     def position(self) -> Position:
-        """Return the position of the last change, for `changes`."""
+        """Return the position of the last change, for `watch`."""
         return self._portal.call(self._wrapped.position)
 
-    def changes(
+    def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
     ) -> Iterator[ChangedRow]:
         """Iterate over the changes of a table's rows, or of all rows: in order, and each once.
@@ -200,7 +206,14 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         then any more: then read the tables again. A loop ends after `timeout` seconds without a
         change, and another one goes on where it ended.
         """
-        return follow(self._portal, self._wrapped.changes(table, since=since, timeout=timeout))
+        return follow(self._portal, self._wrapped.watch(table, since=since, timeout=timeout))
+
+    @deprecated("use watch", category=None)
+    def changes(
+        self, table: str = "", *, since: Position | None = None, timeout: float | None = None
+    ) -> Iterator[ChangedRow]:
+        """Call `watch`."""
+        return self.watch(table, since=since, timeout=timeout)
 
     def transaction(self) -> SyncTransaction:
         """Return a transaction over several calls, for use with `with`.

@@ -27,6 +27,7 @@ from quorate.files.client.files import (
 from quorate.files.client.quotas import DirectoryQuota
 from quorate.files.client.tree import Found, Publish, Stage
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget
+from quorate.runtime.renamed import deprecated
 
 
 class SyncFileReader:
@@ -441,9 +442,14 @@ class SyncFiles(FilesBody):
         """Return a top directory's own number of copies, or None if it follows the cluster."""
         return self._portal.call(lambda: self._wrapped.copies(bucket))
 
-    def buckets(self) -> Names:
+    def list_buckets(self) -> Names:
         """Return the names of the top directories that this user may see, in order."""
-        return self._portal.call(self._wrapped.buckets)
+        return self._portal.call(self._wrapped.list_buckets)
+
+    @deprecated("use list_buckets", category=None)
+    def buckets(self) -> Names:
+        """Call `list_buckets`."""
+        return self.list_buckets()
 
     def drop(self, bucket: str) -> bool:
         """Delete a top directory for good, with its settings and all that could be restored.

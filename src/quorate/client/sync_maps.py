@@ -11,6 +11,7 @@ from typing import Any, Generic, overload
 from quorate.client.map_mixins import MapBrackets
 from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.dht.client.changes import ChangesMissed, MapChange
+from quorate.dht.client.listing import MapInfo
 from quorate.dht.client.maps import AnyKey, Default, KeyT, Map, MapEntry, Value
 from quorate.dht.client.merging_maps import (
     MergingCounter,
@@ -27,6 +28,7 @@ from quorate.dht.requests import NEVER, Version
 from quorate.errors import ChangeUnknown
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key
+from quorate.runtime.renamed import deprecated
 
 
 class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
@@ -106,6 +108,10 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
     def clear(self) -> None:
         """Delete all entries. One that others write meanwhile may stay."""
         self._portal.call(self._wrapped.clear)
+
+    def info(self) -> MapInfo | None:
+        """Return the map's name and kind, or None if it has no entries."""
+        return self._portal.call(self._wrapped.info)
 
     def drop(self) -> bool:
         """Delete the map with all its entries, for good. Return False if it had none.
@@ -188,7 +194,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         """
         return iterate(self._portal, self._wrapped.pages(consistency=consistency))
 
-    def changes(
+    def watch(
         self, *, timeout: float | None = None
     ) -> Iterator[MapChange[KeyT, Value] | ChangesMissed]:
         """Iterate over all changes from now on, each key's in order.
@@ -198,7 +204,14 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         that you need again. Expired entries are not reported. A loop ends after `timeout` seconds
         without a change, and another one goes on where it ended.
         """
-        return follow(self._portal, self._wrapped.changes(timeout=timeout))
+        return follow(self._portal, self._wrapped.watch(timeout=timeout))
+
+    @deprecated("use watch", category=None)
+    def changes(
+        self, *, timeout: float | None = None
+    ) -> Iterator[MapChange[KeyT, Value] | ChangesMissed]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
 
 class SyncMergingCounter:
@@ -358,6 +371,10 @@ class SyncMergingMap(SyncMergingValues[KeyT]):
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a value. Changes that others make in it at the same time stay."""
         return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
+
+    def info(self) -> MapInfo | None:
+        """Return the map's name and kind, or None if it has no entries."""
+        return self._portal.call(self._wrapped.info)
 
     def drop(self) -> bool:
         """Delete the map with all its entries, for good. Return False if it had none.

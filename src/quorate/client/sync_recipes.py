@@ -28,7 +28,7 @@ from quorate.recipes.registry import (
     Registration,
     Registry,
 )
-from quorate.runtime.renamed import renamed
+from quorate.runtime.renamed import deprecated, renamed
 from quorate.store.types import Compare, Put
 
 
@@ -173,7 +173,7 @@ class SyncLatch:
     def wait(self, *, timeout: float | None = None) -> None:
         """Wait until the latch is open.
 
-        Raises LockTimeout if that takes more than `timeout` seconds.
+        Raises WaitTimeout if that takes more than `timeout` seconds.
         """
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
@@ -195,7 +195,7 @@ class SyncRateLimiter:
     def acquire(self, tokens: int = 1, *, timeout: float | None = None) -> None:
         """Take tokens, and wait until they are available. Earlier callers come first.
 
-        Raises LockTimeout at once, and takes none, if this would take longer than `timeout`
+        Raises WaitTimeout at once, and takes none, if this would take longer than `timeout`
         seconds. A call that is cancelled while it waits returns its tokens, unless others wait
         behind it.
         """
@@ -220,7 +220,7 @@ class SyncBarrier:
     def wait(self, *, timeout: float | None = None) -> None:
         """Wait until the barrier is lifted. Returns at once if it is not up.
 
-        Raises LockTimeout if that takes more than `timeout` seconds.
+        Raises WaitTimeout if that takes more than `timeout` seconds.
         """
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
@@ -239,7 +239,7 @@ class SyncDoubleBarrier:
     def enter(self, *, timeout: float | None = None) -> None:
         """Wait until all parties have arrived.
 
-        Raises LockTimeout if that takes more than `timeout` seconds, and LockLost if this party's
+        Raises WaitTimeout if that takes more than `timeout` seconds, and LockLost if this party's
         lease ended meanwhile. A party whose call failed or was
         cancelled no longer counts, and may try again. Raises InvalidRequest while another call of
         this object is entering.
@@ -249,7 +249,7 @@ class SyncDoubleBarrier:
     def leave(self, *, timeout: float | None = None) -> None:
         """Wait until all parties have left.
 
-        Raises LockTimeout if that takes more than `timeout` seconds. This party has left then, too.
+        Raises WaitTimeout if that takes more than `timeout` seconds. This party has left then, too.
         """
         self._portal.call(lambda: self._wrapped.leave(timeout=timeout))
 
@@ -288,7 +288,7 @@ class SyncQueue:
 
         If the body raises an exception, the element returns to its old position, and is free after
         its backoff. Raises LockLost at the end if another client may have the element: then it is
-        not finished here. Raises LockTimeout if no element was free within `timeout` seconds. If
+        not finished here. Raises WaitTimeout if no element was free within `timeout` seconds. If
         the store does not answer at the end, its error is raised, and the element is finished in
         the background, or is free again when the lease ends.
         """
@@ -303,9 +303,14 @@ class SyncQueue:
         """Put an element that was set aside back to its old position. False if there is none."""
         return self._portal.call(lambda: self._wrapped.retry(element))
 
-    def drop(self, element: str) -> bool:
+    def delete(self, element: str) -> bool:
         """Delete an element that was set aside. Return False if there is none."""
-        return self._portal.call(lambda: self._wrapped.drop(element))
+        return self._portal.call(lambda: self._wrapped.delete(element))
+
+    @deprecated("use delete", category=None)
+    def drop(self, element: str) -> bool:
+        """Call `delete`."""
+        return self.delete(element)
 
 
 class SyncMembership:
@@ -348,13 +353,18 @@ class SyncGroup:
         """Return the current members, sorted by id."""
         return self._portal.call(self._wrapped.members)
 
-    def changes(self, *, timeout: float | None = None) -> Iterator[MemberChange]:
+    def watch(self, *, timeout: float | None = None) -> Iterator[MemberChange]:
         """Iterate over all current members as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and another one goes on where it
         ended.
         """
-        return follow(self._portal, self._wrapped.changes(timeout=timeout))
+        return follow(self._portal, self._wrapped.watch(timeout=timeout))
+
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> Iterator[MemberChange]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
     @contextmanager
     def view(self) -> Iterator[View]:
@@ -393,13 +403,18 @@ class SyncConfig(Generic[Value]):
         """Write the value of an older revision again."""
         return self._portal.call(lambda: self._wrapped.roll_back(revision))
 
-    def changes(self, *, timeout: float | None = None) -> Iterator[Version[Value]]:
+    def watch(self, *, timeout: float | None = None) -> Iterator[Version[Value]]:
         """Iterate over the current version, and then each new one.
 
         If versions follow each other quickly, some may be skipped, but not the last. A loop ends
         after `timeout` seconds without a new version, and another one goes on where it ended.
         """
-        return follow(self._portal, self._wrapped.changes(timeout=timeout))
+        return follow(self._portal, self._wrapped.watch(timeout=timeout))
+
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> Iterator[Version[Value]]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
 
 class SyncRegistration:
@@ -507,13 +522,18 @@ class SyncRegistry:
         """Return the current instances, sorted by id."""
         return self._portal.call(self._wrapped.instances)
 
-    def changes(self, *, timeout: float | None = None) -> Iterator[InstanceChange]:
+    def watch(self, *, timeout: float | None = None) -> Iterator[InstanceChange]:
         """Iterate over all current instances as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and another one goes on where it
         ended.
         """
-        return follow(self._portal, self._wrapped.changes(timeout=timeout))
+        return follow(self._portal, self._wrapped.watch(timeout=timeout))
+
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> Iterator[InstanceChange]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
     @contextmanager
     def view(self) -> Iterator[SyncInstanceView]:

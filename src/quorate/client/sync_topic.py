@@ -13,6 +13,7 @@ from quorate.client.portal import Portal
 from quorate.client.topic_mixins import TopicBody
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.renamed import deprecated
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.listing import TopicInfo
 from quorate.streams.client.message import Message
@@ -135,9 +136,14 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
         """Return its settings, and the offsets and size of each partition, if it exists."""
         return self._portal.call(self._wrapped.info)
 
-    def delete(self) -> bool:
+    def drop(self) -> bool:
         """Delete the topic with its messages and its groups' offsets. Return whether it existed."""
-        return self._portal.call(self._wrapped.delete)
+        return self._portal.call(self._wrapped.drop)
+
+    @deprecated("use drop", category=None)
+    def delete(self) -> bool:
+        """Call `drop`."""
+        return self.drop()
 
     def recover(self, *, force: bool = False) -> list[GroupRecovery]:
         """Bring back each shard of the topic that has lost most of its copies, from its best one.

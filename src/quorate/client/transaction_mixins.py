@@ -5,17 +5,21 @@ from __future__ import annotations
 import copy
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from quorate.client.portal import Portal
-from quorate.client.sync_database import SyncTransaction
+from quorate.client.sync_database import SyncDatabase, SyncTransaction
 from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders
 from quorate.transactions.current import enter
 from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.enlisting.engines import django_support
-from quorate.transactions.transaction import DistributedTransaction
+from quorate.transactions.transaction import DistributedTransaction, SessionT
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection, Engine
+    from sqlalchemy.orm import scoped_session, sessionmaker
 
 
 class DistributedTransactionBody:
@@ -58,6 +62,19 @@ class DistributedTransactionBody:
             # The error of the body is the one to see.
             if error is None:
                 raise
+
+    @overload
+    def enlist(self, engine: SyncDatabase, *, undo: bool = False) -> SyncTransaction: ...
+    @overload
+    def enlist(self, engine: Engine, *, undo: bool = False) -> Connection: ...
+    @overload
+    def enlist(
+        self, engine: sessionmaker[SessionT] | scoped_session[SessionT], *, undo: bool = False
+    ) -> SessionT: ...
+    @overload
+    def enlist(self, engine: SessionT, *, undo: bool = False) -> SessionT: ...
+    @overload
+    def enlist(self, engine: str, *, undo: bool = False) -> Any: ...
 
     def enlist(self, engine: Any, *, undo: bool = False) -> Any:
         """Let a database take part, and return what the program works with.

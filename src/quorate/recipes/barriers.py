@@ -43,7 +43,7 @@ class Barrier:
     async def wait(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until the barrier is lifted. Returns at once if it is not up.
 
-        Raises LockTimeout if that takes more than `timeout` seconds.
+        Raises WaitTimeout if that takes more than `timeout` seconds.
         """
         await in_time(self._wait(), deadline(timeout), "the barrier was not lifted")
 
@@ -81,7 +81,7 @@ class DoubleBarrier:
     async def enter(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have arrived.
 
-        Raises LockTimeout if that takes more than `timeout` seconds, and LockLost if this party's
+        Raises WaitTimeout if that takes more than `timeout` seconds, and LockLost if this party's
         lease ended meanwhile. A party whose call failed or was
         cancelled no longer counts, and may try again. Raises InvalidRequest while another call of
         this object is entering.
@@ -107,7 +107,7 @@ class DoubleBarrier:
     async def leave(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have left.
 
-        Raises LockTimeout if that takes more than `timeout` seconds. This party has left then, too.
+        Raises WaitTimeout if that takes more than `timeout` seconds. This party has left then, too.
         """
         await self._own.remove()
         await in_time(self._until_empty(), deadline(timeout), "not all parties left")

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
-from quorate.errors import Compacted, LockTimeout
+from quorate.errors import Compacted, LockTimeout, WaitTimeout
 from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.types import KeyValue, Range, RangeResult, WatchRequest
@@ -43,10 +43,15 @@ async def read_pages(store: Store, query: Range, page: RangeResult) -> list[KeyV
     return items
 
 
-async def in_time(waiting: Awaitable[Result], until: float | None, what: str) -> Result:
+async def in_time(
+    waiting: Awaitable[Result],
+    until: float | None,
+    what: str,
+    late: type[LockTimeout] = WaitTimeout,
+) -> Result:
     """Wait until a time of the event loop (None: for ever).
 
-    Raises LockTimeout, which says `what` did not happen.
+    Raises `late`, which says `what` did not happen.
     """
     if until is None:
         return await waiting
@@ -55,7 +60,7 @@ async def in_time(waiting: Awaitable[Result], until: float | None, what: str) ->
         async with asyncio.timeout_at(until):
             return await waiting
     except TimeoutError as error:
-        raise LockTimeout(f"{what} within {max(until - began, 0):.3g} s") from error
+        raise late(f"{what} within {max(until - began, 0):.3g} s") from error
 
 
 def deadline(timeout: float | None) -> float | None:

@@ -474,7 +474,8 @@ class Claim(abc.ABC):
 
     async def _in_time(self, waiting: Awaitable[Result], until: float | None) -> Result:
         """Wait for other holders. Raises LockTimeout."""
-        return await in_time(waiting, until, f"the {self.kind} {self._name!r} was not free")
+        what = f"the {self.kind} {self._name!r} was not free"
+        return await in_time(waiting, until, what, LockTimeout)
 
     async def _acquire_with(
         self, key: bytes, lease: SharedLease, until: float | None

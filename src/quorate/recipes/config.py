@@ -15,6 +15,7 @@ import msgspec
 from quorate.errors import InvalidRequest
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.runtime.changes import Changes, singly
+from quorate.runtime.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
@@ -77,13 +78,18 @@ class Config(Generic[Value]):
         past = await self.at(revision)
         return Version(past.value, await self.set(past.value))
 
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
         """Iterate over the current version, and then each new one.
 
         If versions follow each other quickly, some may be skipped, but not the last. A loop ends
         after `timeout` seconds without a new version, and another one goes on where it ended.
         """
         return Changes(singly(self._changes()), timeout)
+
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
     async def _changes(self) -> AsyncGenerator[Version[Value], None]:
         told = -1

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from quorate.errors import InvalidRequest, LockTimeout, QuorateError
+from quorate.errors import InvalidRequest, QuorateError, WaitTimeout
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
 from quorate.recipes.claim import BucketRead, ClaimContext, LocalTurns
 from quorate.store.arguments import checked
@@ -119,7 +119,7 @@ class Latch:
     async def wait(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until the latch is open.
 
-        Raises LockTimeout if that takes more than `timeout` seconds.
+        Raises WaitTimeout if that takes more than `timeout` seconds.
         """
         await in_time(self._wait(), deadline(timeout), "the latch did not open")
 
@@ -204,14 +204,14 @@ class RateLimiter:
     async def acquire(self, tokens: int = 1, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  how long a turn may be away
         """Take tokens, and wait until they are available. Earlier callers come first.
 
-        Raises LockTimeout at once, and takes none, if this would take longer than `timeout`
+        Raises WaitTimeout at once, and takes none, if this would take longer than `timeout`
         seconds. A call that is cancelled while it waits returns its tokens, unless others wait
         behind it.
         """
         patience = None if timeout is None else int(timeout * SECOND)
         taken = await self._take(tokens, patience)
         if taken is None:
-            raise LockTimeout(
+            raise WaitTimeout(
                 f"{tokens} tokens are not available within {timeout} s: take fewer, or try later"
             )
         try:

@@ -18,6 +18,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.recipes.leases import RETRY_SECONDS
 from quorate.runtime.changes import Changes, singly
+from quorate.runtime.renamed import deprecated
 from quorate.runtime.tasks import TaskScope
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
@@ -129,13 +130,18 @@ class Group:
         found, _ = await self._read()
         return [self._member(item) for item in found]
 
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
         """Iterate over all current members as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and another one goes on where it
         ended.
         """
         return Changes(singly(self._changes({})), timeout)
+
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
     async def _changes(self, known: dict[bytes, bytes]) -> AsyncGenerator[MemberChange, None]:
         """Yield the differences from `known` (data by key), and then each change."""

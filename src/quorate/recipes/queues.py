@@ -32,6 +32,7 @@ from quorate.recipes.changes import deadline, in_time, read_range, wait_for_chan
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
+from quorate.runtime.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
 from quorate.store.optional import read_page
@@ -197,7 +198,7 @@ class Queue:
 
         If the body raises an exception, the element returns to its old position, and is free after
         its backoff. Raises LockLost at the end if another client may have the element: then it is
-        not finished here. Raises LockTimeout if no element was free within `timeout` seconds. If
+        not finished here. Raises WaitTimeout if no element was free within `timeout` seconds. If
         the store does not answer at the end, its error is raised, and the element is finished in
         the background, or is free again when the lease ends.
         """
@@ -232,10 +233,15 @@ class Queue:
         put = Put(self._elements + element.encode(), found.value, found.lease)
         return await self._end_failure(found, (put,))
 
-    async def drop(self, element: str) -> bool:
+    async def delete(self, element: str) -> bool:
         """Delete an element that was set aside. Return False if there is none."""
         found = await self._store.get(self._failed + element.encode())
         return found is not None and await self._end_failure(found, ())
+
+    @deprecated("use delete", category=None)
+    async def drop(self, element: str) -> bool:
+        """Call `delete`."""
+        return await self.delete(element)
 
     async def _end_failure(self, found: KeyValue, then: tuple[Operation, ...]) -> bool:
         still_there = create_revision(found.key) == found.create_revision

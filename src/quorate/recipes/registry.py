@@ -27,7 +27,7 @@ from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_pref
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
 from quorate.runtime.changes import Changes, singly
 from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.renamed import renamed
+from quorate.runtime.renamed import deprecated, renamed
 from quorate.store.arguments import checked
 
 Check: TypeAlias = Callable[[], Awaitable[bool]]
@@ -96,7 +96,7 @@ class Registry:
         found = (instance_of(*member) for member in await self._group.members())
         return [instance for instance in found if instance is not None]
 
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
         """Iterate over all current instances as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and another one goes on where it
@@ -104,9 +104,14 @@ class Registry:
         """
         return Changes(singly(self._changes()), timeout)
 
+    @deprecated("use watch", category=None)
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
+
     async def _changes(self) -> AsyncGenerator[InstanceChange, None]:
         table = InstanceTable()
-        async for change in self._group.changes():
+        async for change in self._group.watch():
             meant = table.take(change)
             if meant is not None:
                 yield meant

@@ -1,12 +1,31 @@
-"""Lets calls go on naming a parameter as an earlier release did."""
+"""Keeps the names of earlier releases working: those of parameters, and those of methods."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+__all__ = ["deprecated", "renamed"]
+
+if TYPE_CHECKING:
+    from typing_extensions import deprecated
+else:
+
+    def deprecated(advice: str, *, category: None) -> Callable[[Function], Function]:
+        """Mark a former name. It warns nobody, but editors strike it out, and the manual skips it.
+
+        Type checkers take this for the decorator of `typing_extensions`, which is slow to import.
+        """
+        del category
+
+        def decorate(function: Function) -> Function:
+            function.__deprecated__ = advice
+            return function
+
+        return decorate
 
 
 def renamed(**new_names: str) -> Callable[[Function], Function]:

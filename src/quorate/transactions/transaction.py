@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 
@@ -71,6 +71,22 @@ from quorate.transactions.steps.caller import (
 from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection, Engine
+    from sqlalchemy.ext.asyncio import (
+        AsyncConnection,
+        AsyncEngine,
+        AsyncSession,
+        async_scoped_session,
+        async_sessionmaker,
+    )
+    from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+    from quorate.sql.client.database import Database, Transaction
+
+SessionT = TypeVar("SessionT", bound="Session")
+AsyncSessionT = TypeVar("AsyncSessionT", bound="AsyncSession")
 
 PARTS_MAX: Final = 10_000
 VOTE_SECONDS: Final = 60.0
@@ -274,6 +290,30 @@ class DistributedTransaction:
             self._ledger.note(number, part)
         self._latest = latest(self._latest, number, part.after)
         return result
+
+    @overload
+    async def enlist(self, engine: Database, *, undo: bool = False) -> Transaction: ...
+    @overload
+    async def enlist(self, engine: AsyncEngine, *, undo: bool = False) -> AsyncConnection: ...
+    @overload
+    async def enlist(self, engine: Engine, *, undo: bool = False) -> Connection: ...
+    @overload
+    async def enlist(
+        self,
+        engine: async_sessionmaker[AsyncSessionT] | async_scoped_session[AsyncSessionT],
+        *,
+        undo: bool = False,
+    ) -> AsyncSessionT: ...
+    @overload
+    async def enlist(self, engine: AsyncSessionT, *, undo: bool = False) -> AsyncSessionT: ...
+    @overload
+    async def enlist(
+        self, engine: sessionmaker[SessionT] | scoped_session[SessionT], *, undo: bool = False
+    ) -> SessionT: ...
+    @overload
+    async def enlist(self, engine: SessionT, *, undo: bool = False) -> SessionT: ...
+    @overload
+    async def enlist(self, engine: str, *, undo: bool = False) -> Any: ...
 
     async def enlist(self, engine: Any, *, undo: bool = False) -> Any:
         """Let a database take part, and return what the program works with.

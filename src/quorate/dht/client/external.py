@@ -42,7 +42,7 @@ from quorate.store.owning_loop import OwningLoop
 
 STOPPED: Final = "the client is closed and follows no maps any more"
 RECHECK_SECONDS: Final = 1.0
-"""How often an idle `changes()` reads the store's record, until that names its engine."""
+"""How often an idle `watch()` reads the store's record, until that names its engine."""
 
 Result = TypeVar("Result")
 

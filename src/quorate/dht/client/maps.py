@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import aclosing
 from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 
 import msgspec
@@ -11,13 +12,15 @@ from quorate.dht.client.batches import Write, in_batches
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.codecs import Codec, decodes_to, form_of, is_canonical, shape_for
 from quorate.dht.client.encoded_keys import EncodedKeyClient
+from quorate.dht.client.listing import MapInfo
 from quorate.dht.functions import encode_arguments, path_of
-from quorate.dht.keys import SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, encoded_key_of, map_prefix
+from quorate.dht.keys import KINDS, SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, encoded_key_of, map_prefix
 from quorate.dht.requests import NEVER, Found, Version
 from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
 from quorate.runtime.changes import Changes
+from quorate.runtime.renamed import deprecated
 from quorate.store.arguments import checked
 
 KeyT = TypeVar("KeyT", bound=Key)
@@ -144,6 +147,14 @@ class Map(Generic[KeyT, Value]):
         async for found in self._encoded_keys.pages(self._prefix, None):
             encoded_keys = [encoded_key for page in found for encoded_key, _ in page.encoded_keys]
             await self._encoded_keys.put_many([(each, None, 0, 0) for each in encoded_keys], None)
+
+    async def info(self) -> MapInfo | None:
+        """Return the map's name and kind, or None if it has no entries."""
+        async with aclosing(self._encoded_keys.pages(self._prefix, None)) as found:
+            async for pages in found:
+                if any(page.encoded_keys for page in pages):
+                    return MapInfo(self.name, KINDS[self._encoded_keys.kind])
+        return None
 
     async def drop(self) -> bool:
         """Delete the map with all its entries, for good. Return False if it had none.
@@ -294,7 +305,7 @@ class Map(Generic[KeyT, Value]):
             if encoded_keys:
                 yield [self._item(encoded_key, value) for encoded_key, value in encoded_keys]
 
-    def changes(
+    def watch(
         self, *, timeout: float | None = None
     ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed, None]:
         """Iterate over all changes from now on, each key's in order.
@@ -305,6 +316,13 @@ class Map(Generic[KeyT, Value]):
         without a change, and another one goes on where it ended.
         """
         return Changes(self.change_pages(), timeout)
+
+    @deprecated("use watch", category=None)
+    def changes(
+        self, *, timeout: float | None = None
+    ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed, None]:
+        """Call `watch`."""
+        return self.watch(timeout=timeout)
 
     def change_pages(
         self,

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorate.dht.client.batches import Write
 from quorate.dht.client.codecs import Codec
 from quorate.dht.client.encoded_keys import PlainKeyClient, level_of
+from quorate.dht.client.listing import MapInfo
 from quorate.dht.client.maps import KeyT, Map
 from quorate.dht.keys import FIELD, MERGING, encoded_key_of, map_prefix
 from quorate.dht.requests import JoinKey, KeysPut, MergeKey, Version
@@ -284,6 +286,14 @@ class MergingMap(MergingValues[KeyT]):
         return await self._encoded_keys.change(
             encoded_key_of(self._prefix, key), removal, consistency
         )
+
+    async def info(self) -> MapInfo | None:
+        """Return the map's name and kind, or None if it has no entries."""
+        async with aclosing(self.pages()) as pages:
+            async for page in pages:
+                if page:
+                    return MapInfo(self.name, "merging")
+        return None
 
     async def drop(self) -> bool:
         """Delete the map with all its entries, for good. Return False if it had none.

@@ -13,7 +13,7 @@ class MapCapabilities(msgspec.Struct, frozen=True, kw_only=True):
 
     engine: str
     changes: bool = False
-    """`changes()` follows what others write."""
+    """`watch()` follows what others write."""
     near_cache: bool = False
     """A map can be opened with a `near_cache`."""
     merging: bool = False

@@ -57,6 +57,7 @@ from quorate.kv.scopes.file_index import NONCE_BYTES, extent_id
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.changes import Changes
 from quorate.runtime.ports import Ports
+from quorate.runtime.renamed import deprecated
 from quorate.runtime.tasks import TaskScope
 from quorate.store.arguments import checked
 from quorate.store.port import Store
@@ -598,9 +599,14 @@ class Files:
         """Return a top directory's own number of copies, or None if it follows the cluster."""
         return copies_in((await self._found(_top(bucket))).entry) or None
 
-    async def buckets(self) -> Names:
+    async def list_buckets(self) -> Names:
         """Return the names of the top directories that this user may see, in order."""
         return [each.path async for each in self.each() if each.kind is PathKind.DIRECTORY]
+
+    @deprecated("use list_buckets", category=None)
+    async def buckets(self) -> Names:
+        """Call `list_buckets`."""
+        return await self.list_buckets()
 
     async def drop(self, bucket: str) -> bool:
         """Delete a top directory for good, with its settings and all that could be restored.

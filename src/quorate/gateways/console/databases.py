@@ -29,7 +29,7 @@ class ListDatabases(Call, frozen=True):
 
     async def run(self, client: AsyncClient, timeline: Timeline) -> Any:  # noqa: ARG002  for others
         """Return their names, nodes, leaders and sizes."""
-        return [asdict(each) for each in await client.databases()]
+        return [asdict(each) for each in await client.list_databases()]
 
 
 class DropDatabase(Call, frozen=True):

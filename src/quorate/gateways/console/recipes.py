@@ -126,7 +126,7 @@ class DecideElement(Call, frozen=True):
     async def run(self, client: AsyncClient, timeline: Timeline) -> Any:  # noqa: ARG002  for others
         """Return whether it was still there. Raises InvalidRequest."""
         queue = client.queue(self.queue)
-        acts = {"retry": queue.retry, "drop": queue.drop}
+        acts = {"retry": queue.retry, "drop": queue.delete}
         if self.action not in acts:
             raise InvalidRequest(f"an element can be tried again or dropped, not {self.action!r}")
         return {"ended": await acts[self.action](self.element)}

@@ -33,7 +33,7 @@ class ListTopics(Call, frozen=True):
                 "keepBytes": each.keep_bytes,
                 "compact": each.compact,
             }
-            for each in await client.topics()
+            for each in await client.list_topics()
         ]
 
 
@@ -53,7 +53,7 @@ class ListConsumerGroups(Call, frozen=True):
                 if topic in group.unavailable
                 else told(sum(each.lag for each in group.offsets if each.topic == topic)),
             }
-            for group in await client.consumer_groups()
+            for group in await client.list_consumer_groups()
             for topic in dict.fromkeys(
                 (*(each.topic for each in group.offsets), *group.unavailable)
             )
@@ -88,7 +88,7 @@ class DeleteTopic(Call, frozen=True):
 
     async def run(self, client: AsyncClient, timeline: Timeline) -> Any:  # noqa: ARG002  for others
         """Return whether it existed."""
-        return await client.topic(self.name).delete()
+        return await client.topic(self.name).drop()
 
 
 def _rows(batch: bytes) -> list[dict[str, Any]]:

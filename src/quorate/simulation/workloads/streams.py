@@ -250,7 +250,7 @@ async def auditor(context: WorkloadContext, client: AsyncClient, name: str, rng:
 
 
 async def _final(context: WorkloadContext, client: AsyncClient) -> Final:
-    called, groups = context.scheduler.now, await client.consumer_groups()
+    called, groups = context.scheduler.now, await client.list_consumer_groups()
     offsets = {(g.name, each.partition): each.offset for g in groups for each in g.offsets}
     counted, _ = await read_range(client.store, prefix_range(b"counted/"))
     messages = [
@@ -258,7 +258,7 @@ async def _final(context: WorkloadContext, client: AsyncClient) -> Final:
         for name in SETTINGS
         async for message in client.topic(name).consume(wait=False, skip_lost=True)
     ]
-    topics = await client.topics()
+    topics = await client.list_topics()
     starts = {(t.name, at): each.start for t in topics for at, each in enumerate(t.partitions)}
     return Final(called, messages, starts, offsets, {each.key: each.version for each in counted})
 

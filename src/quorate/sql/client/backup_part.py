@@ -120,7 +120,7 @@ class Databases(Part):
             raise InvalidRequest(f"the backup has no database {shown(selection.name)}")
         target = selection.target.decode(errors="replace")
         check_name(target)
-        if not selection.replace and await self._database(target).about() is not None:
+        if not selection.replace and await self._database(target).info() is not None:
             raise InvalidRequest(
                 f"the cluster has a database {target!r}: replace it, or restore under another name"
             )
@@ -133,7 +133,7 @@ class Databases(Part):
         """Load a database, and replace only one that an interrupted restore has left."""
         name = item.name.decode()
         await self._load(
-            restoring, item, name, replace=await self._database(name).about() is not None
+            restoring, item, name, replace=await self._database(name).info() is not None
         )
 
     async def _put(self, saving: Saving, path: Path) -> bytes:
@@ -184,7 +184,7 @@ class Databases(Part):
         except (*UNREADABLE, full) as error:
             node = ""
             with suppress(*UNREADABLE):
-                if (info := await self._database(database).about()) is None:
+                if (info := await self._database(database).info()) is None:
                     return  # a program has dropped it meanwhile
                 node = info.leader if isinstance(error, DiskFull) else ""
             self._failed.add(database)

@@ -21,6 +21,7 @@ from quorate.errors import (
 )
 from quorate.runtime.changes import Changes
 from quorate.runtime.ports import Randomness
+from quorate.runtime.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck, check_copies
 from quorate.sql.client.listing import DatabaseInfo, ask_about, can_load, list_databases
 from quorate.sql.client.loading import (
@@ -196,10 +197,15 @@ class Database:
             async for part in parts:
                 yield Result(decode_rows(part.content))
 
-    async def about(self) -> DatabaseInfo | None:
+    async def info(self) -> DatabaseInfo | None:
         """Return where the database is, and how large; None if it does not exist yet."""
         found = await list_databases(self._router, self.name)
         return found[0] if found else None
+
+    @deprecated("use info", category=None)
+    async def about(self) -> DatabaseInfo | None:
+        """Call `info`."""
+        return await self.info()
 
     async def drop(self) -> bool:
         """Delete the database with all its rows, for good. Return False if it did not exist.
@@ -364,11 +370,11 @@ class Database:
         return await self._group("following a table") or 0
 
     async def position(self) -> Position:
-        """Return the position of the last change, for `changes`."""
+        """Return the position of the last change, for `watch`."""
         answer = await self._router.ask_changes(self.name, partial(self._ask_changed, "", -1))
         return answer.until, LAST
 
-    def changes(
+    def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
     ) -> AsyncGenerator[ChangedRow, None]:
         """Iterate over the changes of a table's rows, or of all rows: in order, and each once.
@@ -380,10 +386,17 @@ class Database:
         """
         return Changes(self.change_pages(table, since=since), timeout)
 
+    @deprecated("use watch", category=None)
+    def changes(
+        self, table: str = "", *, since: Position | None = None, timeout: float | None = None
+    ) -> AsyncGenerator[ChangedRow, None]:
+        """Call `watch`."""
+        return self.watch(table, since=since, timeout=timeout)
+
     async def change_pages(
         self, table: str = "", *, since: Position | None = None
     ) -> AsyncGenerator[list[ChangedRow], None]:
-        """Iterate over the changes like `changes`, but get all that are there at once."""
+        """Iterate over the changes like `watch`, but get all that are there at once."""
         since = since or await self.position()
         while True:
             try:

@@ -232,7 +232,7 @@ class ClusterRouter(SqlRouter):
 
     async def recover(self, database: str, *, force: bool) -> GroupRecovery | None:
         """Ask the node with the best copy."""
-        remedy = f"load a backup with quorate sql {database} --load FILE --replace"
+        remedy = f"load a backup with quorate database load {database} FILE --replace"
         return await recover_group(
             self._pool, RecoverDatabase, database, title=database, remedy=remedy, force=force
         )

@@ -249,13 +249,13 @@ class Databases(GroupService[DatabaseReplica]):
         place, word = self.all.places.get(name), shlex.quote(name)
         restore = (
             f"restore it with quorate backup restore PLACE --database {word} --replace, "
-            f"or drop it with quorate sql {word} --drop"
+            f"or drop it with quorate database drop {word}"
         )
         if place is not None and not any(map(self.host.address_of, place.nodes)):
             return f"it has no copy: {restore}"
         if place is not None and len(place.nodes) == 1:
             return f"if its only copy is damaged or gone for good, {restore}"
-        return f"if its nodes are gone for good, run quorate sql {word} --recover"
+        return f"if its nodes are gone for good, run quorate database recover {word}"
 
     def on_client_lost(self, client: object) -> None:
         """Roll back the open transactions of a client, and end its stream."""

@@ -697,7 +697,7 @@ def disputed(where: str) -> str:
     """Return what the health says about copies that differ without a majority."""
     return (
         f"the copies differ {where}, and no majority of them is equal, so none is replaced: "
-        "load the right content with --load FILE --replace, or restore a backup"
+        "load the right content with quorate database load --replace, or restore a backup"
     )
 
 

@@ -342,7 +342,7 @@ def _namesake(source: Destination) -> str:
 def _offsets_elsewhere(source: Destination, group: str) -> InvalidRequest:
     return InvalidRequest(
         f"the group {group!r} has offsets in {_namesake(source)}: use another group, or give these "
-        "offsets up with topic.seek() or client.delete_consumer_group()"
+        "offsets up with topic.seek() or client.drop_consumer_group()"
     )
 
 

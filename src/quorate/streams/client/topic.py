@@ -15,6 +15,7 @@ from quorate.codecs.kafka import compression as compressions
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
 from quorate.streams.client import in_hand
@@ -289,11 +290,16 @@ class Topic(Generic[Value]):
         topic = await self.destination.find()
         return None if topic is None else await info_of(self._context, topic)
 
-    async def delete(self) -> bool:
+    async def drop(self) -> bool:
         """Delete the topic with its messages and its groups' offsets. Return whether it existed."""
         self._context.topics.pop(self.name, None)
         self._context.senders.pop(self.name, None)  # before Kafka 2.8, topics have no ids
         return await self._broker.delete(self.name)
+
+    @deprecated("use drop", category=None)
+    async def delete(self) -> bool:
+        """Call `drop`."""
+        return await self.drop()
 
     async def recover(self, *, force: bool = False) -> list[GroupRecovery]:
         """Bring back each shard of the topic that has lost most of its copies, from its best one.

@@ -311,7 +311,7 @@ class Streams(GroupService[ShardReplica]):
         """Return what brings the topics of a shard back, or gives them up."""
         return (
             "if its nodes are gone for good, run quorate topic recover for one of its topics; or "
-            "quorate topic delete for each, and restore them with quorate backup restore PLACE "
+            "quorate topic drop for each, and restore them with quorate backup restore PLACE "
             "--topic NAME"
         )
 

@@ -357,7 +357,7 @@ class MapsContract:
             users = client.map(name, values=int, writes=writes)
             await users.put("before", 1)
             with _works_if(client.maps.capabilities.changes, "changes"):
-                async with aclosing(users.changes()) as changes:
+                async with aclosing(users.watch()) as changes:
                     assert await anext(changes) == ChangesMissed()
                     await client.map(f"{name}2", values=int, writes=writes).put("ann", 7)
                     for value in (1, 1, None):
@@ -376,7 +376,7 @@ class MapsContract:
         async def body(client: AsyncClient, name: str) -> None:
             users = client.map(name)
             with _works_if(client.maps.capabilities.changes, "changes"):
-                async with aclosing(users.changes()) as changes:
+                async with aclosing(users.watch()) as changes:
                     await anext(changes)
                     await users.put("ann", b"1")
                     await _next_of(changes, "ann")

@@ -80,7 +80,7 @@ class TopicsContract:
             async with aclosing(topic.consume()) as messages:
                 first = asyncio.ensure_future(anext(messages))
                 assert (await _values(topic, group=name), await topic.info()) == ([], None)
-                assert name not in [each.name for each in await client.topics()]
+                assert name not in [each.name for each in await client.list_topics()]
                 await other.topic(name).send(b"first")
                 assert (await first).value == b"first"
 
@@ -93,7 +93,7 @@ class TopicsContract:
             made = (each.topic(name, partitions=3, **wanted).create() for each in (client, other))
             assert sorted(await asyncio.gather(*made)) == [False, True]
             async with self.open() as third:
-                (info,) = [each for each in await third.topics() if each.name == name]
+                (info,) = [each for each in await third.list_topics() if each.name == name]
             assert {field: getattr(info, field) for field in wanted} == wanted
             assert [(each.start, each.end) for each in info.partitions] == [(0, 0)] * 3
 
@@ -202,7 +202,7 @@ class TopicsContract:
                 async for message in messages:
                     if message.value == 3:
                         break
-            (group,) = await client.consumer_groups(name)
+            (group,) = await client.list_consumer_groups(name)
             assert (group.name, group.lag, group.members) == (name, 7, ())
             async with aclosing(other.topic(name, values=int).batches(4, group=name)) as lists:
                 found = [[each.value for each in await anext(lists)] for _ in "12"]
@@ -212,7 +212,7 @@ class TopicsContract:
             assert await _values(topic, group=name) == [7, 8, 9]
             await topic.seek(name, 8)
             assert await _values(topic, group=name) == [8, 9]
-            assert await client.delete_consumer_group(name)
+            assert await client.drop_consumer_group(name)
             assert len(await _values(topic, group=name)) == 10
 
         self.check(body)
@@ -265,10 +265,10 @@ class TopicsContract:
             await _values(topic, group=name)
             async with aclosing(topic.consume()) as messages:
                 await anext(messages)
-                assert [await other.topic(name).delete() for _ in "12"] == [True, False]
+                assert [await other.topic(name).drop() for _ in "12"] == [True, False]
                 with pytest.raises(InvalidRequest, match="was deleted"):
                     await anext(messages)
-            assert await client.consumer_groups(name) == []
+            assert await client.list_consumer_groups(name) == []
             assert await topic.send(7) == (0, 0)
             assert await _values(topic, group=name) == [7]
 
@@ -281,7 +281,7 @@ class TopicsContract:
             await _fill(other.topic(name), old)
             async with aclosing(client.topic(name).batches(1, group=name)) as lists:
                 await anext(lists)
-                await other.topic(name).delete()
+                await other.topic(name).drop()
                 await _fill(other.topic(name), new)
                 with pytest.raises(InvalidRequest, match="was deleted"):  # noqa: PT012  at any turn
                     async for (message,) in lists:
@@ -294,7 +294,7 @@ class TopicsContract:
         async def body(client: AsyncClient, other: AsyncClient, name: str) -> None:
             topic, keys = client.topic(name, values=int, partitions=4), range(20)
             await asyncio.gather(*(topic.send(0, key=str(each)) for each in keys))
-            await other.topic(name).delete()
+            await other.topic(name).drop()
             await other.topic(name, partitions=1).create()
             for each in keys:
                 assert await topic.send(each, key=str(each)) == (0, each)
@@ -307,7 +307,7 @@ class TopicsContract:
             await topic.send(b"old")
             async with aclosing(topic.consume(group=name, start="latest")) as messages:
                 waiting = asyncio.ensure_future(anext(messages))
-                while not any(each.offsets for each in await other.consumer_groups(name)):  # noqa: ASYNC110  joining sets no event
+                while not any(each.offsets for each in await other.list_consumer_groups(name)):  # noqa: ASYNC110  joining sets no event
                     await asyncio.sleep(0.05)
                 await other.topic(name).configure(partitions=2, keep_bytes=10**6)
                 await topic.send(b"new", partition=1)
@@ -373,7 +373,7 @@ class TopicsContract:
             if not client.streams.capabilities.exactly_once_sends:
                 assert headers.pop("quorate-id") == f"{tries[1]}-1".encode()
             assert (headers, len(tries), await _values(target)) == ({"a": b"b"}, 2, [b"tea"])
-            assert (await client.consumer_groups(name))[0].lag == 0
+            assert (await client.list_consumer_groups(name))[0].lag == 0
 
         self.check(body)
 
@@ -397,7 +397,7 @@ class TopicsContract:
         async def body(client: AsyncClient, other: AsyncClient, name: str) -> None:
             topic, theirs = client.topic(name, values=int), other.topic(name, values=int)
             await _fill(topic, [0])
-            await theirs.delete()
+            await theirs.drop()
             await theirs.create()
             await _fill(topic, [1])
             await theirs.configure(partitions=4)

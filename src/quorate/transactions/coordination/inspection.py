@@ -91,7 +91,7 @@ class Inspection:
             return decode_outcome(found.summary.result, planned=found.transaction.planned)
         raise TransactionUndone(
             f"the transaction {transaction!r} failed ({found.summary.error}), and its undo waits "
-            f"for a person: see quorate transaction show {found.id}"
+            f"for a person: see quorate transaction info {found.id}"
         )
 
     async def unfinished(self) -> list[TransactionInfo]:

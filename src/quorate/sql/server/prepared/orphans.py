@@ -49,7 +49,7 @@ class Orphans:
             await self._database(database).rollback_prepared(branch)
             logger.warning("%s had the branch %s of no transaction", database, branch)
             return ""
-        show = f"see quorate transaction show {ledger.id}"
+        show = f"see quorate transaction info {ledger.id}"
         record = ledger.transaction
         if record.owner and await self._store.get(OWNERS + record.owner.encode()) is not None:
             return f"its process is alive, and has not ended it: {show}"
