@@ -3,7 +3,7 @@
 import functools
 
 import quorate
-from quorate.client.sync_database import SyncDatabase
+from quorate import SyncDatabase
 from quorate.transactions import current_call, step
 
 TABLE = "CREATE TABLE IF NOT EXISTS charges (id TEXT PRIMARY KEY, customer, amount, refunded)"

@@ -238,7 +238,7 @@ def test_a_database_comes_back_from_its_best_copy() -> None:
             stop(first)  # before the survivor hears that the entry is committed
             await asyncio.sleep(10)
             problems = (await cluster.store(client).health()).problems
-            assert any("quorate sql shop --recover" in each.text for each in problems)
+            assert any("quorate database recover shop" in each.text for each in problems)
             plan = await database.recover()
             assert (plan.source, plan.is_done) == (survivor.address, False)
             assert set(plan.lost) == {first.address, second.address}
