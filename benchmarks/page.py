@@ -19,11 +19,14 @@ PAGE: Final = ROOT / "docs" / "benchmarks.md"
 README: Final = ROOT / "README.md"
 HEADLINE: Final = re.compile(r"(?<=<!-- written by make bench -->\n).*?(?=<!-- end -->)", re.DOTALL)
 HEADLINE_ROWS: Final = (
-    ("coordination", "puts/s, 256 in flight", "etcd", "store: puts/s, 256 in flight"),
+    ("etcd_gateway", "puts/s, 256 in flight", "etcd", "store: puts/s, 256 in flight, same client"),
+    ("coordination", "puts/s, 256 in flight", "etcd", "the same, each with its own client"),
     ("coordination", "no writes after kill -9 (s)", "zookeeper", "store: failover (s)"),
     ("coordination", "lock and release (ms)", "etcd", "lock and release (ms)"),
-    ("maps", "get QUORUM, 64 in flight", "redis always", "map: quorum gets/s, 64 in flight"),
-    ("maps", "get QUORUM, 1 in flight", "redis always", "map: quorum gets/s, one at a time"),
+    ("maps.equals", "get, 64 in flight", "cassandra", "map: quorum gets/s, 64 in flight"),
+    ("maps.equals", "get, 1 in flight", "cassandra", "map: quorum gets/s, one at a time"),
+    ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, three copies to one"),
+    ("blocking", "SQL read", "postgresql", "database: reads/s, one blocking call at a time"),
     ("database", "insert, 64 in flight", "postgresql", "database: inserts/s, 64 in flight"),
     ("database", "transfer, 64 in flight", "postgresql", "database: transfers/s, 64 in flight"),
     ("files", "read, MiB/s", "juicefs", "files: read (MiB/s)"),
@@ -51,6 +54,7 @@ PEER_NAMES: Final = {
     "zookeeper": "ZooKeeper",
     "redis always": "one Redis",
     "postgresql": "PostgreSQL",
+    "cassandra": "Cassandra",
     "juicefs": "JuiceFS",
 }
 LOWER_IS_BETTER: Final = ("(s)", "(ms)")
@@ -93,7 +97,7 @@ def page(results: Results) -> str:
 def readme(results: Results) -> str:
     """Return the README with the headline figures of these results."""
     text = README.read_text(encoding="utf-8")
-    lines = ["| | Quorate | peer | | |", "|---|---:|---:|---|---|"]
+    lines = ["| | Quorate | peer | which peer | |", "|---|---:|---:|---|---|"]
     for benchmark, name, peer, label in HEADLINE_ROWS:
         rows = results[benchmark].tables[0].rows if benchmark in results else ()
         values = next((row.values for row in rows if row.label == name), {})

@@ -52,7 +52,9 @@ def place() -> Iterator[Path]:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("line", [FROM_A_WHEEL, *LINES])  # those without extras come first
-def test_the_first_program_runs_after_an_install_line(place: Path, line: str) -> None:
+def test_the_first_program_runs_after_an_install_line(
+    place: Path, line: str, shared_servers
+) -> None:
     binaries = place / "env/bin"
     kept = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     environment = {
@@ -64,18 +66,21 @@ def test_the_first_program_runs_after_an_install_line(place: Path, line: str) ->
     run(binaries / "pip", "uninstall", "--yes", "quorate", env=environment)
     run("bash", "-euc", line, cwd=place / "quorate", env=environment)
     (program,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+    other_urls = ["memory:"]
     if "[all]" in line:
+        other_urls.append(shared_servers.postgresql_store())
         program += "import quorate.sql.sqlalchemy, quorate.discovery.httpx, grpc, polars, awscrt"
     as_user = ordinary_user.launcher()
     with ordinary_user.directory() as home:
         command = [*as_user, binaries / "quorate", "dev", "--port", "0", "--json"]
         with subprocess.Popen(command, cwd=home, env=environment, stdout=subprocess.PIPE) as dev:
             try:
-                environment["QUORATE_URL"] = json.loads(dev.stdout.readline())["url"]
-                shown = run(*as_user, binaries / "python", "-c", program, cwd=home, env=environment)
+                for url in (json.loads(dev.stdout.readline())["url"], *other_urls):
+                    environment["QUORATE_URL"] = url
+                    python = (*as_user, binaries / "python", "-c", program)
+                    assert run(*python, cwd=home, env=environment) == "b'kettle'\n"
             finally:
                 dev.terminate()
-    assert shown == "1 b'1 kettle'\n"
 
 
 def test_the_page_explains_every_extra() -> None:

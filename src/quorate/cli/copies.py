@@ -1,4 +1,4 @@
-"""Show or set how many copies the cluster keeps of maps, databases and files.
+"""Show or set how many copies the cluster keeps of maps, databases, files and topics.
 
 Three copies survive the failure of one node, five that of two. Existing data follows a change. A
 database or a top directory can have a number of its own.
