@@ -180,10 +180,14 @@ class Connection:
         """How many rows this connection has inserted, updated or deleted, also by triggers."""
         return self._flushed().connection.changed_in_all
 
-    def begin(self, level: str | None = None) -> None:
-        """Begin a transaction with this isolation level, or the connection's if it has one."""
+    def begin(self, level: str | None = None, *, at_once: bool = True) -> None:
+        """Begin a transaction with this isolation level, or the connection's if it has one.
+
+        IMMEDIATE and EXCLUSIVE wait for the right to write `at_once`, which takes a request, or
+        else with the first statement.
+        """
         if (level := _checked_level(level) or self._isolation_level) is not None:
-            self._begin(f"BEGIN {level}")
+            self._begin(f"BEGIN {level}", at_once=at_once)
 
     def lock(self, *, waits: bool = True) -> None:
         """Let other writers wait for the open transaction, if there is one, as a write would.
@@ -214,12 +218,12 @@ class Connection:
         if self._autocommit is not True:
             self._end("ROLLBACK")
 
-    def _begin(self, text: str) -> None:
+    def _begin(self, text: str, *, at_once: bool = True) -> None:
         link = self._flushed()
         self._report(text)
         isolation = ISOLATIONS[text.partition(" ")[2]]
         with translated():
-            link.call(lambda: link.connection.begin(isolation))
+            link.call(lambda: link.connection.begin(isolation, at_once=at_once))
 
     def _end(self, text: str) -> None:
         link = self._flushed()
@@ -353,13 +357,16 @@ class Connection:
         begins = is_change and self._autocommit == LEGACY_TRANSACTION_CONTROL
         begins &= self._isolation_level is not None and not link.connection.needs_end
         if begins:
-            self.begin()
+            self.begin(at_once=False)
         before = link.connection.changed_in_all
         try:
             yield
         except Exception as error:
+            was_sent = error.__cause__ is not None
+            if begins and was_sent and link.connection.lacks_lock:
+                link.call(link.connection.roll_back)  # as after a BEGIN IMMEDIATE that has failed
             # Asking only after a failure saves all other statements a request.
-            may_not_compile = error.__cause__ is None or _code_of(error) == sqlite3.SQLITE_ERROR
+            may_not_compile = not was_sent or _code_of(error) == sqlite3.SQLITE_ERROR
             try:
                 if is_change and may_not_compile and link.connection.changed_in_all == before:
                     self._check_compiles(sql)

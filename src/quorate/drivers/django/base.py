@@ -24,6 +24,7 @@ from quorate.store.credentials import Credentials, without_password
 
 try:
     from django.db.backends.sqlite3 import base, client, creation, features, operations
+    from django.db.backends.utils import debug_transaction
 except ModuleNotFoundError as _missing:
     raise ModuleNotFoundError(
         "quorate.sql.django needs Django: pip install django", name=_missing.name
@@ -195,14 +196,22 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self) -> dict[str, Any]:
         """Return the arguments of `connect`.
 
-        Transactions begin with the right to write, so that none has to run again because others
-        wrote first. OPTIONS may have another `transaction_mode`.
+        Transactions take the right to write with their first statement, so that none has to run
+        again because others wrote first. OPTIONS may have another `transaction_mode`.
         """
         arguments: dict[str, Any] = super().get_connection_params()
-        self.transaction_mode = self.transaction_mode or "IMMEDIATE"
         if login := _login_of(self.settings_dict):
             arguments.setdefault("credentials", login)
         return arguments
+
+    def _start_transaction_under_autocommit(self) -> None:
+        """Begin the transaction of `atomic()`. Only a `transaction_mode` may send a request."""
+        if self.transaction_mode is not None:
+            super()._start_transaction_under_autocommit()
+            return
+        self.validate_thread_sharing()
+        with debug_transaction(self, "BEGIN"), self.wrap_database_errors:
+            self.connection.begin("IMMEDIATE", at_once=False)
 
     def get_database_version(self) -> tuple[int, ...]:
         """Return the version of SQLite on the node."""

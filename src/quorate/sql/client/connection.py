@@ -89,7 +89,8 @@ class Isolation(enum.Enum):
     IMMEDIATE = enum.auto()
     """The right to write: others wait."""
     SERIALIZABLE = enum.auto()
-    """The same, for SQLAlchemy. A connection that may only read holds a state instead."""
+    """The same from its first statement on, for SQLAlchemy. A connection that may only read holds a
+    state instead."""
 
 
 class OpenTransaction:
@@ -112,6 +113,11 @@ class OpenTransaction:
         """Whether `sqlite3` would not have begun it yet: it waits for a change of rows."""
         self.temporary_before: bytes | None = None
         """The temporary objects that a rollback restores: see `_change_temporary`."""
+
+    @property
+    def excludes_others(self) -> bool:
+        """Whether even its queries need the writer."""
+        return self.isolation in (Isolation.IMMEDIATE, Isolation.SERIALIZABLE)
 
     @property
     def is_formal(self) -> bool:
@@ -153,6 +159,11 @@ class DatabaseConnection:
     def needs_end(self) -> bool:
         """Whether a transaction is open or lost. After a loss, statements fail until its end."""
         return self._open is not None
+
+    @property
+    def lacks_lock(self) -> bool:
+        """Whether a transaction is open that takes the writer with its next statement."""
+        return self._open is not None and self._open.excludes_others and not self._open.number
 
     @property
     def has_temporary(self) -> bool:
@@ -260,12 +271,15 @@ class DatabaseConnection:
             async for part in parts:
                 yield part
 
-    async def begin(self, isolation: Isolation) -> None:
-        """Begin a transaction. Raises StatementFailed if there is one."""
+    async def begin(self, isolation: Isolation, *, at_once: bool = True) -> None:
+        """Begin a transaction. Raises StatementFailed if there is one.
+
+        Only IMMEDIATE sends a request, and only `at_once`. Else the first statement begins it.
+        """
         async with self._turn:
             with self._interruptible():
                 self._check_lost()
-                await self._begin(isolation)
+                await self._begin(isolation, at_once=at_once)
 
     async def lock(self, *, waits: bool = True) -> None:
         """Give the open transaction the writer, if there is one. Raises as a write does."""
@@ -338,7 +352,7 @@ class DatabaseConnection:
 
     # Transactions.
 
-    async def _begin(self, isolation: Isolation) -> OpenTransaction:
+    async def _begin(self, isolation: Isolation, *, at_once: bool = True) -> OpenTransaction:
         if self._open is not None and not self._open.is_formal:
             raise StatementFailed("cannot start a transaction within a transaction")
         if isolation is Isolation.IMMEDIATE and self.settings.get("query_only"):
@@ -348,7 +362,7 @@ class DatabaseConnection:
         if isolation is Isolation.SERIALIZABLE and self.settings.get("query_only"):
             opened.isolation = Isolation.DEFERRED
         self._open = opened
-        if opened.isolation in (Isolation.IMMEDIATE, Isolation.SERIALIZABLE):
+        if isolation is Isolation.IMMEDIATE and at_once:
             try:
                 self._checked((), await self._write(opened, ()))
             except BaseException:
@@ -542,7 +556,7 @@ class DatabaseConnection:
     async def _run(self, statement: Statement, *, reads: bool) -> Rows:
         transaction, statements = self._open, [statement]
         is_deferred = transaction is not None and transaction.isolation is Isolation.DEFERRED
-        is_harmless = reads or self._is_read_only
+        is_harmless = (reads or self._is_read_only) and not self.lacks_lock
         if transaction is None or (is_harmless and not is_deferred and not transaction.number):
             results = await self._run_alone(statement, reads=reads)
         elif transaction.is_formal and self.has_temporary:
