@@ -73,6 +73,7 @@ class TransactionBody:
     _wrapped: Transaction
 
     def __enter__(self) -> Self:
+        self._wrapped._enter()  # noqa: SLF001  it waits for nothing, so it needs no portal
         return self
 
     def __exit__(

@@ -178,6 +178,8 @@ class RunInTransaction(msgspec.Struct, array_like=True, frozen=True, tag=301):
     """As in `RunStatements`."""
     private: PrivateConnectionId | None = None
     """Where the transaction runs. If it has begun already, its connection becomes this one."""
+    takes_provisional: bool = False
+    """Whether the client takes provisional results. Nodes of earlier releases ignore the field."""
 
 
 class OpenStream(msgspec.Struct, array_like=True, frozen=True, tag=302):
@@ -386,6 +388,9 @@ class StatementsRan(msgspec.Struct, array_like=True, frozen=True, tag=300):
     index: int
     """A later read with this index sees at least what these statements saw and did."""
     results: bytes
+    is_provisional: bool = False
+    """Whether they saw transactions that may still be lost. Any later answer in their transaction
+    that is not provisional confirms them, also that to a rollback."""
 
 
 class StreamPart(msgspec.Struct, array_like=True, frozen=True, tag=301):

@@ -72,6 +72,10 @@ LAST: Final = 1 << 62
 LOST: Final = b"lost"
 ROLLED_BACK: Final = 516
 """SQLITE_ABORT_ROLLBACK: the transaction was rolled back, and can be run again."""
+UNCONFIRMED: Final = (
+    "the transaction was rolled back, and has read changes that may be lost with their node: run "
+    "it again"
+)
 SESSION_SECONDS: Final = 1_200.0
 """How long a client uses a session. Nodes forget one that has only read for an hour."""
 ROLLBACK_SECONDS: Final = 0.1
@@ -516,8 +520,12 @@ class Database:
         name: str = "",
         wait: float | None = None,
         private: PrivateConnectionId | None = None,
+        on_provisional: Callable[[bool], None] | None = None,
     ) -> list[Result]:
-        """Send a request of a transaction. Only a commit may be sent again."""
+        """Send a request of a transaction. Only a commit may be sent again.
+
+        With `on_provisional`, the results may be provisional: it is told whether they are.
+        """
         until = self._deadline()
         session = await self._current_session(until)
         sequence = session.take()
@@ -538,6 +546,7 @@ class Database:
                 name,
                 wait,
                 private,
+                on_provisional is not None,
             )
 
         is_safe = begins or end not in (End.NOT, End.ROLL_BACK, End.PREPARE)
@@ -555,6 +564,8 @@ class Database:
             session.acknowledge(sequence)
         if answer.results == LOST:
             raise StatementFailed("the transaction was rolled back: run it again", ROLLED_BACK)
+        if on_provisional is not None:
+            on_provisional(answer.is_provisional)
         return results_of(answer)
 
 
@@ -569,6 +580,9 @@ class Transaction:
         self._ended = False
         self._is_lost = False
         """Whether its node has failed to answer, or has rolled it back."""
+        self._on_provisional: Callable[[bool], None] | None = None
+        self._is_provisional = False
+        """Whether it has seen transactions that may still be lost."""
 
     async def execute(self, sql: str, parameters: Given = ()) -> Result:
         """Run a statement. If SQLite refuses it, the transaction stays open."""
@@ -594,7 +608,7 @@ class Transaction:
         """
         if self._ended:
             raise InvalidRequest("the transaction has ended, and can't be prepared any more")
-        self._ended = True
+        self._ended, self._is_provisional = True, False  # as for a commit
         if not self._begun:
             return False
         (found,) = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
@@ -607,7 +621,15 @@ class Transaction:
         await self._end(End.ROLL_BACK)
 
     async def __aenter__(self) -> Self:
+        self._enter()
         return self
+
+    def _enter(self) -> None:
+        """Take provisional results, since the end of a `with` asks what became of them."""
+        self._on_provisional = self._note_provisional
+
+    def _note_provisional(self, is_provisional: bool) -> None:  # noqa: FBT001  a callback
+        self._is_provisional = is_provisional
 
     async def __aexit__(
         self,
@@ -621,6 +643,8 @@ class Transaction:
             with suppress(QuorateError, TimeoutError):  # the body's error is more important
                 async with asyncio.timeout(ROLLBACK_SECONDS if self._is_lost else None):
                     await self._end(End.ROLL_BACK)
+        if self._is_provisional and (error is None or _is_conclusion(error)):
+            raise StatementFailed(UNCONFIRMED, ROLLED_BACK) from error
 
     async def _run(self, statements: tuple[Statement, ...]) -> list[Result]:
         if self._ended:
@@ -628,19 +652,34 @@ class Transaction:
         begins, self._begun = not self._begun, True
         try:
             return await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
-                self._number, statements, End.NOT, begins=begins
+                self._number,
+                statements,
+                End.NOT,
+                begins=begins,
+                on_provisional=self._on_provisional,
             )
         except (Unavailable, OutcomeUnknown):
             self._is_lost = True
             raise
         except StatementFailed as error:
             self._is_lost = error.code == ROLLED_BACK
+            self._is_provisional &= self._is_lost  # only committed rows make a statement fail
             raise
 
     async def _end(self, end: End) -> None:
         ended, self._ended = self._ended, True
         if self._begun and not ended:
+            # After a commit that has failed, its own error says what is known.
+            self._is_provisional &= end is End.ROLL_BACK
             await self._database._ask_in_transaction(self._number, (), end, begins=False)  # noqa: SLF001  two classes, one idea
+            self._is_provisional = False
+
+
+def _is_conclusion(error: BaseException) -> bool:
+    """Return whether an error may follow from what a transaction has read."""
+    if isinstance(error, StatementFailed):
+        return error.code != ROLLED_BACK
+    return isinstance(error, Exception) and not isinstance(error, Unavailable | OutcomeUnknown)
 
 
 def _ignore_progress(_: int, __: int) -> None:

@@ -30,7 +30,8 @@ from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import Streams
 from quorate.sql.server.statements.connection import EMPTY
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.writing.write_queue import Tell, rolled_back
+from quorate.sql.server.writing.write_queue import Tell
+from quorate.sql.server.writing.writer import rolled_back
 from quorate.sql.server.writing.writer import not_prepared, prepared_names
 
 POLL_SECONDS: Final = 0.2

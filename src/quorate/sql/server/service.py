@@ -1,7 +1,7 @@
 """Serves one database on one node: clients' statements, and the entries of the group's log.
 
 Every node answers queries, once it has everything that was committed when the query arrived. Only
-the leader takes writes. All SQLite calls run outside the event loop.
+the leader takes writes. Only brief statements run on the event loop: see `statements/brief.py`.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
 from quorate.sql.server.writing.write_queue import FULL, SERVICE, Log, Tell, WriteQueue, ignore
 from quorate.sql.server.writing.writer import Writer
+from quorate.sql.server.writing.writer_thread import WriterThread
 from quorate.store.types import ReadConsistency
 
 FULL_RETRY_SECONDS: Final = 2.0
@@ -78,6 +79,7 @@ class DatabaseService:
     `on_broken` is called if the copy can't be used any more, and has to be made anew.
     `on_damage` is called if a check finds damage: the copy serves until another replaces it.
     `on_difference` is called if it is unlike the others: it serves nobody, but its node votes.
+    Unless it `uses_loop`, brief statements run in threads, too.
     """
 
     def __init__(  # noqa: PLR0913  three of them are callbacks
@@ -90,10 +92,11 @@ class DatabaseService:
         on_damage: Callable[[], None] = lambda: None,
         on_difference: Callable[[], None] = lambda: None,
         voters: Voters | None = None,
+        uses_loop: bool = True,
     ) -> None:
         self._replica = replica
         self._log = log
-        self._thread = thread = ports.background("quorate-sql")
+        self._thread = thread = WriterThread(ports.background("quorate-sql"))
         new_thread = partial(ports.background, "quorate-sql-query")
         self._on_broken = on_broken
         self._on_damage = on_damage
@@ -102,9 +105,16 @@ class DatabaseService:
         """How this copy differs from the others, if it does."""
         self._writer = Writer(replica)
         self._writes = WriteQueue(
-            self._writer, log, ports.clock, thread, lambda: self._last, self._has_all_entries
+            self._writer,
+            log,
+            ports.clock,
+            thread,
+            lambda: self._last,
+            self._has_all_entries,
+            uses_loop=uses_loop,
         )
-        self._readers = Readers(replica.path, new_thread)
+        thread.on_idle = self._writes.go_on
+        self._readers = Readers(replica.path, new_thread, uses_loop=uses_loop)
         self._privates = PrivateConnections(replica.path, new_thread)
         self._streams = Streams(replica.path, new_thread)
         self._log_limit = LogLimit(replica, thread, self._readers, self._privates, self._streams)
@@ -208,7 +218,9 @@ class DatabaseService:
         if self.difference:
             return
         if self._writes.commit(entry):
-            self._thread.start(partial(self._committed, index, entry), self._writer.commit, index)
+            is_brief = self._thread.is_idle and self._writer.commits_briefly
+            start = self._thread.defer if is_brief else self._thread.start
+            start(partial(self._committed, index, entry), partial(self._writer.commit, index))
             self._log_limit.committing()
         else:
             self._arrived.append((index, entry))

@@ -172,6 +172,8 @@ class Replica:
         """Gets these parts with the index of their entry, while that is the file's last."""
         self._spool = Spool(path, sync)
         self._has_marked = self._is_ended = False
+        self._may_restart_log = True
+        """Whether the next commit may begin SQLite's log anew, which takes a sync."""
         self._checked: CheckedFile | None = None
         self._open()
 
@@ -189,6 +191,11 @@ class Replica:
     def is_upgraded(self) -> bool:
         """Whether the log has had its `Upgrade`."""
         return self.state.format > STATE_BEFORE_UPGRADE
+
+    @property
+    def commits_without_sync(self) -> bool:
+        """Whether the next commit and `shorten_log` only add pages to SQLite's log."""
+        return not (self._may_restart_log or self._has_marked or self._spool.last_index)
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> None:
         """Apply log entries with their indexes. Those that the copy has already are skipped.
@@ -357,6 +364,7 @@ class Replica:
         Call it after each commit. Without this, the log would grow while others write.
         """
         self._spool.end(self.state.index)
+        self._may_restart_log = False
         if self._has_marked:
             with suppress(QuorateError):  # the next `mark` tries again
                 # If damage cuts SQLite's log short of what is in the file, `reached` shows it.
@@ -364,6 +372,7 @@ class Replica:
             self._has_marked = False
 
     def _checkpoint(self) -> None:
+        self._may_restart_log = True
         if not self.sqlite.in_transaction:  # else the writer is comparing a large table
             self.sqlite.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
 
@@ -409,6 +418,7 @@ class Replica:
 
     def empty_log(self) -> None:
         """Move all from SQLite's own log to the file, as far as possible. Then `close` is quick."""
+        self._may_restart_log = True
         with suppress(apsw.Error):
             self.sqlite.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
 

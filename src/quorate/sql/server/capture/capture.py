@@ -135,6 +135,10 @@ class StateCapture:
         self._touched.tables = {}
         connection.set_commit_hook(self._has_late_changes)
 
+    def listen(self, *, listens: bool) -> None:
+        """Ignore changes that will be taken back before the commit, or end that."""
+        self._touched.listen(listens=listens)
+
     def close(self) -> None:
         """Stop recording."""
         self._touched.close()

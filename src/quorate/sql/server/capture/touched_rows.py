@@ -89,6 +89,10 @@ class TouchedRows:
         for key in keys if keys and table.knows_keys else ():
             self._add_key(table, key)
 
+    def listen(self, *, listens: bool) -> None:
+        """Stop to listen for a while, or go on."""
+        self._connection.preupdate_hook(self._note if listens else None)
+
     def close(self) -> None:
         """Stop to listen."""
         self._connection.preupdate_hook(None)

@@ -31,6 +31,7 @@ from google_crc32c import extend
 from quorate.runtime.ports import NO_SPACE
 from quorate.runtime.private_files import private_file
 from quorate.sql.server.applying.spool import UNFINISHED
+from quorate.sql.server.copies.page_budget import PAGES
 
 SUMS: Final = "-sums"
 """The end of the name of the file with the checksums."""
@@ -165,7 +166,7 @@ class CheckedFile(_Checked):
     def fetch(self, descriptor: int, amount: int, offset: int) -> bytes:
         """Return bytes of the file or of its log, with zeros for what is beyond the end."""
         try:
-            return os.pread(descriptor, amount, offset).ljust(amount, b"\0")
+            return PAGES.read(descriptor, amount, offset).ljust(amount, b"\0")
         except OSError as error:
             self.fail(f"the disk can't read {self.path}: {error}")
 

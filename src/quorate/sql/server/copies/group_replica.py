@@ -375,6 +375,7 @@ class DatabaseReplica:
                 on_damage=self._is_damaged,
                 on_difference=self._differs,
                 voters=_Voters(host, self._log),
+                uses_loop=self._has_checksums,  # else nothing sees which pages SQLite reads
             )
             undo.pop_all()
         self._file = file

@@ -1,9 +1,9 @@
-"""Runs queries on a node's copy of a database, several at a time, outside the event loop.
+"""Runs queries on a node's copy of a database, several at a time.
 
-Queries that arrive together run one after the other in one thread, with a limit for each. Those
-that take longer run again, each in a thread of its own, so that a slow query delays only itself.
-If too many of these run already, a query gets a second limit, and waits only if it exceeds that.
-Clients take turns in both places.
+Brief ones run on the event loop. The others that arrive together run one after the other in one
+thread, with a limit for each. Those that take longer run again, each in a thread of its own, so
+that a slow query delays only itself. If too many of these run already, a query gets a second limit,
+and waits only if it exceeds that. Clients take turns in both places.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from quorate.errors import QuorateError
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.runtime.ports import Background
 from quorate.sql.requests import RunStatements
+from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
 from quorate.sql.server.statements.connection import (
     NOT_CACHED,
     NeedsTurnError,
@@ -114,6 +115,20 @@ class Reader:
         """Run queries, each with a limit of steps (0: none)."""
         return [self._run_one(self._connection_for(query), query, steps) for query in queries]
 
+    def run_briefly(self, query: Query) -> bytes | None:
+        """Return the results of a query if it is brief. The thread has to be idle."""
+        connection, statements = self._connection, query.request.statements
+        if connection is None or query.stop.is_set or not connection.are_brief(statements):
+            return None
+        try:
+            if len(statements) > 1:
+                connection.own("BEGIN")
+            return connection.briefly(connection.run_all, statements)
+        except NotBriefError:
+            return None
+        finally:
+            connection.roll_back()
+
     def _connection_for(self, query: Query) -> UserConnection:
         if self._connection is not None and not self._connection.suits(query.request.statements):
             self.close()
@@ -166,7 +181,10 @@ class Reader:
 class Readers:
     """The readers of one database. `new_thread` creates a thread."""
 
-    def __init__(self, path: str, new_thread: Callable[[], Background]) -> None:
+    def __init__(
+        self, path: str, new_thread: Callable[[], Background], *, uses_loop: bool = False
+    ) -> None:
+        self._uses_loop = uses_loop
         self._path = path
         self._new_thread = new_thread
         self._readers: list[Reader] = []
@@ -236,10 +254,29 @@ class Readers:
 
     def _next(self) -> None:
         self._scheduled = False
+        if self._quick and self._uses_loop and not self._closed:
+            self._run_brief()
         if self._quick and not self._closed:
             self._start_quick()
         while (self._medium or self._slow) and not self._closed and self._start_slow():
             pass
+
+    def _run_brief(self) -> None:
+        """Answer the brief ones among the first queries."""
+        reader = next((each for each in self._readers if not each.queries), None)
+        if reader is None:
+            return
+        answered: dict[Query, bytes] = {}
+        room = STATEMENTS_MAX
+        for query in self._quick:
+            room -= len(query.request.statements) or 1
+            if room < 0:
+                break
+            if (results := reader.run_briefly(query)) is not None:
+                answered[query] = results
+        self._quick = [each for each in self._quick if each not in answered]
+        for query, results in answered.items():
+            self._tell(query, results)
 
     def _start_quick(self) -> None:
         loop = asyncio.get_running_loop()

@@ -35,6 +35,10 @@ class AllowedFunctions:
         for path in paths:
             self.allow(path.rpartition(":")[2].rpartition(".")[2], load_function(path))
 
+    def replaces(self, names: set[str]) -> bool:
+        """Return whether any function has one of these names, which are in small letters."""
+        return not names.isdisjoint(map(str.lower, list(self._functions)))
+
     def add_to(self, connection: apsw.Connection) -> None:
         """Add all functions to a connection."""
         for name, function in list(self._functions.items()):

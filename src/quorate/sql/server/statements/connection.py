@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import apsw
 import msgspec
@@ -30,8 +30,10 @@ from quorate.sql.server.capture.capture import Capture, StateCapture
 from quorate.sql.server.capture.key_triggers import KeyTriggers
 from quorate.sql.server.capture.tables import OWN, RELOAD_SCHEMA, Layouts
 from quorate.sql.server.copies.checksums import connect
+from quorate.sql.server.copies.page_budget import PAGES
 from quorate.sql.server.legacy import rowids
 from quorate.sql.server.legacy.changeset_capture import ChangesetCapture
+from quorate.sql.server.statements import brief
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 from quorate.sql.server.statements.functions import add_functions
 from quorate.sql.server.statements.rules import KEY_TRIGGER, OUTDATED, STATE_TABLE, Kind, Rules
@@ -39,6 +41,7 @@ from quorate.sql.server.statements.turns import TURNS
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
 
+Result = TypeVar("Result")
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most that the results of one request may have."""
 COMPUTED_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -167,6 +170,39 @@ class UserConnection:
         self._layouts = Layouts(self.sqlite)
         self._key_triggers: KeyTriggers | None = None
         self._has_equal_rowids = False
+        self._brief = brief.BriefTexts(self.sqlite)
+        self.is_on_loop = False
+        """Whether `briefly` is at work."""
+        self._steps_left = 0
+
+    def are_brief(self, statements: Sequence[Statement]) -> bool:
+        """Return whether statements are worth a try on the event loop."""
+        if self.has_other_like or not self._brief.allow(statements):
+            return False
+        return not any(each.settings.get(LIKE_SETTING) for each in statements)
+
+    def briefly(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Call a function that uses this connection, within the limits for the event loop.
+
+        Raises NotBriefError if it exceeds one, and after any failure: only a thread reports those.
+        """
+        self.is_on_loop, self._rules.prepares = True, False
+        self._steps_left, PAGES.left, PAGES.is_exceeded = brief.STEPS_MAX, brief.PAGES_MAX, False
+        self.sqlite.set_progress_handler(self._takes_too_long, brief.STEPS_APART)
+        try:
+            result = function(*arguments)
+        except (*FAILURES, QuorateError) as error:
+            raise brief.NotBriefError from error
+        finally:
+            self.is_on_loop, self._rules.prepares, PAGES.left = False, True, None
+            self.limit(0)
+        if self._steps_left <= 0 or PAGES.is_exceeded:  # the function has handled the error
+            raise brief.NotBriefError
+        return result
+
+    def _takes_too_long(self) -> bool:
+        self._steps_left -= brief.STEPS_APART
+        return not self._steps_left  # only once, so that the rollback can run
 
     def read_all(self, statements: Sequence[Statement], stop: Stop) -> bytes:
         """Do as `run_all`, but take turns with other slow queries. The writer must not wait so."""
@@ -182,7 +218,7 @@ class UserConnection:
 
         Raises as `run`. Their results may have `RESULT_BYTES_MAX` together.
         """
-        room = RESULT_BYTES_MAX
+        room = brief.RESULT_BYTES_MAX if self.is_on_loop else RESULT_BYTES_MAX
         results: list[Rows] = []
         self._stop = stop
         try:
@@ -213,6 +249,7 @@ class UserConnection:
         if not follows:
             self._take_counters(statement)
         self._adopt(statement.settings)
+        last_row = sqlite.last_insert_rowid()
         self._ran_uncaptured |= self.capture is None
         rows: list[tuple[Value, ...]] = []
         size = changed = 0
@@ -222,6 +259,9 @@ class UserConnection:
                 sqlite.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
             size, changed = self._run(statement, rows, room)
         except (*FAILURES, QuorateError, NeedsTurnError) as error:
+            if self.is_on_loop:
+                self._brief.gave_up(statement.text)
+                raise brief.NotBriefError from error
             explained = self._explained(error) if isinstance(error, FAILURES) else error
             is_outcome = self.has_savepoints or (
                 _leaves_what_stays(error) and sqlite.in_transaction
@@ -236,10 +276,11 @@ class UserConnection:
             if "query_only" in statement.settings:  # it would stop the node's own writes
                 self._adopt({**statement.settings, "query_only": 0})
         aftermath = None if statement.counters is None else self._aftermath(refusal)
-        in_all = sqlite.total_changes() - before
-        return Rows(
-            self._columns, rows, changed, sqlite.last_insert_rowid(), in_all, aftermath
-        ), size
+        in_all, new_row = sqlite.total_changes() - before, sqlite.last_insert_rowid()
+        if self.is_on_loop and brief.may_have_drawn_rowid(statement, last_row, new_row):
+            self._brief.gave_up(statement.text)
+            raise brief.NotBriefError
+        return Rows(self._columns, rows, changed, new_row, in_all, aftermath), size
 
     def _run(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Add a statement's rows to a list. Return their size, and how many rows it has changed."""
@@ -257,7 +298,17 @@ class UserConnection:
             return self._run_unusual(statement, rows, room)
         self._follow_ends(False)  # noqa: FBT003  a switch
         # A private connection's temporary objects change what a text means.
-        return self._execute(statement, text, rows, room, can_cache=not self.has_written_temporary)
+        can_cache, before = not self.has_written_temporary, self._rules.preparations
+        try:
+            done = self._execute(statement, text, rows, room, can_cache=can_cache)
+        finally:
+            is_kept = self._rules.preparations == before
+            if not is_kept and not self.is_on_loop:
+                self._brief.prepared(text)
+        if is_kept and is_usual and not (self.is_on_loop or self.private or self._has_more):
+            with self.trusted():
+                self._brief.reused(text)
+        return done
 
     def _run_unusual(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Do the same for a statement that is about the schema, or for several."""
@@ -327,7 +378,8 @@ class UserConnection:
 
     def _bound_values(self) -> None:
         """Keep a user's statement from filling the node's memory with a value, until its end."""
-        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, COMPUTED_BYTES_MAX)
+        most = brief.VALUE_BYTES_MAX if self.is_on_loop else COMPUTED_BYTES_MAX
+        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, most)
 
     def _drop_rows(self) -> None:
         self._has_more = False

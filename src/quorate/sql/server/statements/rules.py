@@ -147,6 +147,10 @@ class Rules:
         """Why the last refused statement was refused."""
         self.trusts = False
         """Set while a statement is prepared that no user wrote."""
+        self.prepares = True
+        """If not, only those statements of users run that SQLite has kept."""
+        self.preparations = 0
+        """Grows whenever a user's statement is prepared."""
         self._pragmas = frozenset(name for (name,) in connection.execute("PRAGMA pragma_list"))
         connection.authorizer = self._authorize
 
@@ -202,6 +206,9 @@ class Rules:
         if self.trusts:
             return apsw.SQLITE_OK
         self.saw_statement = True
+        self.preparations += 1
+        if not self.prepares:
+            return self._refuse("the statement has to be prepared in a thread")
         if first == STATE_TABLE:
             return self._refuse(f"{STATE_TABLE} belongs to the replica")
         if operation == apsw.SQLITE_READ:

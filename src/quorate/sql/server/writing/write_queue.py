@@ -4,6 +4,11 @@ Writes that arrive while others are on their way share the next entry. A transac
 requests has the file for itself until it ends. If its client is silent for too long, or gone, it is
 taken back, so that it holds nobody up. Clients take turns: one that has had the file for a while
 goes to the end with all its writes, which keep their order.
+
+While an entry is on its way, the next transactions run *ahead* of its commit, as long as their
+statements are brief. Those that finish meanwhile share the next entry. Invariant: nothing but a
+provisional result leaves a transaction that is ahead. Its errors and its end wait until it has run
+again on committed rows.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -22,7 +28,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
-from quorate.runtime.ports import Background, Clock, Done
+from quorate.runtime.ports import Clock, Done
 from quorate.sql.entry import Check, Digest, Receipt
 from quorate.sql.requests import (
     BUSY,
@@ -31,15 +37,27 @@ from quorate.sql.requests import (
     RunInTransaction,
     RunStatements,
     SqlResponse,
+    Statement,
     StatementsRan,
-    encode_results,
 )
+from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
 from quorate.sql.server.statements.connection import Stop, refusal_of_sql
 from quorate.sql.server.statements.private import GONE, PrivateConnection
-from quorate.sql.server.writing.writer import Group, PreparedTransactionWaitsError, Write, Writer
+from quorate.sql.server.writing.writer import (
+    NO_RESULTS,
+    Group,
+    PreparedTransactionWaitsError,
+    Served,
+    Write,
+    Writer,
+    rolled_back,
+)
+from quorate.sql.server.writing.writer_thread import WriterThread
 
 GROUP_MAX: Final = 256
 """How many writes share an entry at most."""
+AHEAD_OF_BYTES_MAX: Final = 256 * 1024
+"""Nothing runs ahead of a larger entry, which would have to be applied anew after a failure."""
 DECISIONS: Final = (End.COMMIT_PREPARED, End.ROLL_BACK_PREPARED, End.LIST_PREPARED)
 IDLE_SECONDS: Final = 5.0
 """How long the client of an open transaction may be silent while others wait."""
@@ -148,11 +166,13 @@ class _QueuedWrite(_Waiting):
         tell: Tell,
         owner: object = None,
         private: PrivateConnection | None = None,
+        served: Sequence[Served] = (),
     ) -> None:
         # Of a transaction only the outcome is asked here, which is no wait for its own turn.
         runs = isinstance(request, RunStatements)
         super().__init__(owner, request.wait if runs else None, private)
-        self.write = Write(request.statements if runs else (), _number(request), self.stop, private)
+        statements = request.statements if runs else _statements_of(served)
+        self.write = Write(statements, _number(request), self.stop, private, served)
         self.request = request.id
         self.seconds = request.seconds
         self.tell = tell
@@ -169,26 +189,37 @@ class _InteractiveTransaction(_Waiting):
         self.requests: deque[tuple[RunInTransaction, Tell]] = deque()
         self.busy = False
         self.has_begun = False
+        """Whether the open transaction of the file is this one."""
+        self.is_ahead = False
+        self.served: list[Served] = []
+        """What has to run again when it begins. Only requests on the loop are kept."""
         self.silent_since = 0.0
         """When its last request ended, by the loop's clock."""
 
+    def note(self, request: RunInTransaction, results: bytes) -> None:
+        if request.statements:
+            self.served.append(Served(request.statements, results))
+
 
 class WriteQueue:
-    """The writes for one database. `thread` runs all calls of the writer.
+    """The writes for one database. `thread` runs the writer, except for brief work if `uses_loop`.
 
     `last()` returns the index of the last committed entry, and `is_ready()` whether the thread has
     been given all up to that.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  two of them are callbacks
         self,
         writer: Writer,
         log: Log,
         clock: Clock,
-        thread: Background,
+        thread: WriterThread,
         last: Callable[[], int],
         is_ready: Callable[[], bool],
+        *,
+        uses_loop: bool,
     ) -> None:
+        self._uses_loop = uses_loop
         self._writer = writer
         self._log = log
         self._clock = clock
@@ -209,7 +240,11 @@ class WriteQueue:
         self._held = b""
         """The entry whose transaction is open in the file until it is committed."""
         self._turn: _InteractiveTransaction | None = None
-        """The transaction that has the file."""
+        """The transaction that has the file, or is ahead and gets it after the finished ones."""
+        self._finished: deque[_QueuedWrite | _InteractiveTransaction] = deque()
+        """The transactions that have run ahead up to their commit. They are the next group."""
+        self._room_ahead = 0
+        """How many statements may still run ahead of the entry that is held."""
         self._decisions: deque[tuple[RunInTransaction, Tell]] = deque()
         """Requests about prepared transactions."""
         self._notes: deque[Check | Digest] = deque()
@@ -281,7 +316,7 @@ class WriteQueue:
             self._serve(turn)
         elif request.end is End.ROLL_BACK:
             self._withdraw(turn, rolled_back("its client has asked for it"))
-            tell(StatementsRan(request.id, self._last(), encode_results([])))
+            tell(StatementsRan(request.id, self._last(), NO_RESULTS))
         else:
             turn.requests.append((request, tell))
 
@@ -298,12 +333,13 @@ class WriteQueue:
     @property
     def is_idle(self) -> bool:
         """Whether nothing waits for the file, or has it."""
-        return not (self._runs or self._queue or self._turns or self._decisions or self._notes)
+        waiting = self._queue or self._finished or self._turns or self._decisions or self._notes
+        return not (self._runs or waiting)
 
     @property
     def has_transactions(self) -> bool:
         """Whether a transaction over several requests is open, or waits."""
-        return bool(self._turns)
+        return bool(self._turns or self._finished)
 
     def note(self, part: Check | Digest) -> None:
         """Append a step of a comparison to the log, unless this node ceases to lead before."""
@@ -342,6 +378,8 @@ class WriteQueue:
         """Refuse all writes that wait."""
         self._closed = True
         self._send_away(self._not_leader())
+        if self._turn is not None and not self._turn.has_begun:
+            self._end(self._turn, rolled_back("its node has closed the database"))
 
     def commit(self, entry: bytes) -> bool:
         """Return whether a committed entry is the one whose transaction is open here."""
@@ -353,58 +391,74 @@ class WriteQueue:
     def go_on(self) -> None:
         """Run the next group of writes or the next transaction, unless the file is in use."""
         if self._runs:
+            self._go_ahead()
             self._hurry()
+        elif self._closed or not (
+            self._thread.is_idle and self._log.may_write and self._is_ready()
+        ):
             return
-        if self._closed or not self._log.may_write or not self._is_ready():
-            return
-        if self._decisions:
+        elif self._finished:
+            self._runs = True
+            self._run_group(self._finished)
+        elif self._turn is not None:
+            self._runs, self._turn.is_ahead = True, False
+            self._serve(self._turn)
+        elif self._decisions:
             self._runs = True
             self._decide(*self._decisions.popleft())
-            return
-        if self._run_own() or not self._queue or self._waits:
-            return
+        elif not self._run_own() and self._queue and not self._waits:
+            self._run_next()
+
+    def _run_next(self) -> None:
         first = self._next()
         first.cancel_timer()
         self._runs = True
         if not self._borrow(first.private):
-            self._refuse_waiting(first, GONE)
+            self._withdraw(first, GONE)
             self._free()
         elif isinstance(first, _InteractiveTransaction):
             self._turn = first
+            self._queue.popleft()
             self._serve(first)
         else:
-            self._run_group(first)
+            self._run_group(self._queue)
 
     def _next(self) -> _QueuedWrite | _InteractiveTransaction:
-        """Take the next one out of the queue."""
+        """Return the one whose turn it is, which is the first of the queue then."""
         now = self._loop.time()
         if now - self._shared_at >= SHARE_SECONDS and not self._alone:
             self._shared_at = now
             self._queue = deque(sorted(self._queue, key=lambda each: each.owner is self._user))
-        first = self._queue.popleft()
+        first = self._queue[0]
         self._user = first.owner
         return first
 
-    def _run_group(self, first: _QueuedWrite) -> None:
+    def _run_group(self, queue: deque[_QueuedWrite | _InteractiveTransaction]) -> None:
+        first = queue.popleft()
+        assert isinstance(first, _QueuedWrite)
         group = [first]
-        while self._queue and len(group) < GROUP_MAX and not self._alone and not first.private:
-            following = self._queue[0]
+        while queue and len(group) < GROUP_MAX and not self._alone and not first.private:
+            following = queue[0]
             if isinstance(following, _InteractiveTransaction) or following.private:
                 break
             following.cancel_timer()
             group.append(following)
-            self._queue.popleft()
+            queue.popleft()
         self._alone = max(self._alone - 1, 0)
         self._group = group
-        self._start(
-            partial(self._ran, group, self._leadership),
-            group,
-            max(each.seconds for each in group),
-            self._writer.run,
-            [each.write for each in group],
-            self._last(),
-            self._clock.wall() // MILLISECOND,
-        )
+        done, writes = partial(self._ran, group, self._leadership), [each.write for each in group]
+        run = partial(self._writer.run, writes, self._last(), self._clock.wall() // MILLISECOND)
+        if not first.private and self._are_brief([e for each in writes for e in each.statements]):
+            try:
+                self._loop.call_soon(done, self._writer.briefly(run), None)
+            except (NotBriefError, PreparedTransactionWaitsError):
+                self._roll_back()
+            else:
+                return
+        self._start(done, group, max(each.seconds for each in group), run)
+
+    def _are_brief(self, statements: Sequence[Statement]) -> bool:
+        return self._uses_loop and self._thread.is_idle and self._writer.are_brief(statements)
 
     def _run_own(self) -> bool:
         """Begin the upgrade or a step of a comparison, and return whether there was one."""
@@ -460,6 +514,9 @@ class WriteQueue:
         if group.entry:
             self._held = group.entry if group.is_open else b""
             self._log.propose(group.entry, partial(self._decided, asked, group, self._leadership))
+            is_followed = self._finished or len(group.entry) > AHEAD_OF_BYTES_MAX
+            self._room_ahead = 0 if is_followed else STATEMENTS_MAX
+            self._go_ahead()
         else:
             # Nothing was changed. But what was seen may be old, if there is another leader.
             self._log.read(partial(self._confirmed, asked, group))
@@ -503,7 +560,8 @@ class WriteQueue:
         self._notes.clear()
         decisions, self._decisions = self._decisions, deque()
         self._refuse([(request.id, tell) for request, tell in decisions], refusal)
-        queue, self._queue = self._queue, deque()
+        queue = (*self._finished, *self._queue)
+        self._room_ahead, self._finished, self._queue = 0, deque(), deque()
         for each in queue:
             self._refuse_waiting(each, refusal)
 
@@ -514,7 +572,12 @@ class WriteQueue:
         self._free()
 
     def _roll_back(self) -> None:
-        if not self._closed:  # else the thread has ended, and has done that
+        if self._closed:  # the thread has ended, and has done that
+            return
+        if self._uses_loop and self._thread.is_idle and self._writer.is_light:
+            with suppress(apsw.Error):
+                self._writer.roll_back()
+        else:
             self._thread.start(ignore, self._writer.roll_back)
 
     def send_to_leader(self, request: int, tell: Tell) -> None:
@@ -574,6 +637,9 @@ class WriteQueue:
             turn.silent_since = self._loop.time()
             self._hurry()
             return
+        if turn.is_ahead:
+            self._go_ahead()
+            return
         request, tell = turn.requests.popleft()
         if request.end is End.PREPARE and (older := self._log.older_member(SERVICE, PREPARES)):
             # That member could not read the entry, and its copy of the database would stop.
@@ -585,12 +651,31 @@ class WriteQueue:
             turn.requests.appendleft((request, tell))
             self._end(turn, rolled_back("its connection was closed"))
             return
-        turn.busy = True
+        turn.busy, done = True, partial(self._served, turn, request, tell)
+        if self._is_brief(turn, request) and self._writer.is_light:
+            try:
+                outcome = self._writer.briefly(self._serving(turn, request))
+            except (NotBriefError, PreparedTransactionWaitsError):
+                self._roll_back()
+                turn.has_begun = False
+            else:
+                if isinstance(outcome, bytes):
+                    turn.note(request, outcome)
+                self._loop.call_soon(done, outcome, None)
+                return
+        self._start(done, [turn], request.seconds, self._serving(turn, request))
+
+    def _is_brief(self, turn: _InteractiveTransaction, request: RunInTransaction) -> bool:
+        """Return whether a request is, together with those that may have to run again."""
+        is_plain = turn.private is None and request.end is not End.PREPARE
+        return is_plain and self._are_brief((*_statements_of(turn.served), *request.statements))
+
+    def _serving(
+        self, turn: _InteractiveTransaction, request: RunInTransaction
+    ) -> Callable[[], bytes | Refusal | Group]:
+        """Return the call of the writer for a request. It begins the transaction, if need be."""
         after, turn.has_begun = (-1 if turn.has_begun else self._last()), True
-        self._start(
-            partial(self._served, turn, request, tell),
-            [turn],
-            request.seconds,
+        return partial(
             self._writer.serve,
             request,
             _number(request),
@@ -598,6 +683,7 @@ class WriteQueue:
             self._clock.wall() // MILLISECOND,
             turn.stop,
             turn.private,
+            turn.served,
         )
 
     def _served(
@@ -637,6 +723,59 @@ class WriteQueue:
                 self._serve(turn)
             else:
                 self._end(turn, rolled_back("a statement asked for it"))
+
+    # Transactions that run ahead of the commit of an entry.
+
+    def _go_ahead(self) -> None:
+        """Serve the transaction that is ahead, or let the next one begin, as far as they can."""
+        while self._held and self._room_ahead > 0 and self._thread.is_idle:
+            turn = self._turn or self._next_ahead()
+            if turn is None or not turn.requests or not self._may_run_ahead(turn):
+                return
+            request, tell = turn.requests[0]
+            results = self._run_ahead(turn, request)
+            if results is None:
+                return
+            turn.requests.popleft()
+            if self._turn is None:
+                self._queue.popleft().cancel_timer()
+                self._turn, turn.is_ahead = turn, True
+            self._room_ahead -= len(request.statements) or 1
+            if request.end is End.COMMIT:
+                self._forget(turn)
+                self._finished.append(_QueuedWrite(request, tell, served=turn.served))
+            else:
+                turn.note(request, results)
+                turn.silent_since = self._loop.time()
+                tell(StatementsRan(request.id, self._last(), results, bool(turn.served)))
+
+    def _next_ahead(self) -> _InteractiveTransaction | None:
+        if not self._queue or self._decisions or self._notes or not self._log.may_write:
+            return None
+        first = self._next()
+        return first if isinstance(first, _InteractiveTransaction) else None
+
+    def _may_run_ahead(self, turn: _InteractiveTransaction) -> bool:
+        """Return whether a transaction's next request need not wait for the commit before it."""
+        request, _ = turn.requests[0]
+        if request.end is End.NOT:
+            is_allowed = request.takes_provisional or not request.statements
+        else:
+            is_allowed = request.end is End.COMMIT and bool(turn.served) and not request.statements
+        return is_allowed and self._is_brief(turn, request) and self._writer.may_run_ahead
+
+    def _run_ahead(self, turn: _InteractiveTransaction, request: RunInTransaction) -> bytes | None:
+        """Return the results of a request, or None if it has to wait after all."""
+        writer = self._writer
+        try:
+            if request.end is End.COMMIT:
+                return writer.briefly(writer.finish_ahead, turn.served)
+            return writer.briefly(writer.run_ahead, request.statements, turn.served)
+        except NotBriefError:
+            # SQLite may have taken all back. So this node applies its entry as the others do.
+            self._held = b""
+            self._roll_back()
+            return None
 
     # Prepared transactions.
 
@@ -697,7 +836,8 @@ class WriteQueue:
             self._limit_wait(waiting)
 
     def _put_back(self, again: Sequence[_QueuedWrite | _InteractiveTransaction]) -> None:
-        self._queue.extendleft(reversed(again))
+        has_run_ahead = any(isinstance(each, _QueuedWrite) and each.write.served for each in again)
+        (self._finished if has_run_ahead else self._queue).extendleft(reversed(again))
         for each in again:
             self._limit_wait(each)
 
@@ -737,14 +877,14 @@ class WriteQueue:
     def _hurry(self) -> None:
         """Set a limit for a silent transaction, if others wait for the file."""
         turn = self._turn
-        if turn is None or turn.busy or not self._queue or turn.timer is not None:
+        if turn is None or turn.busy or turn.requests or not self._queue or turn.timer is not None:
             return
         wait = max(turn.silent_since + IDLE_SECONDS - self._loop.time(), POLL_SECONDS)
         turn.timer = self._loop.call_later(wait, self._check_silence, turn)
 
     def _check_silence(self, turn: _InteractiveTransaction) -> None:
         turn.timer = None
-        if turn is not self._turn or turn.busy:
+        if turn is not self._turn or turn.busy or turn.requests:
             return
         ends = (_end_of_silence(turn, each) for each in self._queue)
         if self._loop.time() >= min(ends, default=math.inf):
@@ -773,9 +913,13 @@ class WriteQueue:
         turn.stop.is_set = True
         self._forget(turn)
         requests = [(request.id, tell) for request, tell in turn.requests]
-        self._roll_back()
-        self._refuse(requests, refusal)
-        self._free()
+        if turn.is_ahead:
+            self._room_ahead = 0  # others must not build on it. The commit takes it back
+            self._refuse(requests, refusal)
+        else:
+            self._roll_back()
+            self._refuse(requests, refusal)
+            self._free()
 
     def _forget(self, turn: _InteractiveTransaction) -> None:
         self._turn = None
@@ -787,13 +931,12 @@ class WriteQueue:
         done: Done,
         users: Sequence[_Waiting],
         seconds: float,
-        function: Callable[..., object],
-        *arguments: object,
+        function: Callable[[], object],
     ) -> None:
         """Run statements in the thread. Those without a `wait` are stopped after some seconds."""
         limited = [each for each in users if each.wait is None]
         if not limited:
-            self._thread.start(done, function, *arguments)
+            self._thread.start(done, function)
             return
         timer: asyncio.TimerHandle
 
@@ -811,7 +954,7 @@ class WriteQueue:
             done(outcome, error)
 
         timer = self._loop.call_later(seconds, stop)
-        self._thread.start(ended, function, *arguments)
+        self._thread.start(ended, function)
 
 
 def ignore(_: object, __: BaseException | None) -> None:
@@ -827,6 +970,10 @@ def _end_of_silence(turn: _InteractiveTransaction, waiting: _Waiting) -> float:
     return turn.silent_since + ABANDONED_SECONDS if waiting.wait else math.inf
 
 
+def _statements_of(served: Sequence[Served]) -> tuple[Statement, ...]:
+    return tuple([statement for each in served for statement in each.statements])
+
+
 def _number(request: RunStatements | RunInTransaction) -> Receipt:
     return Receipt(request.session, request.birth, request.sequence, request.acked_upto, b"")
 
@@ -837,13 +984,4 @@ def _too_early(address: str) -> Refusal:
         f"the transaction was rolled back, because the node at {address} has a version that does "
         "not know transactions over several databases: upgrade it",
         apsw.SQLITE_ERROR,
-    )
-
-
-def rolled_back(reason: str) -> Refusal:
-    """Return the refusal for a transaction that is lost, and may be run again."""
-    return Refusal(
-        RefusalCode.STATEMENT_FAILED,
-        f"the transaction was rolled back, because {reason}: run it again",
-        apsw.SQLITE_ABORT_ROLLBACK,
     )

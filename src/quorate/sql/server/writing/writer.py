@@ -3,18 +3,22 @@
 Many writes share an entry, as one SQLite transaction. It stays open until the entry is committed:
 `commit` then ends it, and `roll_back` takes everything back if the entry is lost. A large
 transaction takes several entries, each made by `go_on` when the one before is committed.
+
+Meanwhile the next transactions may run *ahead*, in a savepoint that the commit takes back. They run
+again afterwards, and go on only if all their results are the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import apsw
 import msgspec
 
 from quorate.errors import DiskFull, InvalidRequest, QuorateError, StatementFailed
-from quorate.kv.commands import Refusal
+from quorate.kv.commands import Refusal, RefusalCode
+from quorate.kv.refusals import error_of
 from quorate.sql.entry import (
     ENTRY_FORMAT,
     Check,
@@ -42,7 +46,7 @@ from quorate.sql.requests import (
 )
 from quorate.sql.server.applying.effects import read_sequences
 from quorate.sql.server.applying.replica import Replica, explained
-from quorate.sql.server.capture.capture import Capture, statistics
+from quorate.sql.server.capture.capture import Capture, StateCapture, statistics
 from quorate.sql.server.capture.tables import Layouts
 from quorate.sql.server.copies.checksums import PageDamaged
 from quorate.sql.server.legacy import rowids
@@ -58,6 +62,7 @@ from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.writing.entry_maker import first_effects, in_chunks, too_large
 from quorate.sql.settings import PRIVATE_MARK
 
+Result = TypeVar("Result")
 OUTCOME_BYTES_KEPT: Final = 1_024
 """A retried write gets its result only if that is not larger."""
 LOCK: Final = f"DELETE FROM main.{STATE_TABLE} WHERE false"  # noqa: S608  a constant
@@ -69,6 +74,14 @@ GROUP_STEPS: Final = 2_000_000
 """After so many steps of SQLite's machine a group ends early, so that other clients get a turn."""
 LOST: Final = b"lost"
 """The outcome of a transaction that was not committed and never will be."""
+NO_RESULTS: Final = encode_results([])
+
+
+class Served(msgspec.Struct, frozen=True):
+    """A request of a transaction, with the results that its client has got."""
+
+    statements: tuple[Statement, ...]
+    results: bytes
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -82,6 +95,8 @@ class Write(msgspec.Struct, frozen=True):
     stop: Stop = NEVER
     private: PrivateConnection | None = None
     """Its client's own connection. Such a write is alone in its group."""
+    served: Sequence[Served] = ()
+    """The requests with these statements, if the transaction has run ahead."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -121,7 +136,7 @@ class _WithoutError(Exception):
 
 
 class Writer:
-    """The connection that writes. All methods block, and one thread uses them."""
+    """The connection that writes. Its methods block, and one thread at a time uses them."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -134,6 +149,68 @@ class Writer:
         self._large: _Large | None = None
         self._upgrades = False
         self._careful_groups = 0
+        self._is_ahead = False
+        """Whether the savepoint of the transactions that run ahead is open."""
+        self.is_light = True
+        """Whether no thread has worked in the open transaction, so that its end is brief, too."""
+
+    def are_brief(self, statements: Sequence[Statement]) -> bool:
+        """Return whether statements are worth a try with `briefly`."""
+        return self.is_upgraded and self._private is None and self._shared.are_brief(statements)
+
+    def briefly(self, method: Callable[..., Result], *arguments: object) -> Result:
+        """Call a method on the event loop. Raises NotBriefError: roll back then."""
+        return self._shared.briefly(method, *arguments)
+
+    @property
+    def commits_briefly(self) -> bool:
+        """Whether `commit` may run on the event loop."""
+        return self.is_light and self._replica.commits_without_sync
+
+    @property
+    def may_run_ahead(self) -> bool:
+        """Whether the open transaction waits for its only entry, and others may build on it."""
+        capture = self._shared.capture
+        waits = self._entry is not None and self._large is None
+        return waits and isinstance(capture, StateCapture) and not capture.schema_changes
+
+    def run_ahead(self, statements: Sequence[Statement], served: Sequence[Served]) -> bytes:
+        """Run statements after all that have run ahead of the commit, and return their results.
+
+        `served` is what their transaction has run before, perhaps ahead of an earlier entry.
+        """
+        connection = self._shared
+        if not self._is_ahead:
+            assert isinstance(connection.capture, StateCapture)
+            connection.end_deferral()
+            connection.own("SAVEPOINT ahead")
+            connection.capture.listen(listens=False)
+            self._is_ahead = connection.has_savepoints = True
+            self._repeat(served)
+        return connection.run_all(statements)
+
+    def finish_ahead(self, served: Sequence[Served]) -> bytes:
+        """Check that a transaction which has run ahead could commit. The next one builds on it."""
+        self.run_ahead((), served)
+        self._check_foreign_keys()
+        return NO_RESULTS
+
+    def _take_back_ahead(self) -> None:
+        if self._is_ahead:
+            self._is_ahead = False
+            assert isinstance(self._shared.capture, StateCapture)
+            self._shared.own("ROLLBACK TO ahead")
+            self._shared.capture.listen(listens=True)
+
+    def _repeat(self, served: Sequence[Served], stop: Stop = NEVER) -> bytes:
+        """Run requests again. Raises StatementFailed unless their results are the same."""
+        try:
+            if all(self._connection.run_all(e.statements, stop) == e.results for e in served):
+                return NO_RESULTS
+        except (apsw.Error, QuorateError) as error:
+            if is_of_the_file(error):
+                raise
+        raise error_of(rolled_back("what it has read is not so any more"))
 
     @property
     def is_upgraded(self) -> bool:
@@ -147,7 +224,7 @@ class Writer:
         if self.is_upgraded:
             return Group([], b"")
         self._connection.own("BEGIN IMMEDIATE")
-        self._upgrades = True
+        self._upgrades, self.is_light = True, False
         return self._make_entry(self._upgrade_effects(), [], [], wall_ms)
 
     def _upgrade_effects(self) -> Generator[Effect, None, None]:
@@ -198,7 +275,7 @@ class Writer:
                 self.roll_back()
                 raise explained(error, self._replica.path) from error
 
-    def serve(
+    def serve(  # noqa: PLR0913, PLR0917  a thread passes them by place
         self,
         request: RunInTransaction,
         number: Receipt,
@@ -206,20 +283,25 @@ class Writer:
         wall_ms: int,
         stop: Stop = NEVER,
         private: PrivateConnection | None = None,
+        served: Sequence[Served] = (),
     ) -> bytes | Refusal | Group:
         """Carry out one request in the open transaction. A group means that it is to be committed.
 
-        The first request begins the transaction on the entry `after`; the others have -1 there. As
-        in SQLite, a statement that fails changes nothing, and the transaction stays open.
+        The first request begins the transaction on the entry `after`, with what was `served` before
+        and taken back; the others have -1 there. As in SQLite, a statement that fails changes
+        nothing, and the transaction stays open.
 
         Raises LimitExceeded if the transaction changes too much, StorageFailed for a damaged page,
-        and DiskFull, also if the file has not reached `after`. Then it has to be rolled back.
+        StatementFailed if what was served has other results now, and DiskFull, also if the file has
+        not reached `after`. Then it has to be rolled back.
         """
         if after >= 0:
             self._check_position(after)
             self._check_prepared()
             self._begin(private, goes_on=bool(request.private and request.private.in_transaction))
             self._connection.has_savepoints = True
+            self._repeat(served, stop)
+        self.is_light &= self._shared.is_on_loop
         try:
             if private is not None and self._private is None:
                 self._give_to(private)
@@ -328,6 +410,7 @@ class Writer:
             if entry.parts and isinstance(chunk := entry.parts[0], Chunk):
                 self._replica.spool(index, chunk)
                 return
+            self._take_back_ahead()
             self._replica.save(self._connection.own, index, entry, upgrades=self._upgrades)
             self._connection.own("COMMIT")
             self.roll_back()
@@ -342,7 +425,8 @@ class Writer:
     def roll_back(self) -> None:
         """Take the open transaction back, if there is one."""
         self._entry = self._large = None
-        self._upgrades = False
+        self._upgrades = self._is_ahead = False
+        self.is_light = True
         if self._effects is not None:
             self._effects.close()
             self._effects = None
@@ -359,6 +443,7 @@ class Writer:
 
     def _begin(self, private: PrivateConnection | None, *, goes_on: bool = False) -> Capture:
         """Begin a transaction, or take over the one that a private connection `goes_on` with."""
+        self.is_light = self._shared.is_on_loop
         if private is None:
             self._connection.own("BEGIN IMMEDIATE")
         else:
@@ -453,8 +538,7 @@ class Writer:
             known = self._replica.recall(write.number)
             if known is not None:
                 return known
-            # Without statements, it asks about a transaction that may have been lost.
-            results = connection.run_all(write.statements, write.stop) if write.statements else LOST
+            results = self._results_of(write)
             self._check_foreign_keys()
         except (apsw.Error, QuorateError) as error:
             if is_of_the_file(error):
@@ -473,6 +557,12 @@ class Writer:
                 connection.own("RELEASE one")
             connection.end_deferral()
         return results
+
+    def _results_of(self, write: Write) -> bytes:
+        if write.served:
+            return self._repeat(write.served, write.stop)
+        # Without statements, it asks about a transaction that may have been lost.
+        return self._connection.run_all(write.statements, write.stop) if write.statements else LOST
 
     def _check_foreign_keys(self) -> None:
         """Raise StatementFailed if a deferred foreign key has no parent."""
@@ -506,6 +596,15 @@ def _without_temporary(outcome: bytes) -> bytes:
         return outcome
     aftermath = msgspec.structs.replace(last.aftermath, temporary=None)
     return encode_results([*others, msgspec.structs.replace(last, aftermath=aftermath)])
+
+
+def rolled_back(reason: str) -> Refusal:
+    """Return the refusal for a transaction that is lost, and may be run again."""
+    return Refusal(
+        RefusalCode.STATEMENT_FAILED,
+        f"the transaction was rolled back, because {reason}: run it again",
+        apsw.SQLITE_ABORT_ROLLBACK,
+    )
 
 
 def not_prepared(name: str) -> Refusal:
