@@ -58,6 +58,9 @@ GROUP_MAX: Final = 256
 """How many writes share an entry at most."""
 AHEAD_OF_BYTES_MAX: Final = 256 * 1024
 """Nothing runs ahead of a larger entry, which would have to be applied anew after a failure."""
+POSTPONE_SECONDS: Final = 0.01
+"""How long an entry may wait while transactions queue up behind it. More of them share the next
+one then: an entry takes as much of the processors as a short transaction."""
 DECISIONS: Final = (End.COMMIT_PREPARED, End.ROLL_BACK_PREPARED, End.LIST_PREPARED)
 IDLE_SECONDS: Final = 5.0
 """How long the client of an open transaction may be silent while others wait."""
@@ -245,6 +248,8 @@ class WriteQueue:
         """The transactions that have run ahead up to their commit. They are the next group."""
         self._room_ahead = 0
         """How many statements may still run ahead of the entry that is held."""
+        self._postponed: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
+        """What proposes that entry, if it waits for them."""
         self._decisions: deque[tuple[RunInTransaction, Tell]] = deque()
         """Requests about prepared transactions."""
         self._notes: deque[Check | Digest] = deque()
@@ -380,6 +385,7 @@ class WriteQueue:
         self._send_away(self._not_leader())
         if self._turn is not None and not self._turn.has_begun:
             self._end(self._turn, rolled_back("its node has closed the database"))
+        self._hurry_entry()
 
     def commit(self, entry: bytes) -> bool:
         """Return whether a committed entry is the one whose transaction is open here."""
@@ -513,14 +519,32 @@ class WriteQueue:
         self._full_since = None
         if group.entry:
             self._held = group.entry if group.is_open else b""
-            self._log.propose(group.entry, partial(self._decided, asked, group, self._leadership))
-            is_followed = self._finished or len(group.entry) > AHEAD_OF_BYTES_MAX
-            self._room_ahead = 0 if is_followed else STATEMENTS_MAX
+            may_be_followed = not self._finished and len(group.entry) <= AHEAD_OF_BYTES_MAX
+            self._room_ahead = STATEMENTS_MAX if may_be_followed else 0
             self._go_ahead()
+            append = partial(self._append, asked, group, self._leadership)
+            if self._is_crowded_ahead:
+                self._postponed = self._loop.call_later(POSTPONE_SECONDS, self._hurry_entry), append
+            else:
+                append()
         else:
             # Nothing was changed. But what was seen may be old, if there is another leader.
             self._log.read(partial(self._confirmed, asked, group))
             self._free()
+
+    def _append(self, asked: Sequence[_QueuedWrite], group: Group, leadership: int) -> None:
+        decided = partial(self._decided, asked, group, leadership)
+        if leadership == self._leadership and not self._closed:
+            self._log.propose(group.entry, decided)
+        else:
+            decided(self._not_leader())
+
+    def _hurry_entry(self) -> None:
+        """Propose the entry that was postponed, if there is one."""
+        if self._postponed is not None:
+            (timer, append), self._postponed = self._postponed, None
+            timer.cancel()
+            append()
 
     def _decided(
         self, asked: Sequence[_QueuedWrite], group: Group, leadership: int, refusal: Refusal | None
@@ -726,7 +750,19 @@ class WriteQueue:
 
     # Transactions that run ahead of the commit of an entry.
 
+    @property
+    def _is_crowded_ahead(self) -> bool:
+        """Whether a transaction is busy ahead, and others wait to follow it."""
+        turn = self._turn
+        is_busy = turn is not None and bool(turn.served) and not turn.requests
+        return is_busy and self._room_ahead > 0 and bool(self._held and self._queue)
+
     def _go_ahead(self) -> None:
+        self._serve_ahead()
+        if self._postponed is not None and not self._is_crowded_ahead:
+            self._hurry_entry()
+
+    def _serve_ahead(self) -> None:
         """Serve the transaction that is ahead, or let the next one begin, as far as they can."""
         while self._held and self._room_ahead > 0 and self._thread.is_idle:
             turn = self._turn or self._next_ahead()
@@ -916,6 +952,7 @@ class WriteQueue:
         if turn.is_ahead:
             self._room_ahead = 0  # others must not build on it. The commit takes it back
             self._refuse(requests, refusal)
+            self._hurry_entry()
         else:
             self._roll_back()
             self._refuse(requests, refusal)

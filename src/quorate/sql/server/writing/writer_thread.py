@@ -5,8 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from quorate.runtime.ports import Background, Done
+
+SLOW_SECONDS: Final = 0.05
+PAUSE_SECONDS: Final = 10.0
+"""After a call on the loop that was slow, as writes to a busy disk are, the thread gets them."""
 
 
 class WriterThread(Background):
@@ -17,6 +22,7 @@ class WriterThread(Background):
         self._thread = thread
         self._loop = asyncio.get_running_loop()
         self._calls = 0
+        self._paused_until = 0.0
         self._deferred: tuple[Done, Callable[[], object]] | None = None
 
     @property
@@ -36,6 +42,9 @@ class WriterThread(Background):
         The thread has to be idle. If it gets another call meanwhile, it runs both.
         """
         assert self.is_idle
+        if self._loop.time() < self._paused_until:
+            self.start(done, function)
+            return
         self._calls, self._deferred = 1, (done, function)
         self._loop.call_soon(self._loop.call_soon, self._run_deferred)
 
@@ -52,12 +61,14 @@ class WriterThread(Background):
     def _run_deferred(self) -> None:
         if self._deferred is not None:
             (done, function), self._deferred = self._deferred, None
+            began, result, error = self._loop.time(), None, None
             try:
                 result = function()
-            except Exception as error:  # noqa: BLE001  the caller gets it
-                self._ended(done, None, error)
-            else:
-                self._ended(done, result, None)
+            except Exception as raised:  # noqa: BLE001  the caller gets it
+                error = raised
+            if self._loop.time() - began > SLOW_SECONDS:
+                self._paused_until = self._loop.time() + PAUSE_SECONDS
+            self._ended(done, result, error)
 
     def _ended(self, done: Done, result: object, error: BaseException | None) -> None:
         self._calls -= 1
