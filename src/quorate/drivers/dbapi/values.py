@@ -44,7 +44,7 @@ class Binder:
                 f"Incorrect number of bindings supplied. The current statement uses {self.count}, "
                 f"and there are {len(given)} supplied."
             )
-        return tuple(_bound(place, given[place], native) for place in places)
+        return tuple([_bound(place, given[place], native) for place in places])
 
     def _name_at(self, place: int) -> str:
         if place not in self._names:

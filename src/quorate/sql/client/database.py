@@ -688,6 +688,8 @@ def _ignore_progress(_: int, __: int) -> None:
 
 def storable(given: Given) -> Parameters:
     """Return parameters as they are sent. Raises InvalidRequest for what SQLite can't store."""
+    if (type(given) is tuple or type(given) is list) and _are_plain(given):
+        return tuple(given)
     if isinstance(given, str | bytes) or not isinstance(given, Sequence | Mapping):
         raise InvalidRequest(
             f"parameters are a list, a tuple or a dict, not {given!r:.60}: write (value,) for one"
@@ -695,6 +697,21 @@ def storable(given: Given) -> Parameters:
     if isinstance(given, Mapping):
         return {plain(name): _checked_value(value) for name, value in given.items()}
     return tuple(map(_checked_value, given))
+
+
+def _are_plain(values: Sequence[Any]) -> bool:
+    """Return whether values can be sent as they are. It is much faster than converting them."""
+    for value in values:
+        kind = type(value)
+        if kind is int:
+            if not -(1 << 63) <= value < 1 << 63:
+                return False
+        elif kind is str or kind is bytes:
+            if len(value) > ROW_BYTES_MAX:
+                return False
+        elif kind is not float and value is not None:
+            return False
+    return True
 
 
 def plain(value: Any) -> Any:

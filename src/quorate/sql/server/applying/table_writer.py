@@ -94,21 +94,23 @@ class _TableWriter:
     def _write_in_place(self, part: TableRows, updated: list[Row]) -> bool:
         """Write a part's rows, and return True. If that fails, delete them."""
         layout = self._layout
-        inserted: list[Row] = []
+        count = 0
 
-        def noting() -> Iterator[Row]:
+        def counting() -> Iterator[Row]:
+            nonlocal count
             for row in part.inserted:
                 yield row
-                inserted.append(layout.key_of(row))  # SQLite asks for the next, so it has this one
+                count += 1  # SQLite asks for the next, so it has this one
 
+        inserted = layout.keys_of(part.inserted)
         with suppress(*STATEMENT_ERRORS):
             for places, changes in groupby(part.updated, lambda change: change.places):
                 layout.update(places, ((each.key, each.new) for each in changes))
             if part.inserted:
-                layout.insert(noting())
-            if checksum_of(layout.find_all(updated + inserted)) == part.checksum:
+                layout.insert(counting())
+            if checksum_of(layout.find_distinct(updated + inserted)) == part.checksum:
                 return True
-        layout.delete(updated + inserted)
+        layout.delete(updated + inserted[:count])
         return False
 
     def _has_deferred_rows(self) -> bool:

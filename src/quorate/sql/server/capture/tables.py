@@ -7,6 +7,7 @@ statements then exchange text as bytes, and blobs as hexadecimal text.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Final
 from zlib import crc32
 
@@ -24,6 +25,8 @@ RELOAD_SCHEMA: Final = "SELECT 1 FROM main.sqlite_schema LIMIT 0"
 and they decide when they are prepared."""
 COLUMNS_MAX: Final = 2_000
 """SQLite's limit, also for the columns of a result."""
+RANGE_MIN: Final = 8
+"""Up to so many rows are found by their keys as fast as by a scan."""
 _VIRTUAL: Final = 2
 """What `table_xinfo` says about a generated column that is not in the file."""
 _ROWID_COLUMN: Final = -1
@@ -101,6 +104,10 @@ class Layout:
         """Return the key of a row."""
         return tuple([row[place] for place in self.key])
 
+    def keys_of(self, rows: Sequence[Row]) -> list[Row]:
+        """Return the keys of rows, if the table has any."""
+        return list(zip(*(map(itemgetter(place), rows) for place in self.key), strict=True))
+
     def scan(self) -> Iterator[Row]:
         """Return all rows in the order of their keys."""
         order = f"ORDER BY {self._order(self._columns)}" if self.key else "NOT INDEXED"
@@ -114,6 +121,16 @@ class Layout:
     def find_all(self, keys: Iterable[Row]) -> Iterator[Row]:
         """Return the rows that have these keys."""
         return self._connection.executemany(self._find, keys)
+
+    def find_distinct(self, keys: Sequence[Row]) -> Iterator[Row]:
+        """Do the same for keys that differ from each other, with one scan if they leave no gap."""
+        if self.has_rowid and len(keys) > RANGE_MIN:
+            (first,), (last,) = min(keys), max(keys)
+            if last - first + 1 == len(keys):
+                rowid = self._columns[self.key[0]]
+                query = f"{self._select} WHERE {rowid} BETWEEN ? AND ? ORDER BY {rowid}{OWN}"
+                return self._connection.execute(query, (first, last))
+        return self.find_all(keys)
 
     def delete(self, keys: Iterable[Row]) -> None:
         """Delete the rows that have these keys."""

@@ -22,6 +22,7 @@ from quorate.sql.requests import (
     NEEDS_WRITER,
     NEXT_PART,
     ConnectionState,
+    Parameters,
     Rows,
     Statement,
     encode_results,
@@ -161,7 +162,7 @@ class UserConnection:
         self._settings: dict[str, int] = {} if foreign_keys else {"foreign_keys": 0}
         self._running = ""
         """The statement that was judged last."""
-        self._follows_ends = self._is_readonly = False
+        self._follows_ends = self._is_readonly = self._only_changes_rows = False
         self._is_slow = False
         self._is_ended = False
         self.steps = 0
@@ -341,9 +342,11 @@ class UserConnection:
     ) -> tuple[int, int]:
         sqlite, size, changed = self.sqlite, 0, 0
         in_parts = self.has_savepoints and statement.counters is not None
-        for parameters in statement.parameters:
+        sets = iter(statement.parameters)
+        for parameters in sets:
             self._rules.forget()
             self._running, self._total_before = "", sqlite.total_changes()
+            self._only_changes_rows = False
             try:
                 self._bound_values()
                 self._cursor.execute(text, parameters, can_cache=can_cache)
@@ -357,7 +360,33 @@ class UserConnection:
                 changed += self._count_changes()
             if self._columns and self._rules.saw_statement:
                 self._describe_again()
+            if can_cache and self._only_changes_rows and len(statement.parameters) > 1:
+                changed += self._execute_again(text, sets)
         return size, changed
+
+    def _execute_again(self, text: str, sets: Iterator[Parameters]) -> int:
+        """Run the last statement for more sets, and return how many rows that has changed.
+
+        Judging it again for each would take several times as long as running it.
+        """
+        changed, total_changes = 0, self.sqlite.total_changes
+
+        def counting() -> Iterator[Parameters]:
+            nonlocal changed
+            for parameters in sets:
+                self._total_before = total_changes()
+                yield parameters
+                changed += self._count_changes()
+
+        self._bound_values()
+        try:
+            self.sqlite.executemany(text, counting())
+        except BaseException:
+            self._count_changes()
+            raise
+        finally:
+            self._end_statement(failed=False)
+        return changed
 
     def _fetch(self, rows: list[Any], room: int, *, in_parts: bool) -> int:
         size, self._has_more = 0, False
@@ -693,6 +722,8 @@ class UserConnection:
             self.capture.before(verdict, text, is_new=is_new)
         finally:
             self._rules.trusts = False
+        is_plain = verdict.kind is Kind.CHANGE and not self._columns
+        self._only_changes_rows = is_plain and isinstance(self.capture, StateCapture)
         self._allow_undo()
         self._bound_values()
         return True
