@@ -518,6 +518,56 @@ def test_a_cursor_keeps_a_large_result_out_of_memory(
     assert cursor.fetchall() == [(each, f"{each:050}") for each in range(1, count + 1)]
 
 
+COUNTING = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
+
+
+@pytest.fixture
+def small_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("RESULT_BYTES_MAX", "PART_BYTES"):
+        monkeypatch.setattr(f"quorate.sql.server.statements.connection.{name}", 20_000)
+
+
+@pytest.mark.usefixtures("small_answers")
+@pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE"])
+def test_a_cursor_fetches_rows_when_they_are_wanted(connect: Connect, begin: str) -> None:
+    connection = connect(isolation_level=None)
+    connection.executescript(f"CREATE TABLE t(x); {begin}")
+    endless = connection.execute(f"{COUNTING} SELECT i FROM n")
+    assert endless.fetchmany(9_000) == [(each,) for each in range(1, 9_001)]
+    endless.close()
+    connection.execute("INSERT INTO t VALUES (1)")
+    connection.commit()
+    endless = connection.execute(f"{COUNTING} SELECT i FROM n")
+    assert connect().execute("SELECT * FROM t").fetchall() == [(1,)]
+    connection.close()
+
+
+@pytest.mark.usefixtures("small_answers")
+@pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE"])
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_an_error_in_a_late_row_is_raised_when_the_cursor_gets_there(
+    connect: Connect, begin: str, *, is_interrupted: bool
+) -> None:
+    connection = connect(isolation_level=None)
+    connection.executescript(f"CREATE TABLE t(x); {begin}")
+    cursor = connection.execute(f"{COUNTING} SELECT json(iif(i < 9000, i, 'bad')) FROM n")
+    if is_interrupted:
+        connection.commit()
+        assert connection.execute("SELECT 1").fetchall() == [(1,)]
+    assert len(cursor.fetchmany(5_000)) == 5_000
+    for _ in range(2):
+        with pytest.raises(sqlite3.OperationalError, match="malformed JSON"):
+            cursor.fetchall()
+
+
+def test_a_change_that_gets_no_lock_leaves_no_immediate_transaction(connect: Connect) -> None:
+    one, other = connect(), connect(isolation_level="IMMEDIATE", timeout=0)
+    one.executescript("CREATE TABLE t(x); BEGIN IMMEDIATE")
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        other.execute("INSERT INTO t VALUES (1)")
+    assert not other.in_transaction
+
+
 @pytest.mark.parametrize(
     "statement",
     [

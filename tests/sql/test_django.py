@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,7 @@ from django.db import IntegrityError, connection, models, transaction
 from django.db.models import Avg, Count, F, StdDev
 from django.db.models.functions import TruncMonth
 
+import quorate.sql
 from quorate import TlsConfig
 
 URL = f"memory:{uuid4().hex}/shop"
@@ -55,6 +58,16 @@ def shop() -> Iterator[Any]:
         editor.delete_model(Sale)
         editor.delete_model(Shop)
     connection.close()
+
+
+def test_an_atomic_block_makes_others_wait_from_its_first_statement_on(shop: Any) -> None:
+    with closing(quorate.sql.connect(URL, timeout=0, isolation_level=None)) as other:
+        with transaction.atomic():
+            other.execute("UPDATE shops_shop SET name = 'Kiosk'")
+            shop.refresh_from_db()
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                other.execute("UPDATE shops_shop SET name = 'Mall'")
+        assert shop.name == "Kiosk"
 
 
 def test_models_are_kept_and_found(shop: Any) -> None:

@@ -130,6 +130,24 @@ def test_async_sessions_see_the_same(url: str) -> None:
     assert asyncio.run(run()) == ["apple"]
 
 
+def test_an_async_stream_fetches_rows_when_they_are_wanted(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.sql.server.statements.connection.RESULT_BYTES_MAX", 20_000)
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n"
+
+    async def run() -> None:
+        engine = create_async_engine(url)
+        async with engine.connect() as connection:
+            async with connection.stream(text(endless)) as rows:
+                assert (await rows.fetchmany(9_000))[-1] == (9_000,)
+            whole = await connection.execute(text(f"{endless} LIMIT 9000"))
+            assert len(whole.fetchall()) == 9_000
+        await engine.dispose()
+
+    asyncio.run(run())
+
+
 FORKING = """
 import os, sys
 from sqlalchemy import create_engine, text

@@ -202,11 +202,11 @@ def _lock_for(context: Any, cursor: Any) -> None:
 
 
 class StreamingContext(SQLiteExecutionContext):
-    """Lets `AsyncConnection.stream` use an ordinary cursor, which keeps many rows in a file."""
+    """Lets `AsyncConnection.stream` fetch rows when they are wanted."""
 
     def create_server_side_cursor(self) -> Any:
         """Return a cursor."""
-        return self.create_default_cursor()
+        return self._dbapi_connection.cursor(StreamingCursor)
 
 
 class AsyncQuorateDialect(QuorateDialect):
@@ -310,10 +310,18 @@ class LoopLink(Link):
 
 
 class AsyncCursor(Cursor):
-    """A cursor for an async engine."""
+    """A cursor for an async engine. SQLAlchemy reads its rows where nothing can be awaited."""
+
+    _streams = False
 
     async def _async_soft_close(self) -> None:
         """Do nothing, where other drivers free what the server keeps."""
+
+
+class StreamingCursor(AsyncCursor):
+    """The cursor of `AsyncConnection.stream`, which awaits its rows."""
+
+    _streams = True
 
 
 class AsyncConnection(Connection):

@@ -8,11 +8,14 @@ import sqlite3
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from importlib import import_module
 from itertools import islice
 from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeAlias, overload
+
+from msgspec.structs import replace
 
 from quorate.drivers.dbapi.batches import Batch
 from quorate.drivers.dbapi.blobs import Blob
@@ -32,6 +35,7 @@ from quorate.drivers.dbapi.values import (
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import Isolation
 from quorate.sql.client.database import plain
+from quorate.sql.client.streamed_rows import RowReader, StreamedRows
 from quorate.sql.client.syntax import CONTROLS, QUERIES, starts_with_change, statements_of, verb_of
 from quorate.sql.entry import Value
 from quorate.sql.requests import Parameters, Rows
@@ -288,12 +292,17 @@ class Connection:
             self._report(sql)
             return self._request(sql, *sets)
 
-    def run_one(self, sql: str, given: Given) -> Rows:
-        """Run a statement. Begin a transaction before, if it needs one. Cursors use this."""
+    def run_one(self, sql: str, given: Given, *, streams: bool = False) -> Rows:
+        """Run a statement. Begin a transaction before, if it needs one. Cursors use this.
+
+        If it `streams`, the rows of a large result are an iterator that fetches them.
+        """
         with self._statement(sql):
             parameters = Binder(sql).bind(given)
             self._report(sql)
             try:
+                if streams and self.text_factory is str:  # else any row may make it run again
+                    return self._stream(sql, parameters)
                 return self._request(sql, parameters)
             except sqlite3.OperationalError as error:
                 # A text that is not UTF-8 has no code of its own, as in SQLite.
@@ -411,6 +420,15 @@ class Connection:
     def _request(self, sql: str, *sets: Parameters) -> Rows:
         connection = self._check().connection
         return self._call(lambda: connection.run(sql, sets))
+
+    def _stream(self, sql: str, parameters: Parameters) -> Rows:
+        connection = self._check().connection
+        result = self._call(lambda: connection.run(sql, (parameters,), streams=True))
+        rows: object = result.rows
+        if not isinstance(rows, StreamedRows):
+            return result
+        fetch = partial(self._call, partial(connection.fetch, rows))
+        return replace(result, rows=RowReader(rows, fetch))
 
     def _call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Run statements, under the eyes of the progress handler."""
@@ -600,6 +618,8 @@ class Cursor:
         """The rowid of the last row that the connection inserted."""
 
     _is_busy = False
+    _streams = True
+    """Whether fetching a row may wait for the node."""
 
     @property
     def connection(self) -> Connection:
@@ -620,7 +640,7 @@ class Cursor:
     def execute(self, sql: str, parameters: Given = (), /) -> Self:
         """Run a statement."""
         connection, sql = self._begin_use(sql)
-        rows = connection.run_one(sql, parameters)
+        rows = connection.run_one(sql, parameters, streams=self._streams)
         self.rowcount = rows.changed if starts_with_change(sql) else -1
         self.lastrowid = rows.last_row
         self._columns = rows.columns

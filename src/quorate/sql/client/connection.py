@@ -9,8 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import aclosing, contextmanager, suppress
+import weakref
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Sequence,
+)
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -28,6 +37,7 @@ from quorate.sql.client import pragmas
 from quorate.sql.client.channel import ABORT, COPY, Channel, is_gone
 from quorate.sql.client.database import ROLLED_BACK, Database
 from quorate.sql.client.spooled_rows import SpooledRows
+from quorate.sql.client.streamed_rows import StreamedRows
 from quorate.sql.client.syntax import (
     CHANGES,
     CONTROLS,
@@ -149,6 +159,8 @@ class DatabaseConnection:
         self._shielded: set[asyncio.Task[Any]] = set()
         """Calls that go on although their callers were cancelled."""
         self._is_read_only = False
+        self._unread: weakref.ref[StreamedRows] | None = None
+        """The result of the last statement, if the node may have more of it."""
 
     @property
     def in_transaction(self) -> bool:
@@ -203,16 +215,35 @@ class DatabaseConnection:
         for task in self._shielded:
             task.cancel()
 
-    async def run(self, text: str, parameters: tuple[Parameters, ...] = ((),)) -> Rows:
+    @asynccontextmanager
+    async def _own_turn(self) -> AsyncIterator[None]:
+        """Wait for the other calls. Fetch the rest of a result that somebody may still read."""
+        async with self._turn:
+            if self._unread is not None:
+                unread, self._unread = self._unread(), None
+                if unread is not None:
+                    with self._interruptible():
+                        await unread.spool()
+            yield
+
+    async def fetch(self, rows: StreamedRows) -> None:
+        """Get the next part of a result. Raises as `run`."""
+        async with self._turn:
+            with self._interruptible():
+                await rows.fetch()
+
+    async def run(
+        self, text: str, parameters: tuple[Parameters, ...] = ((),), *, streams: bool = False
+    ) -> Rows:
         """Run a statement, once for each set of parameters.
 
-        Raises StatementFailed, and the other errors of requests. After BUSY_SNAPSHOT and
-        ROLLED_BACK the transaction has to run again.
+        If it `streams`, a large result has `StreamedRows`. Raises StatementFailed, and the other
+        errors of requests. After BUSY_SNAPSHOT and ROLLED_BACK the transaction has to run again.
         """
-        async with self._turn:
+        async with self._own_turn():
             try:
                 with self._interruptible():
-                    return await self._run_one(text, parameters)
+                    return await self._run_one(text, parameters, streams=streams)
             finally:
                 if self.has_temporary:
                     await self._copy_temporary()
@@ -221,7 +252,7 @@ class DatabaseConnection:
         """Run a query that is not the user's, so that it fixes no state for the transaction."""
         if self._open is None or self._open.number or self._open.is_private or self.has_temporary:
             return await self.run(query, (parameters,))
-        async with self._turn:
+        async with self._own_turn():
             statement = self._statement(query, (parameters,))
             return self._checked([statement], await self._run_alone(statement, reads=True))[0]
 
@@ -230,7 +261,7 @@ class DatabaseConnection:
 
         If one fails, those before it have run.
         """
-        async with self._turn:
+        async with self._own_turn():
             with self._interruptible():
                 if self._open is None:
                     raise InvalidRequest("no transaction is open: BEGIN one first")
@@ -276,14 +307,14 @@ class DatabaseConnection:
 
         Only IMMEDIATE sends a request, and only `at_once`. Else the first statement begins it.
         """
-        async with self._turn:
+        async with self._own_turn():
             with self._interruptible():
                 self._check_lost()
                 await self._begin(isolation, at_once=at_once)
 
     async def lock(self, *, waits: bool = True) -> None:
         """Give the open transaction the writer, if there is one. Raises as a write does."""
-        async with self._turn:
+        async with self._own_turn():
             transaction, wait = self._open, self._channel.wait
             if transaction is None or transaction.number:
                 return
@@ -305,7 +336,7 @@ class DatabaseConnection:
 
         Return False if it has changed nothing. Either way the connection has none afterwards.
         """
-        async with self._turn:
+        async with self._own_turn():
             self._check_lost()
             if self.has_temporary:
                 raise InvalidRequest(
@@ -323,6 +354,10 @@ class DatabaseConnection:
 
     async def close(self) -> None:
         """Roll back, and free all that a node keeps for this connection."""
+        self._cancel_shielded()
+        async with self._turn:
+            if self._unread is not None and (unread := self._unread()) is not None:
+                await unread.close()
         await self.roll_back()
         self.abandon()
 
@@ -425,7 +460,7 @@ class DatabaseConnection:
         return [self._statement(text) for text in texts + [DEFER] * self._defers_keys]
 
     async def _end_if_open(self, end: End) -> None:
-        async with self._turn:
+        async with self._own_turn():
             try:
                 if self._open is not None:
                     await self._end(self._open, end)
@@ -497,7 +532,9 @@ class DatabaseConnection:
 
     # Statements.
 
-    async def _run_one(self, text: str, parameters: tuple[Parameters, ...]) -> Rows:
+    async def _run_one(
+        self, text: str, parameters: tuple[Parameters, ...], *, streams: bool
+    ) -> Rows:
         verb = verb_of(text)
         if verb in CONTROLS and (control := control_of(text)) is not None:
             await self._control(control)
@@ -515,7 +552,7 @@ class DatabaseConnection:
             return self._checked([statement], await self._run_alone(statement, reads=False))[0]
         if verb == "CREATE" and not self.has_temporary and creates_temporary(text):
             return await self._create_first_temporary(statement)
-        return await self._run(statement, reads=verb in QUERIES or not verb)
+        return await self._run(statement, reads=verb in QUERIES or not verb, streams=streams)
 
     async def _run_first_change(self, transaction: OpenTransaction, statement: Statement) -> Rows:
         """Run the statement for which `sqlite3` begins a transaction, if it can be prepared."""
@@ -553,12 +590,12 @@ class DatabaseConnection:
         finally:
             self._running = None
 
-    async def _run(self, statement: Statement, *, reads: bool) -> Rows:
+    async def _run(self, statement: Statement, *, reads: bool, streams: bool = False) -> Rows:
         transaction, statements = self._open, [statement]
         is_deferred = transaction is not None and transaction.isolation is Isolation.DEFERRED
         is_harmless = (reads or self._is_read_only) and not self.lacks_lock
         if transaction is None or (is_harmless and not is_deferred and not transaction.number):
-            results = await self._run_alone(statement, reads=reads)
+            results = await self._run_alone(statement, reads=reads, streams=streams)
         elif transaction.is_formal and self.has_temporary:
             results = await self._change_temporary(transaction, statements)
             if _code_of(results[-1]) == NEEDS_WRITER:
@@ -570,19 +607,35 @@ class DatabaseConnection:
         else:
             results = await self._write(transaction, statements)
         (rows,) = self._checked(statements, results)
-        while transaction is not None and rows.aftermath is not None and rows.aftermath.has_more:
+        if transaction is None or not _has_more(rows):
+            return rows
+        return await self._with_rest(rows, self._next_parts(transaction), streams=streams)
+
+    async def _next_parts(self, transaction: OpenTransaction) -> AsyncGenerator[Rows, None]:
+        """Give the other parts of the last result of a transaction."""
+        has_more = True
+        while has_more:
+            if transaction is not self._open:
+                raise StatementFailed(LOST, ROLLED_BACK)
             more = [self._statement(NEXT_PART)]
             run = self._write if transaction.number else self._read
             (part,) = self._checked(more, await run(transaction, more))
-            rows = replace(self._joined(rows, part), aftermath=part.aftermath)
-        return rows
+            has_more = _has_more(part)
+            yield part
 
-    def _joined(self, whole: Rows, part: Rows) -> Rows:
-        """Return a large result with the rows of its next part."""
-        if self._channel.spools and isinstance(whole.rows, list):
-            whole = replace(whole, rows=SpooledRows(whole.rows))
-        whole.rows.extend(part.rows)
-        return whole
+    async def _with_rest(
+        self, first: Rows, parts: AsyncGenerator[Rows, None], *, streams: bool
+    ) -> Rows:
+        """Return a large result, of which the first part has come."""
+        if streams:
+            streamed = StreamedRows(first.rows, parts)
+            self._unread = weakref.ref(streamed)
+            return replace(first, rows=streamed)
+        rows = SpooledRows(first.rows) if self._channel.spools else first.rows
+        async with aclosing(parts):
+            async for part in parts:
+                rows.extend(part.rows)
+        return replace(first, rows=rows)
 
     def _checked(self, statements: Sequence[Statement], results: list[Rows]) -> list[Rows]:
         """Take over the counters of results, and raise the error of the last one."""
@@ -607,7 +660,9 @@ class DatabaseConnection:
 
     # Without a transaction.
 
-    async def _run_alone(self, statement: Statement, *, reads: bool) -> list[Rows]:
+    async def _run_alone(
+        self, statement: Statement, *, reads: bool, streams: bool = False
+    ) -> list[Rows]:
         """Run a statement as a transaction of its own. Large results come in parts."""
         statements, verb = [statement], verb_of(statement.text)
         if self._defers_keys and self._open is None and verb != "PRAGMA":
@@ -620,14 +675,13 @@ class DatabaseConnection:
                 raise
         if self.has_temporary:
             return [await self._read_in_own_transaction(statement)]
-        return [await self._read_stream(statement)]
+        return [await self._read_stream(statement, streams=streams)]
 
-    async def _read_stream(self, query: Statement) -> Rows:
-        whole = self._nothing()
-        async with aclosing(self._channel.stream(query, None)) as parts:
-            async for part in parts:
-                whole = replace(self._joined(whole, part), columns=part.columns)
-        return whole
+    async def _read_stream(self, query: Statement, *, streams: bool = False) -> Rows:
+        parts = self._channel.stream(query, None)
+        part = await anext(parts)
+        first = Rows(part.columns, part.rows, 0, self.last_row)
+        return await self._with_rest(first, parts, streams=streams)
 
     async def _read_in_own_transaction(self, query: Statement) -> Rows:
         before, defers_keys, own = (
@@ -910,6 +964,10 @@ class DatabaseConnection:
     def _row(self, **values: int) -> Rows:
         columns = tuple((name, None) for name in values)
         return Rows(columns, [tuple(values.values())], 0, self.last_row)
+
+
+def _has_more(rows: Rows) -> bool:
+    return rows.aftermath is not None and rows.aftermath.has_more
 
 
 def _code_of(rows: Rows) -> int:

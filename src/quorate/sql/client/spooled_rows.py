@@ -1,7 +1,6 @@
 """Keeps the rows of a large result encoded, and most of them in a temporary file.
 
-As objects they take five to twenty times as much memory. A cursor could also fetch them when they
-are wanted, but a slow program would then keep a node's thread, and an old state of the database.
+As objects they take five to twenty times as much memory.
 """
 
 from __future__ import annotations
