@@ -698,6 +698,21 @@ MUTANTS = (
         BLACKOUTS,
     ),
     Mutant(
+        "a commit is answered while the transaction before it may be lost",
+        SQL + "writing/write_queue.py",
+        "tell, served=turn.served))\n",
+        "tell, served=turn.served))\n"
+        "                tell(StatementsRan(request.id, self._last(), results))\n",
+        CUTS,
+    ),
+    Mutant(
+        "a transaction rolls back because of rows that may be lost",
+        SQL + "writing/write_queue.py",
+        "self._last(), results, bool(turn.served)))\n",
+        "self._last(), results))\n",
+        CUTS,
+    ),
+    Mutant(
         "a chunk of a file is not synced",
         FILES + "server/chunk_store.py",
         "                opened.sync()\n",

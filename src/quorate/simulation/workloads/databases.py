@@ -3,14 +3,15 @@
 Each transfer has a number of its own, and notes for each account which transfer came before it. So
 the notes tell in which order the transfers of an account happened. The checker looks for an order
 of all transactions that agrees with these, with what each query saw, and with the time: a
-transaction that begins after another one has ended comes after it.
+transaction that begins after another one has ended comes after it. And no transaction ends on the
+strength of a transfer that never happened.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from random import Random
 from typing import Any
@@ -23,7 +24,7 @@ from quorate.simulation.checkers.base import first_few, seconds
 from quorate.simulation.history import Outcome, RunHistory
 from quorate.simulation.scheduler import SECOND
 from quorate.simulation.workloads import WorkloadContext
-from quorate.sql.client.database import Database
+from quorate.sql.client.database import Database, Transaction
 
 ACCOUNTS = 4
 BALANCE = 100
@@ -35,6 +36,13 @@ SETUP = (
 )
 NOTE = "INSERT INTO moved SELECT ?, id, last FROM account WHERE id = ?"
 MOVE = "UPDATE account SET balance = balance + ?, last = ? WHERE id = ?"
+LAST = "SELECT last FROM account ORDER BY id"
+RUSH = 5
+"""How many transactions a client begins at once, so that they overlap."""
+
+
+class DeclinedError(Exception):
+    """Ends a transaction because of what it has read."""
 
 
 class Transfer(msgspec.Struct):
@@ -47,6 +55,8 @@ class Transfer(msgspec.Struct):
     returned: int = -1
     outcome: Outcome = Outcome.UNKNOWN
     saw: tuple[int, ...] = ()
+    declined: tuple[int, ...] = ()
+    """What it saw before it rolled back. That may be out of date, but it has to be true."""
 
 
 class FinalState(msgspec.Struct):
@@ -61,14 +71,12 @@ async def banker(context: WorkloadContext, client: AsyncClient, name: str, rng: 
     """Transfer money in batches and in longer transactions, and read all accounts."""
     database = client.database(DATABASE)
     transfers = context.history.logs(Transfer)
-    while context.running():
-        await asyncio.sleep(rng.expovariate(4.0))
-        if context.scheduler.now // SECOND % 10 >= 6:  # a time without work
-            continue
+
+    async def record(step: Callable[[Database, Transfer, Random], Awaitable[None]]) -> None:
         transfer = Transfer(name, len(transfers) + 1, context.scheduler.now)
         transfers.append(transfer)
         try:
-            await _step(database, transfer, rng)
+            await step(database, transfer, rng)
         except OutcomeUnknown:
             transfer.outcome = Outcome.UNKNOWN
         except QuorateError:
@@ -77,24 +85,55 @@ async def banker(context: WorkloadContext, client: AsyncClient, name: str, rng: 
             transfer.outcome = Outcome.OK
         transfer.returned = context.scheduler.now
 
+    while context.running():
+        await asyncio.sleep(rng.expovariate(4.0))
+        if context.scheduler.now // SECOND % 10 >= 6:  # a time without work
+            continue
+        steps = [_hurried_step] * RUSH if rng.random() < 0.15 else [_step]
+        await asyncio.gather(*map(record, steps))
+
+
+async def _hurried_step(database: Database, transfer: Transfer, rng: Random) -> None:
+    """Read the accounts without a pause. Then transfer, roll back, or commit without a write."""
+    draw = rng.random()
+    try:
+        async with database.transaction() as transaction:
+            saw = await _last_transfers(transaction)
+            if draw < 0.25:
+                raise DeclinedError  # noqa: TRY301  it has to pass through the transaction
+            for text, parameters in _plan(transfer, rng) if draw > 0.4 else ():
+                await transaction.execute(text, parameters)
+    except DeclinedError:
+        transfer.declined = saw
+    else:
+        transfer.saw = () if transfer.accounts else saw
+
+
+async def _last_transfers(reader: Database | Transaction) -> tuple[int, ...]:
+    return tuple(row["last"] for row in await reader.execute(LAST))
+
+
+def _plan(transfer: Transfer, rng: Random) -> list[tuple[str, tuple[Any, ...]]]:
+    """Choose the accounts of a transfer, and return its statements."""
+    source, target = rng.sample(range(ACCOUNTS), 2)
+    transfer.accounts = (source, target)
+    amount = rng.randrange(1, 20)
+    return [
+        (NOTE, (transfer.number, source)),
+        (NOTE, (transfer.number, target)),
+        (MOVE, (-amount, transfer.number, source)),
+        (MOVE, (amount, transfer.number, target)),
+    ]
+
 
 async def _step(database: Database, transfer: Transfer, rng: Random) -> None:
     draw = rng.random()
     if draw < 0.4:
         if rng.random() < 0.2:
             await database.batch(SETUP)
-        found = await database.execute("SELECT last FROM account ORDER BY id")
-        transfer.saw = tuple(row["last"] for row in found)
+        transfer.saw = await _last_transfers(database)
         return
-    source, target = rng.sample(range(ACCOUNTS), 2)
-    transfer.accounts = (source, target)
-    amount = rng.randrange(1, 20)
-    steps: list[tuple[str, tuple[Any, ...]]] = [
-        (NOTE, (transfer.number, source)),
-        (NOTE, (transfer.number, target)),
-        (MOVE, (-amount, transfer.number, source)),
-        (MOVE, (amount, transfer.number, target)),
-    ]
+    steps = _plan(transfer, rng)
     if draw < 0.8:
         await database.batch([*SETUP, *steps])
         return
@@ -178,6 +217,9 @@ def _violations(history: RunHistory) -> Iterator[str]:
         ended = transfer.outcome is Outcome.OK and transfer.returned < state.called
         if ended and transfer.accounts and not happened:
             yield f"transfer {transfer.number} was acknowledged, and is lost"
+        for last in (*transfer.saw, *transfer.declined) if ended else ():
+            if last and last not in moved:
+                yield f"transaction {transfer.number} has seen transfer {last}, which is lost"
     yield from _contradictions(transfers, moved)
 
 

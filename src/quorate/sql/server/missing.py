@@ -31,8 +31,7 @@ from quorate.sql.server.reading.streams import Streams
 from quorate.sql.server.statements.connection import EMPTY
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
 from quorate.sql.server.writing.write_queue import Tell
-from quorate.sql.server.writing.writer import rolled_back
-from quorate.sql.server.writing.writer import not_prepared, prepared_names
+from quorate.sql.server.writing.writer import not_prepared, prepared_names, rolled_back
 
 POLL_SECONDS: Final = 0.2
 """How long a request for changes waits. Then its client asks again, and may find the database."""

@@ -62,7 +62,9 @@ def new_rows(before: Layout, after: Layout, keys: Keys) -> Iterator[TableRows]:
     """Do what `changed_rows` does, but faster, if none of the rows was there before."""
     has_begun = False
     try:
-        for part in _parts(after, zip(repeat(None), after.find_distinct([key for key, _ in keys()]))):
+        for part in _parts(
+            after, zip(repeat(None), after.find_distinct([key for key, _ in keys()]))
+        ):
             has_begun = True
             yield part
     except UnicodeDecodeError:

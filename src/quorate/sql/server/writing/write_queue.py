@@ -204,6 +204,18 @@ class _InteractiveTransaction(_Waiting):
             self.served.append(Served(request.statements, results))
 
 
+class _Ahead:
+    """What happens ahead of the commit of the entry that is held."""
+
+    def __init__(self) -> None:
+        self.finished: deque[_QueuedWrite | _InteractiveTransaction] = deque()
+        """The transactions that have run up to their commit. They are the next group."""
+        self.room = 0
+        """How many statements may still run."""
+        self.postponed: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
+        """What proposes the entry, if it waits for them."""
+
+
 class WriteQueue:
     """The writes for one database. `thread` runs the writer, except for brief work if `uses_loop`.
 
@@ -244,12 +256,7 @@ class WriteQueue:
         """The entry whose transaction is open in the file until it is committed."""
         self._turn: _InteractiveTransaction | None = None
         """The transaction that has the file, or is ahead and gets it after the finished ones."""
-        self._finished: deque[_QueuedWrite | _InteractiveTransaction] = deque()
-        """The transactions that have run ahead up to their commit. They are the next group."""
-        self._room_ahead = 0
-        """How many statements may still run ahead of the entry that is held."""
-        self._postponed: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
-        """What proposes that entry, if it waits for them."""
+        self._ahead = _Ahead()
         self._decisions: deque[tuple[RunInTransaction, Tell]] = deque()
         """Requests about prepared transactions."""
         self._notes: deque[Check | Digest] = deque()
@@ -338,13 +345,15 @@ class WriteQueue:
     @property
     def is_idle(self) -> bool:
         """Whether nothing waits for the file, or has it."""
-        waiting = self._queue or self._finished or self._turns or self._decisions or self._notes
+        waiting = (
+            self._queue or self._ahead.finished or self._turns or self._decisions or self._notes
+        )
         return not (self._runs or waiting)
 
     @property
     def has_transactions(self) -> bool:
         """Whether a transaction over several requests is open, or waits."""
-        return bool(self._turns or self._finished)
+        return bool(self._turns or self._ahead.finished)
 
     def note(self, part: Check | Digest) -> None:
         """Append a step of a comparison to the log, unless this node ceases to lead before."""
@@ -403,9 +412,9 @@ class WriteQueue:
             self._thread.is_idle and self._log.may_write and self._is_ready()
         ):
             return
-        elif self._finished:
+        elif self._ahead.finished:
             self._runs = True
-            self._run_group(self._finished)
+            self._run_group(self._ahead.finished)
         elif self._turn is not None:
             self._runs, self._turn.is_ahead = True, False
             self._serve(self._turn)
@@ -519,12 +528,13 @@ class WriteQueue:
         self._full_since = None
         if group.entry:
             self._held = group.entry if group.is_open else b""
-            may_be_followed = not self._finished and len(group.entry) <= AHEAD_OF_BYTES_MAX
-            self._room_ahead = STATEMENTS_MAX if may_be_followed else 0
+            may_be_followed = not self._ahead.finished and len(group.entry) <= AHEAD_OF_BYTES_MAX
+            self._ahead.room = STATEMENTS_MAX if may_be_followed else 0
             self._go_ahead()
             append = partial(self._append, asked, group, self._leadership)
             if self._is_crowded_ahead:
-                self._postponed = self._loop.call_later(POSTPONE_SECONDS, self._hurry_entry), append
+                timer = self._loop.call_later(POSTPONE_SECONDS, self._hurry_entry)
+                self._ahead.postponed = timer, append
             else:
                 append()
         else:
@@ -541,8 +551,8 @@ class WriteQueue:
 
     def _hurry_entry(self) -> None:
         """Propose the entry that was postponed, if there is one."""
-        if self._postponed is not None:
-            (timer, append), self._postponed = self._postponed, None
+        if self._ahead.postponed is not None:
+            (timer, append), self._ahead.postponed = self._ahead.postponed, None
             timer.cancel()
             append()
 
@@ -584,8 +594,8 @@ class WriteQueue:
         self._notes.clear()
         decisions, self._decisions = self._decisions, deque()
         self._refuse([(request.id, tell) for request, tell in decisions], refusal)
-        queue = (*self._finished, *self._queue)
-        self._room_ahead, self._finished, self._queue = 0, deque(), deque()
+        queue = (*self._ahead.finished, *self._queue)
+        self._ahead.room, self._ahead.finished, self._queue = 0, deque(), deque()
         for each in queue:
             self._refuse_waiting(each, refusal)
 
@@ -755,16 +765,16 @@ class WriteQueue:
         """Whether a transaction is busy ahead, and others wait to follow it."""
         turn = self._turn
         is_busy = turn is not None and bool(turn.served) and not turn.requests
-        return is_busy and self._room_ahead > 0 and bool(self._held and self._queue)
+        return is_busy and self._ahead.room > 0 and bool(self._held and self._queue)
 
     def _go_ahead(self) -> None:
         self._serve_ahead()
-        if self._postponed is not None and not self._is_crowded_ahead:
+        if self._ahead.postponed is not None and not self._is_crowded_ahead:
             self._hurry_entry()
 
     def _serve_ahead(self) -> None:
         """Serve the transaction that is ahead, or let the next one begin, as far as they can."""
-        while self._held and self._room_ahead > 0 and self._thread.is_idle:
+        while self._held and self._ahead.room > 0 and self._thread.is_idle:
             turn = self._turn or self._next_ahead()
             if turn is None or not turn.requests or not self._may_run_ahead(turn):
                 return
@@ -776,10 +786,10 @@ class WriteQueue:
             if self._turn is None:
                 self._queue.popleft().cancel_timer()
                 self._turn, turn.is_ahead = turn, True
-            self._room_ahead -= len(request.statements) or 1
+            self._ahead.room -= len(request.statements) or 1
             if request.end is End.COMMIT:
                 self._forget(turn)
-                self._finished.append(_QueuedWrite(request, tell, served=turn.served))
+                self._ahead.finished.append(_QueuedWrite(request, tell, served=turn.served))
             else:
                 turn.note(request, results)
                 turn.silent_since = self._loop.time()
@@ -873,7 +883,7 @@ class WriteQueue:
 
     def _put_back(self, again: Sequence[_QueuedWrite | _InteractiveTransaction]) -> None:
         has_run_ahead = any(isinstance(each, _QueuedWrite) and each.write.served for each in again)
-        (self._finished if has_run_ahead else self._queue).extendleft(reversed(again))
+        (self._ahead.finished if has_run_ahead else self._queue).extendleft(reversed(again))
         for each in again:
             self._limit_wait(each)
 
@@ -950,7 +960,7 @@ class WriteQueue:
         self._forget(turn)
         requests = [(request.id, tell) for request, tell in turn.requests]
         if turn.is_ahead:
-            self._room_ahead = 0  # others must not build on it. The commit takes it back
+            self._ahead.room = 0  # others must not build on it. The commit takes it back
             self._refuse(requests, refusal)
             self._hurry_entry()
         else:
