@@ -64,7 +64,7 @@ from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.applying import replica
 from quorate.sql.server.capture import tables
 from quorate.sql.server.reading import change_feed, log_limit, readers, streams
-from quorate.sql.server.statements import connection, patterns, private
+from quorate.sql.server.statements import brief, connection, patterns, private
 from quorate.sql.server.writing import write_queue, writer
 from quorate.store import transaction_keys
 from quorate.store.port import Limits
@@ -119,6 +119,12 @@ WRITTEN: Final = {
     "queries of a database that run for more than some tenths of a second, on one node": [
         readers.SLOW_MAX,
         readers.CLIENT_SLOW_MAX,
+    ],
+    "statements that run on a node's event loop, in one turn": [
+        brief.STATEMENTS_MAX,
+        brief.STEPS_MAX,
+        brief.PAGES_MAX,
+        brief.VALUE_BYTES_MAX,
     ],
     "prepared transactions whose commit can be repeated": [replica.COMMITTED_KEPT],
     "writes that `changes` can go back over, with `memory:`": [local.RECENT_MAX],

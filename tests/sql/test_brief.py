@@ -42,7 +42,7 @@ class Watched(Client):
     was_on_loop = False
 
     async def is_brief(self, text: str) -> bool:
-        for _ in range(4):
+        for _ in range(5):
             await self.run(text)
         return self.was_on_loop
 
@@ -115,6 +115,18 @@ def test_a_statement_leaves_the_loop_when_it_gets_another_meaning(
     watching(tmp_path, monkeypatch, body)
 
 
+def test_many_queries_that_are_barely_brief_share_the_limits_of_a_turn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body(client: Watched) -> None:
+        scan = "SELECT sum(x) FROM t WHERE id < 600"
+        assert await client.is_brief(scan)
+        await asyncio.gather(*(client.run(scan) for _ in range(8)))
+        assert not client.was_on_loop
+
+    watching(tmp_path, monkeypatch, body)
+
+
 def test_a_page_that_is_only_on_the_disk_is_read_in_a_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,6 +184,6 @@ def test_a_transaction_keeps_its_changes_when_a_statement_is_given_up_on_the_loo
         else:
             assert (await client.go_on(copy))[0].changed == 2_000
         await client.go_on(end=End.COMMIT)
-        assert (await client.run("SELECT count(x), max(x) FROM wanted"))[0].rows == [(5, 5)]
+        assert (await client.run("SELECT count(x), max(x) FROM wanted"))[0].rows == [(6, 6)]
 
     watching(tmp_path, monkeypatch, body)

@@ -118,7 +118,7 @@ def cost_of(operation: Operation, monkeypatch: pytest.MonkeyPatch) -> Cost:
             await asyncio.sleep(2)  # the leader chooses its fastest follower
             await insert(bank)
             leader = (await holders(cluster, bank))[0]
-            for rounds in (4, ROUNDS):
+            for rounds in (5, ROUNDS):
                 for _ in range(rounds):
                     await operation(bank)
                 syncs, asked = sum(node.files.sync_count for node in cluster.nodes), requests["all"]

@@ -28,6 +28,7 @@ from quorate.sql.client.database import ROLLED_BACK, Database, Transaction
 from quorate.sql.server.writing.write_queue import WriteQueue
 
 STOCK = "SELECT number FROM stock"
+SHELVES = "SELECT count(number) FROM stock"
 SELL = "UPDATE stock SET number = number - 1"
 MOMENT = 0.02
 """Virtual seconds in which all is answered that can be, and after which the leader still leads."""
@@ -88,10 +89,10 @@ def in_shop(test: Callable[[Shop], Awaitable[None]]) -> None:
         async with cluster.client() as client:
             shop = Shop(cluster, client.database("shop"))
             await shop.database.batch(["CREATE TABLE stock(number CHECK (number >= 0))"])
-            await shop.database.execute("INSERT INTO stock VALUES (4)")
+            await shop.database.execute("INSERT INTO stock VALUES (5)")
             await cluster.replicated(client)
-            for _ in range(3):  # the leader learns that these are brief
-                await shop.once(lambda each: each.batch([STOCK, SELL]))
+            for _ in range(4):  # the leader learns that these are brief
+                await shop.once(lambda each: each.batch([STOCK, SHELVES, SELL]))
             await test(shop)
 
     Cluster().run(run)
@@ -161,6 +162,7 @@ def test_run_calls_its_function_again_if_that_has_raised_because_of_lost_rows() 
 def test_nobody_else_sees_what_may_be_lost() -> None:
     async def test(shop: Shop) -> None:
         driver = DatabaseConnection(shop.database)
+        await driver.run("PRAGMA foreign_keys = 1")  # as the statements were prepared
         await driver.begin(Isolation.SERIALIZABLE)
         by_hand = shop.database.transaction()
         first = await shop.sell_unconfirmed()
@@ -174,6 +176,23 @@ def test_nobody_else_sees_what_may_be_lost() -> None:
             found = await reader
             assert found == 1 or found.rows == [(1,)]
             await (by_hand.rollback() if found == 1 else driver.roll_back())
+
+    in_shop(test)
+
+
+def test_a_driver_gets_a_result_ahead_if_the_committed_rows_give_the_same() -> None:
+    async def test(shop: Shop) -> None:
+        driver = DatabaseConnection(shop.database)
+        await driver.run("PRAGMA foreign_keys = 1")  # as the statements were prepared
+        await driver.begin(Isolation.SERIALIZABLE)
+        first = await shop.sell_unconfirmed()
+        assert (await driver.run(SHELVES)).rows == [(1,)]
+        stock = await begun(driver.run(STOCK))
+        assert not first.done()
+        assert not stock.done()
+        shop.heal()
+        assert (await stock).rows == [(0,)]
+        await driver.commit()
 
     in_shop(test)
 
@@ -197,11 +216,15 @@ def test_a_silent_transaction_delays_neither_the_commit_before_it_nor_readers() 
 SCHEMA = (
     "CREATE TABLE clock AS SELECT 0 AS time",
     "CREATE TABLE shelf(id INTEGER PRIMARY KEY, number CHECK (number >= 0), name UNIQUE)",
-    "CREATE TABLE sale(id INTEGER PRIMARY KEY AUTOINCREMENT, "
-    "shelf REFERENCES shelf DEFERRABLE INITIALLY DEFERRED)",
+    (
+        "CREATE TABLE sale(id INTEGER PRIMARY KEY AUTOINCREMENT, "
+        "shelf REFERENCES shelf DEFERRABLE INITIALLY DEFERRED)"
+    ),
     "CREATE TABLE tag(name PRIMARY KEY, uses) WITHOUT ROWID",
-    "CREATE TRIGGER sold AFTER INSERT ON sale BEGIN "
-    "UPDATE shelf SET number = number - 1 WHERE id = new.shelf; END",
+    (
+        "CREATE TRIGGER sold AFTER INSERT ON sale BEGIN "
+        "UPDATE shelf SET number = number - 1 WHERE id = new.shelf; END"
+    ),
     "INSERT INTO shelf VALUES (0, 9, 0), (1, 9, 1), (2, 9, 2), (3, 9, 3)",
 )
 TICK = "UPDATE clock SET time = time + 1 RETURNING time"
@@ -219,8 +242,10 @@ TROUBLESOME = (
     "UPDATE shelf SET name = ? WHERE id = 0",
     "UPDATE OR ROLLBACK shelf SET number = number - 12 WHERE id = ?",
     "SELECT hex(name) FROM shelf WHERE id = ?",
-    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ? / 4 * 999) "
-    "UPDATE tag SET uses = (SELECT max(i) FROM n)",
+    (
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ? / 4 * 999) "
+        "UPDATE tag SET uses = (SELECT max(i) FROM n)"
+    ),
 )
 """They may fail, at once or at the commit, end their transaction, or need a thread."""
 

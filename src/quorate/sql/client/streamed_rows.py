@@ -18,6 +18,8 @@ class StreamedRows:
     def __init__(self, first: list[Row], parts: AsyncGenerator[Rows, None]) -> None:
         self.fetched: deque[list[Row] | SpooledRows] = deque([first])
         """What has come. The reader takes it, in its own thread."""
+        self.is_wanted = True
+        """False once its reader is gone. Who has passed it on may still refer to it."""
         self._is_complete = False
         self._parts = parts
         self._error: BaseException | None = None
@@ -29,6 +31,9 @@ class StreamedRows:
 
     async def spool(self) -> None:
         """Get all parts, into a temporary file. An error waits until the reader gets to it."""
+        if not self.is_wanted:
+            await self.close()
+            return
         rest = SpooledRows(())
         try:
             with suppress(QuorateError):
@@ -63,6 +68,9 @@ class RowReader:
         self._rows = rows
         self._fetch = fetch
         self._part: Iterator[Row] = iter(())
+
+    def __del__(self) -> None:
+        self._rows.is_wanted = False
 
     def __iter__(self) -> RowReader:
         return self

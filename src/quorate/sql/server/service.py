@@ -96,7 +96,7 @@ class DatabaseService:
     ) -> None:
         self._replica = replica
         self._log = log
-        self._thread = thread = WriterThread(ports.background("quorate-sql"))
+        self._thread = thread = WriterThread(ports.background("quorate-sql"), ports.clock)
         new_thread = partial(ports.background, "quorate-sql-query")
         self._on_broken = on_broken
         self._on_damage = on_damage

@@ -115,17 +115,17 @@ class Reader:
         """Run queries, each with a limit of steps (0: none)."""
         return [self._run_one(self._connection_for(query), query, steps) for query in queries]
 
-    def run_briefly(self, query: Query) -> bytes | None:
-        """Return the results of a query if it is brief. The thread has to be idle."""
+    def run_briefly(self, query: Query) -> tuple[bytes | None, int]:
+        """Return the results of a query if it is brief, and the effort. The thread must be idle."""
         connection, statements = self._connection, query.request.statements
         if connection is None or query.stop.is_set or not connection.are_brief(statements):
-            return None
+            return None, 0
         try:
             if len(statements) > 1:
                 connection.own("BEGIN")
-            return connection.briefly(connection.run_all, statements)
+            return connection.briefly(connection.run_all, statements), connection.effort
         except NotBriefError:
-            return None
+            return None, connection.effort
         finally:
             connection.roll_back()
 
@@ -269,11 +269,12 @@ class Readers:
         answered: dict[Query, bytes] = {}
         room = STATEMENTS_MAX
         for query in self._quick:
-            room -= len(query.request.statements) or 1
-            if room < 0:
-                break
-            if (results := reader.run_briefly(query)) is not None:
+            results, effort = reader.run_briefly(query)
+            if results is not None:
                 answered[query] = results
+            room -= max(len(query.request.statements), effort, 1)
+            if room <= 0:
+                break
         self._quick = [each for each in self._quick if each not in answered]
         for query, results in answered.items():
             self._tell(query, results)

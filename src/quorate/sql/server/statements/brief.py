@@ -11,11 +11,13 @@ defaults, checks and indexes. A verdict lasts as long as that program.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, Final
 
 import apsw
 
-from quorate.sql.requests import Statement
+from quorate.sql.entry import Row
+from quorate.sql.requests import Statement, encode_rows
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 
 STATEMENTS_MAX: Final = 64
@@ -24,7 +26,7 @@ STEPS_APART: Final = 250
 STEPS_MAX: Final = 4_000
 PAGES_MAX: Final = 128
 """How many steps of SQLite's machine they may take together, and how many pages they may read."""
-VALUE_BYTES_MAX: Final = 32 * 1024
+VALUE_BYTES_MAX: Final = 8 * 1024
 RESULT_BYTES_MAX: Final = 64 * 1024
 PROGRAM_MAX: Final = 1_000
 """How many instructions the program of one may have."""
@@ -42,6 +44,7 @@ _VIRTUAL: Final = frozenset(("VOpen", "VBegin", "VUpdate"))
 _CONTROLS: Final = frozenset(("Savepoint", "AutoCommit"))
 _BARRED: Final = _LONG | _VIRTUAL | _CONTROLS
 _NEVER: Final = -1
+_UNJUDGED: Final = -2
 
 
 class NotBriefError(Exception):
@@ -75,9 +78,17 @@ class BriefTexts:
         if pause is None:
             if len(self._pauses) >= KNOWN_MAX:
                 del self._pauses[next(iter(self._pauses))]
-            self._pauses[text] = 0 if self._is_brief(text) else _NEVER
+            self._pauses[text] = _UNJUDGED
         elif pause > 0:
             self._pauses[text] = pause - 1
+
+    def is_due(self, text: str) -> bool:
+        """Return whether a text is worth a verdict: many are prepared anew for each run."""
+        return self._pauses.get(text) == _UNJUDGED
+
+    def judge(self, text: str) -> None:
+        """Judge a text before it runs. Raises what running it would, if it is interrupted."""
+        self._pauses[text] = 0 if self._is_brief(text) else _NEVER
 
     def gave_up(self, text: str) -> None:
         """Note that a text has failed on the loop."""
@@ -89,7 +100,7 @@ class BriefTexts:
         try:
             program = self._connection.execute(text, anything, can_cache=False, explain=1)
             steps = [(str(step[1]), str(step[5])) for step in program]
-        except (apsw.Error, UnicodeError):
+        except (apsw.SQLError, UnicodeError):
             return False
         called = {name.partition("(")[0] for code, name in steps if code.startswith(_CALLS)}
         return (
@@ -98,6 +109,25 @@ class BriefTexts:
             and called <= FUNCTIONS
             and not ALLOWED.replaces(called)
         )
+
+
+def has_rows(connection: apsw.Connection, query: Statement, rows: Sequence[Row]) -> bool:
+    """Return whether a brief query gives exactly these rows on another connection."""
+    if len(query.parameters) != 1:
+        return False
+    steps = iter(range(STEPS_APART, STEPS_MAX, STEPS_APART))
+    connection.set_progress_handler(lambda: not next(steps, 0), STEPS_APART)
+    length = connection.limit(apsw.SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)
+    cursor = connection.cursor()
+    try:
+        found = list(islice(cursor.execute(query.text, query.parameters[0]), len(rows) + 1))
+    except (apsw.Error, UnicodeError):
+        return False
+    finally:
+        cursor.close(True)  # noqa: FBT003  apsw's name for it is "force"
+        connection.limit(apsw.SQLITE_LIMIT_LENGTH, length)
+        connection.set_progress_handler(None)
+    return encode_rows(found) == encode_rows(rows)
 
 
 def may_have_drawn_rowid(statement: Statement, before: int, after: int) -> bool:

@@ -174,7 +174,8 @@ class UserConnection:
         self._brief = brief.BriefTexts(self.sqlite)
         self.is_on_loop = False
         """Whether `briefly` is at work."""
-        self._steps_left = 0
+        self.effort = self._steps_left = 0
+        """How much of its limits the last `briefly` has used; `STATEMENTS_MAX` is all."""
 
     def are_brief(self, statements: Sequence[Statement]) -> bool:
         """Return whether statements are worth a try on the event loop."""
@@ -195,6 +196,8 @@ class UserConnection:
         except (*FAILURES, QuorateError) as error:
             raise brief.NotBriefError from error
         finally:
+            left = min(self._steps_left / brief.STEPS_MAX, (PAGES.left or 0) / brief.PAGES_MAX)
+            self.effort = int((1 - left) * brief.STATEMENTS_MAX)
             self.is_on_loop, self._rules.prepares, PAGES.left = False, True, None
             self.limit(0)
         if self._steps_left <= 0 or PAGES.is_exceeded:  # the function has handled the error
@@ -298,6 +301,9 @@ class UserConnection:
         if not is_usual and UNUSUAL.search(text):
             return self._run_unusual(statement, rows, room)
         self._follow_ends(False)  # noqa: FBT003  a switch
+        if not self.is_on_loop and self._brief.is_due(text):
+            with self.trusted():
+                self._brief.judge(text)
         # A private connection's temporary objects change what a text means.
         can_cache, before = not self.has_written_temporary, self._rules.preparations
         try:
@@ -306,9 +312,8 @@ class UserConnection:
             is_kept = self._rules.preparations == before
             if not is_kept and not self.is_on_loop:
                 self._brief.prepared(text)
-        if is_kept and is_usual and not (self.is_on_loop or self.private or self._has_more):
-            with self.trusted():
-                self._brief.reused(text)
+        if is_kept and is_usual and not (self.is_on_loop or self.private):
+            self._brief.reused(text)
         return done
 
     def _run_unusual(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
@@ -341,7 +346,7 @@ class UserConnection:
         can_cache: bool = False,
     ) -> tuple[int, int]:
         sqlite, size, changed = self.sqlite, 0, 0
-        in_parts = self.has_savepoints and statement.counters is not None
+        in_parts = self.has_savepoints and statement.counters is not None and not self.is_on_loop
         sets = iter(statement.parameters)
         for parameters in sets:
             self._rules.forget()

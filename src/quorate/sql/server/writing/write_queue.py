@@ -6,9 +6,9 @@ taken back, so that it holds nobody up. Clients take turns: one that has had the
 goes to the end with all its writes, which keep their order.
 
 While an entry is on its way, the next transactions run *ahead* of its commit, as long as their
-statements are brief. Those that finish meanwhile share the next entry. Invariant: nothing but a
-provisional result leaves a transaction that is ahead. Its errors and its end wait until it has run
-again on committed rows.
+statements are brief. Those that finish meanwhile share the next entry. Invariant: a transaction
+that is ahead gets only results that are true of the committed rows too, or provisional ones if its
+client takes them. Its errors and its end wait until it has run again after the commit.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
 from quorate.runtime.ports import Clock, Done
+from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Check, Digest, Receipt
 from quorate.sql.requests import (
     BUSY,
@@ -193,7 +194,7 @@ class _InteractiveTransaction(_Waiting):
         self.busy = False
         self.has_begun = False
         """Whether the open transaction of the file is this one."""
-        self.is_ahead = False
+        self.is_ahead = self.was_in_thread = False
         self.served: list[Served] = []
         """What has to run again when it begins. Only requests on the loop are kept."""
         self.silent_since = 0.0
@@ -686,7 +687,7 @@ class WriteQueue:
             self._end(turn, rolled_back("its connection was closed"))
             return
         turn.busy, done = True, partial(self._served, turn, request, tell)
-        if self._is_brief(turn, request) and self._writer.is_light:
+        if self._is_brief(turn, request):
             try:
                 outcome = self._writer.briefly(self._serving(turn, request))
             except (NotBriefError, PreparedTransactionWaitsError):
@@ -697,11 +698,12 @@ class WriteQueue:
                     turn.note(request, outcome)
                 self._loop.call_soon(done, outcome, None)
                 return
+        turn.was_in_thread = True
         self._start(done, [turn], request.seconds, self._serving(turn, request))
 
     def _is_brief(self, turn: _InteractiveTransaction, request: RunInTransaction) -> bool:
         """Return whether a request is, together with those that may have to run again."""
-        is_plain = turn.private is None and request.end is not End.PREPARE
+        is_plain = not (turn.was_in_thread or turn.private or request.end is End.PREPARE)
         return is_plain and self._are_brief((*_statements_of(turn.served), *request.statements))
 
     def _serving(
@@ -781,12 +783,13 @@ class WriteQueue:
             request, tell = turn.requests[0]
             results = self._run_ahead(turn, request)
             if results is None:
+                self._ahead.room = 0
                 return
             turn.requests.popleft()
             if self._turn is None:
                 self._queue.popleft().cancel_timer()
                 self._turn, turn.is_ahead = turn, True
-            self._ahead.room -= len(request.statements) or 1
+            self._ahead.room -= max(len(request.statements), self._writer.effort, 1)
             if request.end is End.COMMIT:
                 self._forget(turn)
                 self._ahead.finished.append(_QueuedWrite(request, tell, served=turn.served))
@@ -805,7 +808,8 @@ class WriteQueue:
         """Return whether a transaction's next request need not wait for the commit before it."""
         request, _ = turn.requests[0]
         if request.end is End.NOT:
-            is_allowed = request.takes_provisional or not request.statements
+            only_reads = all(verb_of(each.text) == "SELECT" for each in request.statements)
+            is_allowed = request.takes_provisional or only_reads
         else:
             is_allowed = request.end is End.COMMIT and bool(turn.served) and not request.statements
         return is_allowed and self._is_brief(turn, request) and self._writer.may_run_ahead
@@ -816,7 +820,8 @@ class WriteQueue:
         try:
             if request.end is End.COMMIT:
                 return writer.briefly(writer.finish_ahead, turn.served)
-            return writer.briefly(writer.run_ahead, request.statements, turn.served)
+            run = writer.run_ahead if request.takes_provisional else writer.read_ahead
+            return writer.briefly(run, request.statements, turn.served)
         except NotBriefError:
             # SQLite may have taken all back. So this node applies its entry as the others do.
             self._held = b""

@@ -50,6 +50,7 @@ from quorate.sql.server.capture.capture import Capture, StateCapture, statistics
 from quorate.sql.server.capture.tables import Layouts
 from quorate.sql.server.copies.checksums import PageDamaged
 from quorate.sql.server.legacy import rowids
+from quorate.sql.server.statements.brief import has_rows
 from quorate.sql.server.statements.connection import (
     NEVER,
     Stop,
@@ -163,6 +164,11 @@ class Writer:
         return self._shared.briefly(method, *arguments)
 
     @property
+    def effort(self) -> int:
+        """How many statements the last call on the event loop counts as, at least."""
+        return self._shared.effort
+
+    @property
     def commits_briefly(self) -> bool:
         """Whether `commit` may run on the event loop."""
         return self.is_light and self._replica.commits_without_sync
@@ -188,6 +194,12 @@ class Writer:
             self._is_ahead = connection.has_savepoints = True
             self._repeat(served)
         return connection.run_all(statements)
+
+    def read_ahead(self, queries: Sequence[Statement], served: Sequence[Served]) -> bytes | None:
+        """Do the same for queries. Return None unless the committed rows give the same results."""
+        results, committed = self.run_ahead(queries, served), self._replica.sqlite
+        pairs = zip(queries, decode_results(results), strict=True)
+        return results if all(has_rows(committed, each, got.rows) for each, got in pairs) else None
 
     def finish_ahead(self, served: Sequence[Served]) -> bytes:
         """Check that a transaction which has run ahead could commit. The next one builds on it."""

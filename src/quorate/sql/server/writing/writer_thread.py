@@ -7,22 +7,22 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.runtime.ports import Background, Done
+from quorate.runtime.ports import Background, Clock, Done
 
-SLOW_SECONDS: Final = 0.05
-PAUSE_SECONDS: Final = 10.0
+SLOW_NS: Final = 50_000_000
+PAUSE_NS: Final = 10_000_000_000
 """After a call on the loop that was slow, as writes to a busy disk are, the thread gets them."""
 
 
 class WriterThread(Background):
     """Runs calls in order, some of them on the loop. `on_idle` is called after the last one."""
 
-    def __init__(self, thread: Background) -> None:
+    def __init__(self, thread: Background, clock: Clock) -> None:
         self.on_idle: Callable[[], None] = lambda: None
         self._thread = thread
         self._loop = asyncio.get_running_loop()
-        self._calls = 0
-        self._paused_until = 0.0
+        self._now = clock.monotonic  # that of the loop stands still during a call
+        self._calls = self._paused_until = 0
         self._deferred: tuple[Done, Callable[[], object]] | None = None
 
     @property
@@ -42,7 +42,7 @@ class WriterThread(Background):
         The thread has to be idle. If it gets another call meanwhile, it runs both.
         """
         assert self.is_idle
-        if self._loop.time() < self._paused_until:
+        if self._now() < self._paused_until:
             self.start(done, function)
             return
         self._calls, self._deferred = 1, (done, function)
@@ -61,13 +61,13 @@ class WriterThread(Background):
     def _run_deferred(self) -> None:
         if self._deferred is not None:
             (done, function), self._deferred = self._deferred, None
-            began, result, error = self._loop.time(), None, None
+            began, result, error = self._now(), None, None
             try:
                 result = function()
             except Exception as raised:  # noqa: BLE001  the caller gets it
                 error = raised
-            if self._loop.time() - began > SLOW_SECONDS:
-                self._paused_until = self._loop.time() + PAUSE_SECONDS
+            if self._now() - began > SLOW_NS:
+                self._paused_until = self._now() + PAUSE_NS
             self._ended(done, result, error)
 
     def _ended(self, done: Done, result: object, error: BaseException | None) -> None:
