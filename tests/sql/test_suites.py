@@ -82,10 +82,6 @@ NOT_IN_DJANGO = {
     "the name of a database is a URL": (
         r"TestDbSignatureTests\.test_get_test_db_clone_settings_name",
     ),
-    "transactions begin with the right to write": (
-        r"DatabaseWrapperLoggingTests\.test_commit_debug_log",
-        r"TestTransactionMode\.test_default_transaction_mode",
-    ),
 }
 DJANGO_PARTS = (
     *("aggregation", "backends", "basic", "bulk_create", "constraints", "db_functions"),
