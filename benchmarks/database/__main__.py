@@ -22,6 +22,7 @@ from benchmarks.database.peers import ACCOUNTS, LOST, NAME, Peer, available
 ROWS: Final = 100_000
 BATCH: Final = 1_000
 CREATED: Final = 11
+LOAD_GOAL: Final = 1
 
 
 class Line(NamedTuple):
@@ -42,8 +43,8 @@ LINES: Final = (
     Line("transfer_at_once", 64, ("transfer", "transfer_at_once"), 2),
     Line("read", 1, ("read",), 1),
     Line("read", 64, ("read",), 3),
-    Line("transfer", 1, ("transfer",), None),
-    Line("transfer", 64, ("transfer",), None),
+    Line("transfer", 1, ("transfer",), 0.9),
+    Line("transfer", 64, ("transfer",), 0.6),
 )
 METHOD: Final = (
     "Operations a second from one Python process. Quorate, Galera and rqlite have three nodes; all "
@@ -180,7 +181,8 @@ def table(peers: list[str], rates: Rates, once: dict[tuple[str, str], float]) ->
         ("create", "create a database with a table (s)"),
         ("failover", "no writes after kill -9 (s)"),
     ):
-        metrics.append(report.Metric(what, label, higher=False, against=against))
+        goal = LOAD_GOAL if what == "load" else None
+        metrics.append(report.Metric(what, label, higher=False, floor=goal, against=against))
     for (name, what), seconds in once.items():
         samples[name][what] = [seconds]
     return report.table("SQL databases", METHOD, samples, metrics)
