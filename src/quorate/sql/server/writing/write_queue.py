@@ -409,9 +409,7 @@ class WriteQueue:
         if self._runs:
             self._go_ahead()
             self._hurry()
-        elif self._closed or not (
-            self._thread.is_idle and self._log.may_write and self._is_ready()
-        ):
+        elif not self._may_begin():
             return
         elif self._ahead.finished:
             self._runs = True
@@ -425,10 +423,15 @@ class WriteQueue:
         elif not self._run_own() and self._queue and not self._waits:
             self._run_next()
 
+    def _may_begin(self) -> bool:
+        """Return whether a write can run now. Until the thread is idle, it could not be brief."""
+        is_free = self._thread.is_idle and not self._closed
+        return is_free and self._log.may_write and self._is_ready()
+
     def _run_next(self) -> None:
         first = self._next()
         first.cancel_timer()
-        self._runs = True
+        self._runs, self._user = True, first.owner
         if not self._borrow(first.private):
             self._withdraw(first, GONE)
             self._free()
@@ -445,9 +448,7 @@ class WriteQueue:
         if now - self._shared_at >= SHARE_SECONDS and not self._alone:
             self._shared_at = now
             self._queue = deque(sorted(self._queue, key=lambda each: each.owner is self._user))
-        first = self._queue[0]
-        self._user = first.owner
-        return first
+        return self._queue[0]
 
     def _run_group(self, queue: deque[_QueuedWrite | _InteractiveTransaction]) -> None:
         first = queue.popleft()
@@ -788,7 +789,7 @@ class WriteQueue:
             turn.requests.popleft()
             if self._turn is None:
                 self._queue.popleft().cancel_timer()
-                self._turn, turn.is_ahead = turn, True
+                self._turn, self._user, turn.is_ahead = turn, turn.owner, True
             self._ahead.room -= max(len(request.statements), self._writer.effort, 1)
             if request.end is End.COMMIT:
                 self._forget(turn)
