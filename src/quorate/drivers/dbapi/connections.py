@@ -8,11 +8,14 @@ import sqlite3
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from importlib import import_module
 from itertools import islice
 from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeAlias, overload
+
+from msgspec.structs import replace
 
 from quorate.drivers.dbapi.batches import Batch
 from quorate.drivers.dbapi.blobs import Blob
@@ -32,6 +35,7 @@ from quorate.drivers.dbapi.values import (
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import Isolation
 from quorate.sql.client.database import plain
+from quorate.sql.client.streamed_rows import RowReader, StreamedRows
 from quorate.sql.client.syntax import CONTROLS, QUERIES, starts_with_change, statements_of, verb_of
 from quorate.sql.entry import Value
 from quorate.sql.requests import Parameters, Rows
@@ -180,10 +184,14 @@ class Connection:
         """How many rows this connection has inserted, updated or deleted, also by triggers."""
         return self._flushed().connection.changed_in_all
 
-    def begin(self, level: str | None = None) -> None:
-        """Begin a transaction with this isolation level, or the connection's if it has one."""
+    def begin(self, level: str | None = None, *, at_once: bool = True) -> None:
+        """Begin a transaction with this isolation level, or the connection's if it has one.
+
+        IMMEDIATE and EXCLUSIVE wait for the right to write `at_once`, which takes a request, or
+        else with the first statement.
+        """
         if (level := _checked_level(level) or self._isolation_level) is not None:
-            self._begin(f"BEGIN {level}")
+            self._begin(f"BEGIN {level}", at_once=at_once)
 
     def lock(self, *, waits: bool = True) -> None:
         """Let other writers wait for the open transaction, if there is one, as a write would.
@@ -214,12 +222,12 @@ class Connection:
         if self._autocommit is not True:
             self._end("ROLLBACK")
 
-    def _begin(self, text: str) -> None:
+    def _begin(self, text: str, *, at_once: bool = True) -> None:
         link = self._flushed()
         self._report(text)
         isolation = ISOLATIONS[text.partition(" ")[2]]
         with translated():
-            link.call(lambda: link.connection.begin(isolation))
+            link.call(lambda: link.connection.begin(isolation, at_once=at_once))
 
     def _end(self, text: str) -> None:
         link = self._flushed()
@@ -284,12 +292,17 @@ class Connection:
             self._report(sql)
             return self._request(sql, *sets)
 
-    def run_one(self, sql: str, given: Given) -> Rows:
-        """Run a statement. Begin a transaction before, if it needs one. Cursors use this."""
+    def run_one(self, sql: str, given: Given, *, streams: bool = False) -> Rows:
+        """Run a statement. Begin a transaction before, if it needs one. Cursors use this.
+
+        If it `streams`, the rows of a large result are an iterator that fetches them.
+        """
         with self._statement(sql):
             parameters = Binder(sql).bind(given)
             self._report(sql)
             try:
+                if streams and self.text_factory is str:  # else any row may make it run again
+                    return self._stream(sql, parameters)
                 return self._request(sql, parameters)
             except sqlite3.OperationalError as error:
                 # A text that is not UTF-8 has no code of its own, as in SQLite.
@@ -353,13 +366,16 @@ class Connection:
         begins = is_change and self._autocommit == LEGACY_TRANSACTION_CONTROL
         begins &= self._isolation_level is not None and not link.connection.needs_end
         if begins:
-            self.begin()
+            self.begin(at_once=False)
         before = link.connection.changed_in_all
         try:
             yield
         except Exception as error:
+            was_sent = error.__cause__ is not None
+            if begins and was_sent and link.connection.lacks_lock:
+                link.call(link.connection.roll_back)  # as after a BEGIN IMMEDIATE that has failed
             # Asking only after a failure saves all other statements a request.
-            may_not_compile = error.__cause__ is None or _code_of(error) == sqlite3.SQLITE_ERROR
+            may_not_compile = not was_sent or _code_of(error) == sqlite3.SQLITE_ERROR
             try:
                 if is_change and may_not_compile and link.connection.changed_in_all == before:
                     self._check_compiles(sql)
@@ -404,6 +420,15 @@ class Connection:
     def _request(self, sql: str, *sets: Parameters) -> Rows:
         connection = self._check().connection
         return self._call(lambda: connection.run(sql, sets))
+
+    def _stream(self, sql: str, parameters: Parameters) -> Rows:
+        connection = self._check().connection
+        result = self._call(lambda: connection.run(sql, (parameters,), streams=True))
+        rows: object = result.rows
+        if not isinstance(rows, StreamedRows):
+            return result
+        fetch = partial(self._call, partial(connection.fetch, rows))
+        return replace(result, rows=RowReader(rows, fetch))
 
     def _call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Run statements, under the eyes of the progress handler."""
@@ -593,6 +618,8 @@ class Cursor:
         """The rowid of the last row that the connection inserted."""
 
     _is_busy = False
+    _streams = True
+    """Whether fetching a row may wait for the node."""
 
     @property
     def connection(self) -> Connection:
@@ -613,7 +640,7 @@ class Cursor:
     def execute(self, sql: str, parameters: Given = (), /) -> Self:
         """Run a statement."""
         connection, sql = self._begin_use(sql)
-        rows = connection.run_one(sql, parameters)
+        rows = connection.run_one(sql, parameters, streams=self._streams)
         self.rowcount = rows.changed if starts_with_change(sql) else -1
         self.lastrowid = rows.last_row
         self._columns = rows.columns

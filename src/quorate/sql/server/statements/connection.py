@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import apsw
 import msgspec
@@ -22,6 +22,7 @@ from quorate.sql.requests import (
     NEEDS_WRITER,
     NEXT_PART,
     ConnectionState,
+    Parameters,
     Rows,
     Statement,
     encode_results,
@@ -30,8 +31,10 @@ from quorate.sql.server.capture.capture import Capture, StateCapture
 from quorate.sql.server.capture.key_triggers import KeyTriggers
 from quorate.sql.server.capture.tables import OWN, RELOAD_SCHEMA, Layouts
 from quorate.sql.server.copies.checksums import connect
+from quorate.sql.server.copies.page_budget import PAGES
 from quorate.sql.server.legacy import rowids
 from quorate.sql.server.legacy.changeset_capture import ChangesetCapture
+from quorate.sql.server.statements import brief
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 from quorate.sql.server.statements.functions import add_functions
 from quorate.sql.server.statements.rules import KEY_TRIGGER, OUTDATED, STATE_TABLE, Kind, Rules
@@ -39,6 +42,7 @@ from quorate.sql.server.statements.turns import TURNS
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
 
+Result = TypeVar("Result")
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most that the results of one request may have."""
 COMPUTED_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -158,7 +162,7 @@ class UserConnection:
         self._settings: dict[str, int] = {} if foreign_keys else {"foreign_keys": 0}
         self._running = ""
         """The statement that was judged last."""
-        self._follows_ends = self._is_readonly = False
+        self._follows_ends = self._is_readonly = self._only_changes_rows = False
         self._is_slow = False
         self._is_ended = False
         self.steps = 0
@@ -167,6 +171,42 @@ class UserConnection:
         self._layouts = Layouts(self.sqlite)
         self._key_triggers: KeyTriggers | None = None
         self._has_equal_rowids = False
+        self._brief = brief.BriefTexts(self.sqlite)
+        self.is_on_loop = False
+        """Whether `briefly` is at work."""
+        self.effort = self._steps_left = 0
+        """How much of its limits the last `briefly` has used; `STATEMENTS_MAX` is all."""
+
+    def are_brief(self, statements: Sequence[Statement]) -> bool:
+        """Return whether statements are worth a try on the event loop."""
+        if self.has_other_like or not self._brief.allow(statements):
+            return False
+        return not any(each.settings.get(LIKE_SETTING) for each in statements)
+
+    def briefly(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Call a function that uses this connection, within the limits for the event loop.
+
+        Raises NotBriefError if it exceeds one, and after any failure: only a thread reports those.
+        """
+        self.is_on_loop, self._rules.prepares = True, False
+        self._steps_left, PAGES.left, PAGES.is_exceeded = brief.STEPS_MAX, brief.PAGES_MAX, False
+        self.sqlite.set_progress_handler(self._takes_too_long, brief.STEPS_APART)
+        try:
+            result = function(*arguments)
+        except (*FAILURES, QuorateError) as error:
+            raise brief.NotBriefError from error
+        finally:
+            left = min(self._steps_left / brief.STEPS_MAX, (PAGES.left or 0) / brief.PAGES_MAX)
+            self.effort = int((1 - left) * brief.STATEMENTS_MAX)
+            self.is_on_loop, self._rules.prepares, PAGES.left = False, True, None
+            self.limit(0)
+        if self._steps_left <= 0 or PAGES.is_exceeded:  # the function has handled the error
+            raise brief.NotBriefError
+        return result
+
+    def _takes_too_long(self) -> bool:
+        self._steps_left -= brief.STEPS_APART
+        return not self._steps_left  # only once, so that the rollback can run
 
     def read_all(self, statements: Sequence[Statement], stop: Stop) -> bytes:
         """Do as `run_all`, but take turns with other slow queries. The writer must not wait so."""
@@ -182,7 +222,7 @@ class UserConnection:
 
         Raises as `run`. Their results may have `RESULT_BYTES_MAX` together.
         """
-        room = RESULT_BYTES_MAX
+        room = brief.RESULT_BYTES_MAX if self.is_on_loop else RESULT_BYTES_MAX
         results: list[Rows] = []
         self._stop = stop
         try:
@@ -213,6 +253,7 @@ class UserConnection:
         if not follows:
             self._take_counters(statement)
         self._adopt(statement.settings)
+        last_row = sqlite.last_insert_rowid()
         self._ran_uncaptured |= self.capture is None
         rows: list[tuple[Value, ...]] = []
         size = changed = 0
@@ -222,6 +263,9 @@ class UserConnection:
                 sqlite.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
             size, changed = self._run(statement, rows, room)
         except (*FAILURES, QuorateError, NeedsTurnError) as error:
+            if self.is_on_loop:
+                self._brief.gave_up(statement.text)
+                raise brief.NotBriefError from error
             explained = self._explained(error) if isinstance(error, FAILURES) else error
             is_outcome = self.has_savepoints or (
                 _leaves_what_stays(error) and sqlite.in_transaction
@@ -236,10 +280,11 @@ class UserConnection:
             if "query_only" in statement.settings:  # it would stop the node's own writes
                 self._adopt({**statement.settings, "query_only": 0})
         aftermath = None if statement.counters is None else self._aftermath(refusal)
-        in_all = sqlite.total_changes() - before
-        return Rows(
-            self._columns, rows, changed, sqlite.last_insert_rowid(), in_all, aftermath
-        ), size
+        in_all, new_row = sqlite.total_changes() - before, sqlite.last_insert_rowid()
+        if self.is_on_loop and brief.may_have_drawn_rowid(statement, last_row, new_row):
+            self._brief.gave_up(statement.text)
+            raise brief.NotBriefError
+        return Rows(self._columns, rows, changed, new_row, in_all, aftermath), size
 
     def _run(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Add a statement's rows to a list. Return their size, and how many rows it has changed."""
@@ -256,8 +301,20 @@ class UserConnection:
         if not is_usual and UNUSUAL.search(text):
             return self._run_unusual(statement, rows, room)
         self._follow_ends(False)  # noqa: FBT003  a switch
+        if not self.is_on_loop and self._brief.is_due(text):
+            with self.trusted():
+                self._brief.judge(text)
         # A private connection's temporary objects change what a text means.
-        return self._execute(statement, text, rows, room, can_cache=not self.has_written_temporary)
+        can_cache, before = not self.has_written_temporary, self._rules.preparations
+        try:
+            done = self._execute(statement, text, rows, room, can_cache=can_cache)
+        finally:
+            is_kept = self._rules.preparations == before
+            if not is_kept and not self.is_on_loop:
+                self._brief.prepared(text)
+        if is_kept and is_usual and not (self.is_on_loop or self.private):
+            self._brief.reused(text)
+        return done
 
     def _run_unusual(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Do the same for a statement that is about the schema, or for several."""
@@ -289,10 +346,12 @@ class UserConnection:
         can_cache: bool = False,
     ) -> tuple[int, int]:
         sqlite, size, changed = self.sqlite, 0, 0
-        in_parts = self.has_savepoints and statement.counters is not None
-        for parameters in statement.parameters:
+        in_parts = self.has_savepoints and statement.counters is not None and not self.is_on_loop
+        sets = iter(statement.parameters)
+        for parameters in sets:
             self._rules.forget()
             self._running, self._total_before = "", sqlite.total_changes()
+            self._only_changes_rows = False
             try:
                 self._bound_values()
                 self._cursor.execute(text, parameters, can_cache=can_cache)
@@ -306,7 +365,33 @@ class UserConnection:
                 changed += self._count_changes()
             if self._columns and self._rules.saw_statement:
                 self._describe_again()
+            if can_cache and self._only_changes_rows and len(statement.parameters) > 1:
+                changed += self._execute_again(text, sets)
         return size, changed
+
+    def _execute_again(self, text: str, sets: Iterator[Parameters]) -> int:
+        """Run the last statement for more sets, and return how many rows that has changed.
+
+        Judging it again for each would take several times as long as running it.
+        """
+        changed, total_changes = 0, self.sqlite.total_changes
+
+        def counting() -> Iterator[Parameters]:
+            nonlocal changed
+            for parameters in sets:
+                self._total_before = total_changes()
+                yield parameters
+                changed += self._count_changes()
+
+        self._bound_values()
+        try:
+            self.sqlite.executemany(text, counting())
+        except BaseException:
+            self._count_changes()
+            raise
+        finally:
+            self._end_statement(failed=False)
+        return changed
 
     def _fetch(self, rows: list[Any], room: int, *, in_parts: bool) -> int:
         size, self._has_more = 0, False
@@ -327,7 +412,8 @@ class UserConnection:
 
     def _bound_values(self) -> None:
         """Keep a user's statement from filling the node's memory with a value, until its end."""
-        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, COMPUTED_BYTES_MAX)
+        most = brief.VALUE_BYTES_MAX if self.is_on_loop else COMPUTED_BYTES_MAX
+        self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, most)
 
     def _drop_rows(self) -> None:
         self._has_more = False
@@ -641,6 +727,8 @@ class UserConnection:
             self.capture.before(verdict, text, is_new=is_new)
         finally:
             self._rules.trusts = False
+        is_plain = verdict.kind is Kind.CHANGE and not self._columns
+        self._only_changes_rows = is_plain and isinstance(self.capture, StateCapture)
         self._allow_undo()
         self._bound_values()
         return True
