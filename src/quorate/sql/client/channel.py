@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import OutcomeUnknown, QuorateError, StatementFailed, Unavailable
-from quorate.sql.client.database import Database, Session, results_of
+from quorate.sql.client.database import Database, results_of
+from quorate.sql.client.sessions import Session
 from quorate.sql.client.spooled_rows import LARGE_BYTES, spooled_results
 from quorate.sql.client.streams import read_parts
 from quorate.sql.requests import (

@@ -35,13 +35,13 @@ from quorate.sql.client.recovery import DatabaseRecovery
 from quorate.sql.client.result import Result, Row
 from quorate.sql.client.router import ConnectionBrokenError, SqlRouter
 from quorate.sql.client.saving import save_file, trying_other_nodes
+from quorate.sql.client.sessions import SESSION_SECONDS, Session, sessions_of
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.client.streams import read_parts
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
     ROW_BYTES_MAX,
-    SESSION_WINDOW,
     AskChangedRows,
     ChangedRow,
     DeleteDatabase,
@@ -77,8 +77,6 @@ UNCONFIRMED: Final = (
     "the transaction was rolled back, and has read changes that may be lost with their node: run "
     "it again"
 )
-SESSION_SECONDS: Final = 1_200.0
-"""How long a client uses a session. Nodes forget one that has only read for an hour."""
 ROLLBACK_SECONDS: Final = 0.1
 """How long the rollback of a lost transaction is waited for: it must not take a second timeout.
 A node rolls back by itself when the connection ends, or its client is silent."""
@@ -87,38 +85,6 @@ LOAD_SECONDS: Final = 900.0
 ANSWER_SECONDS: Final = 0.5
 """How much of a call's time is left for the way to the node and back."""
 STORABLE: Final = (int, float, str, bytes, type(None))
-
-
-class Session:
-    """Numbers the writes of one client to one database, so that none happens twice.
-
-    `index` is a recent entry of the database's log.
-    """
-
-    def __init__(self, session: int, index: int) -> None:
-        self.id = session
-        self.start_index = index + 1
-        self.acked_upto = 0
-        """The client needs no outcomes up to this number."""
-        self._last = 0
-        self._acknowledged: set[int] = set()
-
-    @property
-    def is_full(self) -> bool:
-        """Whether so many calls have followed an unanswered one that nodes would take no more."""
-        return self._last - self.acked_upto >= SESSION_WINDOW
-
-    def take(self) -> int:
-        """Return the number of the next write."""
-        self._last += 1
-        return self._last
-
-    def acknowledge(self, sequence: int) -> None:
-        """Note that the outcome of a write is known, or that nobody asks for it any more."""
-        self._acknowledged.add(sequence)
-        while self.acked_upto + 1 in self._acknowledged:
-            self.acked_upto += 1
-            self._acknowledged.discard(self.acked_upto)
 
 
 @checked
@@ -135,9 +101,7 @@ class Database:
         """How long a call may take, in seconds."""
         self._router = router
         self._randomness = randomness
-        self._session: Session | None = None
-        self._begun_at = 0.0
-        self._beginning = asyncio.Lock()
+        self._sessions = sessions_of(router, name)
 
     async def execute(
         self,
@@ -223,7 +187,7 @@ class Database:
         await self._router.ask(self.name, partial(DeleteDatabase, database=self.name, group=group))
         # A node that has not applied this yet would still take writes into the old database.
         await ask_about(self._router, self.name)
-        self._session = None
+        self._sessions.current = None
         return True
 
     async def set_copies(self, copies: int | None) -> None:
@@ -311,7 +275,7 @@ class Database:
             async with staged_load(self._router, self.name, self._randomness.bits(62)) as load:
                 await load.upload(copy, thread, lambda at, size: report(rows * at // size, rows))
                 await (load.publish(ANY_GROUP) if replace else self._publish_if_empty(load))
-        self._session = None
+        self._sessions.current = None
         return rows
 
     async def _publish_if_empty(self, load: Load) -> None:
@@ -361,7 +325,7 @@ class Database:
             if not await ask_about(self._router, self.name):
                 raise no_database(self.name)
             raise InvalidRequest(f"the database {self.name} has a majority: it needs no recovery")
-        self._session = None
+        self._sessions.current = None
         return DatabaseRecovery(self.name, found.source, found.last_write_ms, found.lost, force)
 
     async def _require_loads(self, what: str) -> None:
@@ -500,16 +464,17 @@ class Database:
 
     async def _current_session(self, until: float, *, patient: bool = False) -> Session:
         """Return the session for the next write."""
-        now = asyncio.get_running_loop().time()
-        if self._session is None or now - self._begun_at > SESSION_SECONDS:
+        sessions, now = self._sessions, asyncio.get_running_loop().time()
+        if sessions.current is None or now > sessions.ends_at:
             # Callers get the lock in the order of their deadlines, so none waits past its own.
-            async with self._beginning:
-                if self._session is None or now - self._begun_at > SESSION_SECONDS:
-                    self._session = await self._begin(until, patient=patient)
-                    self._begun_at = now
-        if self._session.is_full:
-            self._session = Session(self._randomness.bits(62) + 1, self._session.start_index - 1)
-        return self._session
+            async with sessions.beginning:
+                if sessions.current is None or now > sessions.ends_at:
+                    sessions.current = await self._begin(until, patient=patient)
+                    sessions.ends_at = now + SESSION_SECONDS
+        if sessions.current.is_full:
+            number, index = self._randomness.bits(62) + 1, sessions.current.start_index - 1
+            sessions.current = Session(number, index)
+        return sessions.current
 
     async def _begin(self, until: float, *, patient: bool) -> Session:
         def make(request: int) -> RunStatements:
