@@ -61,7 +61,8 @@ from quorate.sql.server.copies.uploads import Upload
 from quorate.sql.server.missing import MissingDatabases
 from quorate.sql.server.reading.pins import Pins
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.writing.write_queue import STILL_THERE, Tell
+from quorate.sql.server.writing.waiting import Tell
+from quorate.sql.server.writing.write_queue import STILL_THERE
 
 logger = logging.getLogger("quorate.client")
 RECENT_MAX: Final = 1_000

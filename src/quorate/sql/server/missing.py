@@ -30,7 +30,7 @@ from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import Streams
 from quorate.sql.server.statements.connection import EMPTY
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.writing.write_queue import Tell
+from quorate.sql.server.writing.waiting import Tell
 from quorate.sql.server.writing.writer import not_prepared, prepared_names, rolled_back
 
 POLL_SECONDS: Final = 0.2

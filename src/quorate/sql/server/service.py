@@ -47,7 +47,9 @@ from quorate.sql.server.reading.log_limit import LogLimit
 from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.writing.write_queue import FULL, SERVICE, Log, Tell, WriteQueue, ignore
+from quorate.sql.server.writing.log import Log
+from quorate.sql.server.writing.waiting import Tell
+from quorate.sql.server.writing.write_queue import FULL, SERVICE, WriteQueue, ignore
 from quorate.sql.server.writing.writer import Writer
 from quorate.sql.server.writing.writer_thread import WriterThread
 from quorate.store.types import ReadConsistency

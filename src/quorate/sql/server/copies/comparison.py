@@ -26,7 +26,7 @@ from quorate.sql.requests import CheckState
 from quorate.sql.server.applying.replica import Replica
 from quorate.sql.server.copies.checked_copy import CopyDamaged
 from quorate.sql.server.copies.digests import SCHEMA, digests_of, pin
-from quorate.sql.server.writing.write_queue import Log
+from quorate.sql.server.writing.log import Log
 
 SECONDS_MIN: Final = 600
 SECONDS_MAX: Final = 24 * 3_600

@@ -25,7 +25,7 @@ from quorate.sql.server.copies.checksums import add_checksums
 from quorate.sql.server.reading.streams import drop_state
 from quorate.sql.server.statements.connection import refusal_of_sql
 from quorate.sql.server.statements.rules import STATE_TABLE
-from quorate.sql.server.writing.write_queue import Tell
+from quorate.sql.server.writing.waiting import Tell
 
 SEED: Final = "seed"
 """The name of a complete and durable seed in the directory of its copy."""

@@ -24,7 +24,7 @@ from quorate.sql.requests import AskChangedRows, ChangedRow, RowsChanged, encode
 from quorate.sql.server.applying.replica import index_of
 from quorate.sql.server.reading.row_changes import changed_rows
 from quorate.sql.server.statements.connection import UserConnection, refusal_of_sql
-from quorate.sql.server.writing.write_queue import Tell
+from quorate.sql.server.writing.waiting import Tell
 
 PART_MAX: Final = 5_000
 """How many changes are told at once. The rest follows with the next request."""

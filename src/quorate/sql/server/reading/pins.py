@@ -27,7 +27,8 @@ from quorate.sql.server.copies.checked_copy import CopyDamaged
 from quorate.sql.server.copies.checksums import connect
 from quorate.sql.server.reading.readers import CLOSED
 from quorate.sql.server.reading.streams import ENDED, OnCheck, Part, Stream, read_file
-from quorate.sql.server.writing.write_queue import Tell, ignore
+from quorate.sql.server.writing.waiting import Tell
+from quorate.sql.server.writing.write_queue import ignore
 
 NOT_PINNED: Final = Refusal(
     RefusalCode.UNAVAILABLE,

@@ -47,7 +47,7 @@ from quorate.sql.server.statements.connection import (
 )
 from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.statements.visible_schema import MENTION, restored
-from quorate.sql.server.writing.write_queue import Tell
+from quorate.sql.server.writing.waiting import Tell
 
 SILENCE_SECONDS: Final = 300.0
 """How long a client may keep a part before it asks for the next one."""

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol, TypeAlias
+from typing import Final
 
 import apsw
 
@@ -30,26 +30,33 @@ from quorate.runtime.host import ReadAnswer
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
 from quorate.runtime.ports import Clock, Done
 from quorate.sql.client.syntax import verb_of
-from quorate.sql.entry import Check, Digest, Receipt
+from quorate.sql.entry import Check, Digest
 from quorate.sql.requests import (
     BUSY,
     CHECKS,
     End,
     RunInTransaction,
     RunStatements,
-    SqlResponse,
     Statement,
     StatementsRan,
 )
 from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
-from quorate.sql.server.statements.connection import Stop, refusal_of_sql
+from quorate.sql.server.statements.connection import refusal_of_sql
 from quorate.sql.server.statements.private import GONE, PrivateConnection
+from quorate.sql.server.writing.log import Log
+from quorate.sql.server.writing.waiting import (
+    Ahead,
+    InteractiveTransaction,
+    QueuedWrite,
+    Tell,
+    Waiting,
+    receipt_of,
+    statements_of,
+)
 from quorate.sql.server.writing.writer import (
     NO_RESULTS,
     Group,
     PreparedTransactionWaitsError,
-    Served,
-    Write,
     Writer,
     rolled_back,
 )
@@ -84,137 +91,10 @@ FULL: Final = Refusal(
     "the disk of the database's leader is full, and no other node can lead: make room on it",
 )
 
-Tell: TypeAlias = Callable[[SqlResponse], None]
 SERVICE: Final = "databases"
 PREPARES: Final = 1
 """The version of this service that knows prepared transactions."""
 UPGRADE_RETRY_SECONDS: Final = 5.0
-
-
-class Log(Protocol):
-    """The log of a database's group."""
-
-    @property
-    def leads(self) -> bool:
-        """Whether this node leads."""
-
-    @property
-    def may_write(self) -> bool:
-        """Whether it leads, and has everything that earlier leaders committed."""
-
-    @property
-    def is_alone(self) -> bool:
-        """Whether the group has no other voter."""
-
-    def older_member(self, service: str, version: int) -> str:
-        """Return the address of a member that lacks a version of a service, or ""."""
-
-    def may_upgrade(self, service: str, version: int) -> bool:
-        """Return whether the group may change to the format of a version of a service."""
-
-    def step_aside(self) -> None:
-        """Let the next voter lead, so that the lead goes round until a node keeps it."""
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the disk has no space for new entries."""
-
-    @property
-    def is_giving_way(self) -> bool:
-        """Whether nothing should begin here now that the end of the lead would break."""
-
-    def hand_over(self) -> None:
-        """Let another node lead, if there is one."""
-
-    @property
-    def leader_address(self) -> str:
-        """The address of the leader, or ""."""
-
-    def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
-        """Append an entry. `answer` gets None once it is applied, or why that has failed."""
-
-    def read(self, answer: Callable[[ReadAnswer], None]) -> None:
-        """Call `answer` when everything is applied that is committed now, or if this is unknown."""
-
-    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
-        """Return the entries from `start` to `end`, or None if the first one is gone."""
-
-
-class _Waiting:
-    """What waits for the file. After `wait` seconds it gives up; None: only its client does."""
-
-    timer: asyncio.TimerHandle | None = None
-    since = 0.0
-    """When it had to begin waiting, by the loop's clock."""
-
-    def __init__(
-        self, owner: object, wait: float | None, private: PrivateConnection | None
-    ) -> None:
-        self.owner = owner
-        self.wait = wait
-        self.private = private
-        self.stop = Stop()
-
-    def cancel_timer(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-
-
-class _QueuedWrite(_Waiting):
-    """A write that waits, and who gets the answer."""
-
-    def __init__(
-        self,
-        request: RunStatements | RunInTransaction,
-        tell: Tell,
-        owner: object = None,
-        private: PrivateConnection | None = None,
-        served: Sequence[Served] = (),
-    ) -> None:
-        # Of a transaction only the outcome is asked here, which is no wait for its own turn.
-        runs = isinstance(request, RunStatements)
-        super().__init__(owner, request.wait if runs else None, private)
-        statements = request.statements if runs else _statements_of(served)
-        self.write = Write(statements, _number(request), self.stop, private, served)
-        self.request = request.id
-        self.seconds = request.seconds
-        self.tell = tell
-
-
-class _InteractiveTransaction(_Waiting):
-    """A transaction over several requests."""
-
-    def __init__(
-        self, owner: object, first: RunInTransaction, private: PrivateConnection | None
-    ) -> None:
-        super().__init__(owner, first.wait, private)
-        self.number = first.transaction
-        self.requests: deque[tuple[RunInTransaction, Tell]] = deque()
-        self.busy = False
-        self.has_begun = False
-        """Whether the open transaction of the file is this one."""
-        self.is_ahead = self.was_in_thread = False
-        self.served: list[Served] = []
-        """What has to run again when it begins. Only requests on the loop are kept."""
-        self.silent_since = 0.0
-        """When its last request ended, by the loop's clock."""
-
-    def note(self, request: RunInTransaction, results: bytes) -> None:
-        if request.statements:
-            self.served.append(Served(request.statements, results))
-
-
-class _Ahead:
-    """What happens ahead of the commit of the entry that is held."""
-
-    def __init__(self) -> None:
-        self.finished: deque[_QueuedWrite | _InteractiveTransaction] = deque()
-        """The transactions that have run up to their commit. They are the next group."""
-        self.room = 0
-        """How many statements may still run."""
-        self.postponed: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
-        """What proposes the entry, if it waits for them."""
 
 
 class WriteQueue:
@@ -243,10 +123,10 @@ class WriteQueue:
         self._last = last
         self._is_ready = is_ready
         self._loop = asyncio.get_running_loop()
-        self._queue: deque[_QueuedWrite | _InteractiveTransaction] = deque()
+        self._queue: deque[QueuedWrite | InteractiveTransaction] = deque()
         self._alone = 0
         """How many of the next writes run without others."""
-        self._group: Sequence[_QueuedWrite] = ()
+        self._group: Sequence[QueuedWrite] = ()
         """The writes that have the file."""
         self._lent: PrivateConnection | None = None
         self._runs_since: float | None = None
@@ -255,9 +135,9 @@ class WriteQueue:
         """Whether a group or a transaction has the file, or its entry is on its way."""
         self._held = b""
         """The entry whose transaction is open in the file until it is committed."""
-        self._turn: _InteractiveTransaction | None = None
+        self._turn: InteractiveTransaction | None = None
         """The transaction that has the file, or is ahead and gets it after the finished ones."""
-        self._ahead = _Ahead()
+        self._ahead = Ahead()
         self._decisions: deque[tuple[RunInTransaction, Tell]] = deque()
         """Requests about prepared transactions."""
         self._notes: deque[Check | Digest] = deque()
@@ -266,7 +146,7 @@ class WriteQueue:
         """When the next attempt to upgrade may begin, by the loop's clock."""
         self._waits = False
         """Whether writes wait for the end of a prepared transaction."""
-        self._turns: dict[tuple[object, int], _InteractiveTransaction] = {}
+        self._turns: dict[tuple[object, int], InteractiveTransaction] = {}
         """All transactions that wait or have the file, by owner and number."""
         self._asked_again: dict[tuple[object, int], float] = {}
         """The transactions that were last sent `STILL_THERE`, and since when each had waited."""
@@ -293,7 +173,7 @@ class WriteQueue:
         if self._log.leads and self._log.is_full:
             self._refuse([(request.id, tell)], FULL)
         elif self._log.leads and not self._closed:
-            self._enqueue(_QueuedWrite(request, tell, owner, private))
+            self._enqueue(QueuedWrite(request, tell, owner, private))
         else:
             self.send_to_leader(request.id, tell)
 
@@ -315,7 +195,7 @@ class WriteQueue:
         elif turn is None and not request.begins:
             self._answer_lost(request, tell)
         elif turn is None:
-            turn = self._turns[owner, request.transaction] = _InteractiveTransaction(
+            turn = self._turns[owner, request.transaction] = InteractiveTransaction(
                 owner, request, private
             )
             turn.requests.append((request, tell))
@@ -336,7 +216,7 @@ class WriteQueue:
     def stop(self, owner: object, notice: RunStatements | None = None) -> None:
         """Stop the write of a client that a notice names, or all its writes."""
         for each in (*self._queue, *self._group):
-            if isinstance(each, _QueuedWrite) and each.owner is owner:
+            if isinstance(each, QueuedWrite) and each.owner is owner:
                 number = each.write.number.session, each.write.number.sequence
                 if notice is None or number == (notice.session, notice.sequence):
                     each.stop.is_set = True
@@ -435,14 +315,14 @@ class WriteQueue:
         if not self._borrow(first.private):
             self._withdraw(first, GONE)
             self._free()
-        elif isinstance(first, _InteractiveTransaction):
+        elif isinstance(first, InteractiveTransaction):
             self._turn = first
             self._queue.popleft()
             self._serve(first)
         else:
             self._run_group(self._queue)
 
-    def _next(self) -> _QueuedWrite | _InteractiveTransaction:
+    def _next(self) -> QueuedWrite | InteractiveTransaction:
         """Return the one whose turn it is, which is the first of the queue then."""
         now = self._loop.time()
         if now - self._shared_at >= SHARE_SECONDS and not self._alone:
@@ -450,13 +330,13 @@ class WriteQueue:
             self._queue = deque(sorted(self._queue, key=lambda each: each.owner is self._user))
         return self._queue[0]
 
-    def _run_group(self, queue: deque[_QueuedWrite | _InteractiveTransaction]) -> None:
+    def _run_group(self, queue: deque[QueuedWrite | InteractiveTransaction]) -> None:
         first = queue.popleft()
-        assert isinstance(first, _QueuedWrite)
+        assert isinstance(first, QueuedWrite)
         group = [first]
         while queue and len(group) < GROUP_MAX and not self._alone and not first.private:
             following = queue[0]
-            if isinstance(following, _InteractiveTransaction) or following.private:
+            if isinstance(following, InteractiveTransaction) or following.private:
                 break
             following.cancel_timer()
             group.append(following)
@@ -500,7 +380,7 @@ class WriteQueue:
 
     def _ran(
         self,
-        asked: Sequence[_QueuedWrite],
+        asked: Sequence[QueuedWrite],
         leadership: int,
         group: Group | None,
         error: BaseException | None,
@@ -526,7 +406,7 @@ class WriteQueue:
             self._put_back(asked)
             self._free()
 
-    def _propose(self, asked: Sequence[_QueuedWrite], group: Group) -> None:
+    def _propose(self, asked: Sequence[QueuedWrite], group: Group) -> None:
         self._full_since = None
         if group.entry:
             self._held = group.entry if group.is_open else b""
@@ -544,7 +424,7 @@ class WriteQueue:
             self._log.read(partial(self._confirmed, asked, group))
             self._free()
 
-    def _append(self, asked: Sequence[_QueuedWrite], group: Group, leadership: int) -> None:
+    def _append(self, asked: Sequence[QueuedWrite], group: Group, leadership: int) -> None:
         decided = partial(self._decided, asked, group, leadership)
         if leadership == self._leadership and not self._closed:
             self._log.propose(group.entry, decided)
@@ -559,7 +439,7 @@ class WriteQueue:
             append()
 
     def _decided(
-        self, asked: Sequence[_QueuedWrite], group: Group, leadership: int, refusal: Refusal | None
+        self, asked: Sequence[QueuedWrite], group: Group, leadership: int, refusal: Refusal | None
     ) -> None:
         """Answer a group whose entry was committed or lost."""
         if refusal is not None:
@@ -575,7 +455,7 @@ class WriteQueue:
             self._answer(asked, group)
             self._free()
 
-    def _confirmed(self, asked: Sequence[_QueuedWrite], group: Group, answer: ReadAnswer) -> None:
+    def _confirmed(self, asked: Sequence[QueuedWrite], group: Group, answer: ReadAnswer) -> None:
         if answer is ReadAnswer.READY:
             self._answer(asked, group)
             return
@@ -584,7 +464,7 @@ class WriteQueue:
                 each.private.close()  # it has committed what its client will send again
         self._refuse([(each.request, each.tell) for each in asked], self._not_leader())
 
-    def _answer(self, asked: Sequence[_QueuedWrite], group: Group) -> None:
+    def _answer(self, asked: Sequence[QueuedWrite], group: Group) -> None:
         for each, outcome in zip(asked, group.outcomes, strict=True):
             if isinstance(outcome, Refusal):
                 each.tell(Failed(each.request, outcome))
@@ -601,7 +481,7 @@ class WriteQueue:
         for each in queue:
             self._refuse_waiting(each, refusal)
 
-    def _take_back(self, asked: Sequence[_QueuedWrite], refusal: Refusal) -> None:
+    def _take_back(self, asked: Sequence[QueuedWrite], refusal: Refusal) -> None:
         """Roll back what has the file, and refuse its writes."""
         self._roll_back()
         self._refuse([(each.request, each.tell) for each in asked], refusal)
@@ -665,7 +545,7 @@ class WriteQueue:
 
     # Transactions over several requests.
 
-    def _serve(self, turn: _InteractiveTransaction) -> None:
+    def _serve(self, turn: InteractiveTransaction) -> None:
         """Run the next request of the transaction that has the file."""
         if turn.busy:
             return
@@ -702,20 +582,20 @@ class WriteQueue:
         turn.was_in_thread = True
         self._start(done, [turn], request.seconds, self._serving(turn, request))
 
-    def _is_brief(self, turn: _InteractiveTransaction, request: RunInTransaction) -> bool:
+    def _is_brief(self, turn: InteractiveTransaction, request: RunInTransaction) -> bool:
         """Return whether a request is, together with those that may have to run again."""
         is_plain = not (turn.was_in_thread or turn.private or request.end is End.PREPARE)
-        return is_plain and self._are_brief((*_statements_of(turn.served), *request.statements))
+        return is_plain and self._are_brief((*statements_of(turn.served), *request.statements))
 
     def _serving(
-        self, turn: _InteractiveTransaction, request: RunInTransaction
+        self, turn: InteractiveTransaction, request: RunInTransaction
     ) -> Callable[[], bytes | Refusal | Group]:
         """Return the call of the writer for a request. It begins the transaction, if need be."""
         after, turn.has_begun = (-1 if turn.has_begun else self._last()), True
         return partial(
             self._writer.serve,
             request,
-            _number(request),
+            receipt_of(request),
             after,
             self._clock.wall() // MILLISECOND,
             turn.stop,
@@ -725,7 +605,7 @@ class WriteQueue:
 
     def _served(
         self,
-        turn: _InteractiveTransaction,
+        turn: InteractiveTransaction,
         request: RunInTransaction,
         tell: Tell,
         outcome: bytes | Refusal | Group | None,
@@ -750,7 +630,7 @@ class WriteQueue:
             self._end(turn, outcome)
         elif isinstance(outcome, Group):
             self._forget(turn)
-            self._propose([_QueuedWrite(request, tell, private=turn.private)], outcome)
+            self._propose([QueuedWrite(request, tell, private=turn.private)], outcome)
         else:
             if isinstance(outcome, Refusal):
                 tell(Failed(request.id, outcome))
@@ -793,19 +673,19 @@ class WriteQueue:
             self._ahead.room -= max(len(request.statements), self._writer.effort, 1)
             if request.end is End.COMMIT:
                 self._forget(turn)
-                self._ahead.finished.append(_QueuedWrite(request, tell, served=turn.served))
+                self._ahead.finished.append(QueuedWrite(request, tell, served=turn.served))
             else:
                 turn.note(request, results)
                 turn.silent_since = self._loop.time()
                 tell(StatementsRan(request.id, self._last(), results, bool(turn.served)))
 
-    def _next_ahead(self) -> _InteractiveTransaction | None:
+    def _next_ahead(self) -> InteractiveTransaction | None:
         if not self._queue or self._decisions or self._notes or not self._log.may_write:
             return None
         first = self._next()
-        return first if isinstance(first, _InteractiveTransaction) else None
+        return first if isinstance(first, InteractiveTransaction) else None
 
-    def _may_run_ahead(self, turn: _InteractiveTransaction) -> bool:
+    def _may_run_ahead(self, turn: InteractiveTransaction) -> bool:
         """Return whether a transaction's next request need not wait for the commit before it."""
         request, _ = turn.requests[0]
         if request.end is End.NOT:
@@ -815,7 +695,7 @@ class WriteQueue:
             is_allowed = request.end is End.COMMIT and bool(turn.served) and not request.statements
         return is_allowed and self._is_brief(turn, request) and self._writer.may_run_ahead
 
-    def _run_ahead(self, turn: _InteractiveTransaction, request: RunInTransaction) -> bytes | None:
+    def _run_ahead(self, turn: InteractiveTransaction, request: RunInTransaction) -> bytes | None:
         """Return the results of a request, or None if it has to wait after all."""
         writer = self._writer
         try:
@@ -847,7 +727,7 @@ class WriteQueue:
             partial(self._was_decided, request, tell),
             partial(self._writer.decide, commit=request.end is End.COMMIT_PREPARED),
             request.name,
-            _number(request),
+            receipt_of(request),
             self._last(),
             self._clock.wall() // MILLISECOND,
         )
@@ -859,7 +739,7 @@ class WriteQueue:
         outcome: bytes | Refusal | Group | None,
         error: BaseException | None,
     ) -> None:
-        asked = _QueuedWrite(request, tell)
+        asked = QueuedWrite(request, tell)
         if outcome is None:
             assert error is not None
             outcome = self._refusal_of(error)
@@ -875,25 +755,25 @@ class WriteQueue:
         """Answer a request for a transaction that this node does not know any more."""
         if request.end is End.COMMIT:
             # It may have been committed before: find out, and make sure that it won't be later.
-            self._enqueue(_QueuedWrite(request, tell))
+            self._enqueue(QueuedWrite(request, tell))
         else:
             self._refuse([(request.id, tell)], rolled_back("it was silent, or its node was lost"))
 
     # Waiting for the file.
 
-    def _enqueue(self, waiting: _QueuedWrite | _InteractiveTransaction) -> None:
+    def _enqueue(self, waiting: QueuedWrite | InteractiveTransaction) -> None:
         self._queue.append(waiting)
         self.go_on()
         if self._queue and self._queue[-1] is waiting:
             self._limit_wait(waiting)
 
-    def _put_back(self, again: Sequence[_QueuedWrite | _InteractiveTransaction]) -> None:
-        has_run_ahead = any(isinstance(each, _QueuedWrite) and each.write.served for each in again)
+    def _put_back(self, again: Sequence[QueuedWrite | InteractiveTransaction]) -> None:
+        has_run_ahead = any(isinstance(each, QueuedWrite) and each.write.served for each in again)
         (self._ahead.finished if has_run_ahead else self._queue).extendleft(reversed(again))
         for each in again:
             self._limit_wait(each)
 
-    def _limit_wait(self, waiting: _QueuedWrite | _InteractiveTransaction) -> None:
+    def _limit_wait(self, waiting: QueuedWrite | InteractiveTransaction) -> None:
         waiting.cancel_timer()
         now = self._loop.time()
         waiting.since = waiting.since or now
@@ -901,7 +781,7 @@ class WriteQueue:
             left = max(waiting.since + waiting.wait - now, 0.0)
             waiting.timer = self._loop.call_later(left, self._time_out, waiting)
 
-    def _time_out(self, waiting: _QueuedWrite | _InteractiveTransaction) -> None:
+    def _time_out(self, waiting: QueuedWrite | InteractiveTransaction) -> None:
         """Refuse what has waited long enough, unless only brief work is before it."""
         now = self._loop.time()
         if self._runs and self._runs_since is None:
@@ -912,15 +792,15 @@ class WriteQueue:
         else:
             waiting.timer = self._loop.call_later(POLL_SECONDS, self._time_out, waiting)
 
-    def _withdraw(self, waiting: _QueuedWrite | _InteractiveTransaction, refusal: Refusal) -> None:
+    def _withdraw(self, waiting: QueuedWrite | InteractiveTransaction, refusal: Refusal) -> None:
         self._queue.remove(waiting)
         self._refuse_waiting(waiting, refusal)
 
     def _refuse_waiting(
-        self, waiting: _QueuedWrite | _InteractiveTransaction, refusal: Refusal
+        self, waiting: QueuedWrite | InteractiveTransaction, refusal: Refusal
     ) -> None:
         waiting.cancel_timer()
-        if isinstance(waiting, _QueuedWrite):
+        if isinstance(waiting, QueuedWrite):
             self._refuse([(waiting.request, waiting.tell)], refusal)
         else:
             del self._turns[waiting.owner, waiting.number]
@@ -934,7 +814,7 @@ class WriteQueue:
         wait = max(turn.silent_since + IDLE_SECONDS - self._loop.time(), POLL_SECONDS)
         turn.timer = self._loop.call_later(wait, self._check_silence, turn)
 
-    def _check_silence(self, turn: _InteractiveTransaction) -> None:
+    def _check_silence(self, turn: InteractiveTransaction) -> None:
         turn.timer = None
         if turn is not self._turn or turn.busy or turn.requests:
             return
@@ -946,7 +826,7 @@ class WriteQueue:
         else:
             self._hurry()
 
-    def _ask_again(self, silent: _InteractiveTransaction) -> None:
+    def _ask_again(self, silent: InteractiveTransaction) -> None:
         """Keep the transactions of frozen clients from being silent one after the other.
 
         Any client may be frozen that has not been heard of since this silence began.
@@ -954,13 +834,13 @@ class WriteQueue:
         queue, self._queue, self._asked_again = self._queue, deque(), {}
         for each in queue:
             is_doubtful = each.owner is silent.owner or each.since <= silent.silent_since
-            if is_doubtful and isinstance(each, _InteractiveTransaction):
+            if is_doubtful and isinstance(each, InteractiveTransaction):
                 self._asked_again[each.owner, each.number] = each.since
                 self._refuse_waiting(each, STILL_THERE)
             else:
                 self._queue.append(each)
 
-    def _end(self, turn: _InteractiveTransaction, refusal: Refusal) -> None:
+    def _end(self, turn: InteractiveTransaction, refusal: Refusal) -> None:
         """Take back the transaction that has the file, and refuse its requests."""
         turn.stop.is_set = True
         self._forget(turn)
@@ -974,7 +854,7 @@ class WriteQueue:
             self._refuse(requests, refusal)
             self._free()
 
-    def _forget(self, turn: _InteractiveTransaction) -> None:
+    def _forget(self, turn: InteractiveTransaction) -> None:
         self._turn = None
         del self._turns[turn.owner, turn.number]
         turn.cancel_timer()
@@ -982,7 +862,7 @@ class WriteQueue:
     def _start(
         self,
         done: Done,
-        users: Sequence[_Waiting],
+        users: Sequence[Waiting],
         seconds: float,
         function: Callable[[], object],
     ) -> None:
@@ -1014,21 +894,13 @@ def ignore(_: object, __: BaseException | None) -> None:
     """Do nothing with the end of a call."""
 
 
-def _end_of_silence(turn: _InteractiveTransaction, waiting: _Waiting) -> float:
+def _end_of_silence(turn: InteractiveTransaction, waiting: Waiting) -> float:
     """Return when a silent transaction is rolled back for one that waits."""
     if waiting.wait is None:
         return turn.silent_since + IDLE_SECONDS
     if waiting.wait > IDLE_SECONDS:
         return max(turn.silent_since, waiting.since) + IDLE_SECONDS
     return turn.silent_since + ABANDONED_SECONDS if waiting.wait else math.inf
-
-
-def _statements_of(served: Sequence[Served]) -> tuple[Statement, ...]:
-    return tuple([statement for each in served for statement in each.statements])
-
-
-def _number(request: RunStatements | RunInTransaction) -> Receipt:
-    return Receipt(request.session, request.birth, request.sequence, request.acked_upto, b"")
 
 
 def _too_early(address: str) -> Refusal:

@@ -1,0 +1,58 @@
+"""What the writes of a database need from its Raft group."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from quorate.kv.commands import Refusal
+from quorate.runtime.host import ReadAnswer
+
+
+class Log(Protocol):
+    """The log of a database's group."""
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node leads."""
+
+    @property
+    def may_write(self) -> bool:
+        """Whether it leads, and has everything that earlier leaders committed."""
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the group has no other voter."""
+
+    def older_member(self, service: str, version: int) -> str:
+        """Return the address of a member that lacks a version of a service, or ""."""
+
+    def may_upgrade(self, service: str, version: int) -> bool:
+        """Return whether the group may change to the format of a version of a service."""
+
+    def step_aside(self) -> None:
+        """Let the next voter lead, so that the lead goes round until a node keeps it."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the disk has no space for new entries."""
+
+    @property
+    def is_giving_way(self) -> bool:
+        """Whether nothing should begin here now that the end of the lead would break."""
+
+    def hand_over(self) -> None:
+        """Let another node lead, if there is one."""
+
+    @property
+    def leader_address(self) -> str:
+        """The address of the leader, or ""."""
+
+    def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
+        """Append an entry. `answer` gets None once it is applied, or why that has failed."""
+
+    def read(self, answer: Callable[[ReadAnswer], None]) -> None:
+        """Call `answer` when everything is applied that is committed now, or if this is unknown."""
+
+    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
+        """Return the entries from `start` to `end`, or None if the first one is gone."""
