@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
 import posixpath
 import shutil
 import stat
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import combinations
 from multiprocessing.pool import Pool
@@ -174,3 +176,37 @@ def _story(verdict: str, setup: Program, programs: list[Program]) -> str:
     parts = {"first": setup} | {f"process {n}": each for n, each in enumerate(programs)}
     lines = [f"{who}: {'; '.join(map(str, calls))}" for who, calls in parts.items()]
     return "\n".join([verdict, *lines])
+
+
+def follow_a_log(writers: Sequence[Path], reader: Path, lines: int) -> set[str]:
+    """Append to a log from several places while others read it. Return what these saw wrong."""
+
+    def append(directory: Path) -> None:
+        for number in range(lines):
+            with (directory / "log").open("ab") as log:
+                log.write(b"%d %s\n" % (number, b"x" * (number * 37 % 900)))
+
+    def follow() -> bytes:
+        seen = bytearray()
+        with (reader / "log").open("rb", 0) as log:
+            while not all(each.done() for each in appending):
+                os.fstat(log.fileno())
+                seen += log.read(1 << 16)
+        return bytes(seen)
+
+    def read_again() -> bytes:
+        seen = b""
+        while b"\0" not in seen and not all(each.done() for each in appending):
+            seen = (reader / "log").read_bytes()
+        return seen
+
+    (writers[0] / "log").touch()
+    with ThreadPoolExecutor(len(writers) + 4) as pool:
+        appending = [pool.submit(append, each) for each in writers]
+        reading = [pool.submit(each) for each in (follow, follow, follow, read_again)]
+    for each in appending:
+        each.result()
+    whole = (reader / "log").read_bytes()
+    assert whole.count(b"\n") == lines * len(writers)
+    wrong = [each.result() for each in reading if not whole.startswith(each.result())]
+    return {"zeros" if b"\0" in each else "other bytes" for each in wrong}

@@ -19,7 +19,7 @@ import pytest
 from tests.files.mount_process import NEEDS_FUSE, Mount
 from tests.files.posix.differences import manual
 from tests.files.posix.machine import Machine
-from tests.files.posix.races import Races, racers
+from tests.files.posix.races import Races, follow_a_log, racers
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.system import ordinary_user
 
@@ -98,6 +98,13 @@ class TestAMount:
         races = Races(pool, *directories, seed)
         for _ in range(12):
             races.crowd(repeats=25)
+
+    def test_readers_of_a_growing_log_get_only_what_was_appended(
+        self, directories: Directories
+    ) -> None:
+        local, mounted = directories
+        on_mounts = follow_a_log([mounted[0], mounted[-1]], mounted[-1], lines=200)
+        assert on_mounts == follow_a_log([local, local], local, lines=200) == set()
 
 
 def test_the_manual_shows_each_difference_and_no_other() -> None:

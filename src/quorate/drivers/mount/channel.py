@@ -111,14 +111,14 @@ class Channel:
         """Let the kernel ask again for what `stat` shows."""
         self._write(INVALIDATE_INODE, 0, INODE_RANGE.pack(inode, -1, 0))
 
-    async def drop_pages(self, inode: int) -> None:
-        """Let the kernel write back and forget the cached bytes of a file, and its size.
+    async def drop_pages(self, inode: int, start: int = 0) -> None:
+        """Let the kernel write back and forget a file's size, and its pages from `start` on.
 
         It waits for all reads of the file, so each file gets only one thread at a time.
         """
         turn = self._dropping.setdefault(inode, asyncio.Lock())
         await turn.acquire()
-        dropped = self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, 0, 0))
+        dropped = self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, start, 0))
         dropped.add_done_callback(lambda _: turn.release())
         await asyncio.shield(dropped)
 

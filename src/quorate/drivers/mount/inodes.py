@@ -49,6 +49,8 @@ class Inode:
         """Whether lookups give its file another inode, with pages of its own."""
         self.cached: object = None
         """Stands for the bytes that the kernel may have cached."""
+        self.padded_ends: set[int] = set()
+        """Where reads have met the end of the file. The kernel caches zeros behind these places."""
 
     @property
     def path(self) -> Path:

@@ -4,6 +4,9 @@ They appear when a program closes the file, calls fsync or unlocks, and soon aft
 A new size appears within its call: later it would cut off what others have written meanwhile.
 What others have changed in place is seen at the next open or lock, or earlier; then the kernel's
 cached pages are dropped.
+
+Invariant: the kernel learns a larger size only after it has dropped the page with the old end. It
+fills that page with zeros, and programs read it without a lock, up to whatever the size is by then.
 """
 
 from __future__ import annotations
@@ -135,6 +138,18 @@ class OpenFile:
         """Whether there are bytes to publish."""
         return self.editor.is_changed and not self.inode.is_unlinked and not self.is_cut_in_vain
 
+    @property
+    def outgrown_ends(self) -> set[int]:
+        """The places behind which the kernel may have cached zeros, though there are bytes now."""
+        return {end for end in self.inode.padded_ends if end < self.editor.size}
+
+    def note_cached_write(self, size_before: int) -> None:
+        """Note a write that the kernel has also put into its pages."""
+        ends = self.inode.padded_ends
+        if size_before in ends:
+            ends.remove(size_before)
+            ends.add(self.editor.size)
+
     def note_change(self) -> None:
         """Note that a program has changed the bytes."""
         self.is_cut_in_vain = self.is_time_shown = self.is_time_set = False
@@ -143,7 +158,9 @@ class OpenFile:
         """Return the entry for `stat`, with the size and times of the unpublished bytes."""
         entry = self.inode.found.entry
         if not self.editor.is_changed:
-            return entry
+            # The inode may know a newer version than reads get. The kernel would fill the gap.
+            read = self.editor.found.entry
+            return msgspec.structs.replace(entry, extents=read.extents, layout=read.layout)
         self.is_time_shown = True
         if not self.is_time_set:
             entry = after_write(entry, self.editor.written_ms, changed_ms_of(entry))
@@ -258,6 +275,8 @@ class OpenFiles:
             self._renew_pages_soon(file)
         if file.editor.is_expired:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
+        if start + size > file.editor.size:
+            file.inode.padded_ends.add(file.editor.size)  # now: it may grow during the read
         return await ahead.read(start, size)
 
     async def seek(self, handle: int, start: int, *, hole: bool) -> int:
@@ -513,8 +532,25 @@ class OpenFiles:
     async def drop_pages(self, file: OpenFile) -> None:
         """Let the kernel write back and forget what it has cached of a file."""
         shown_now = () if file.is_lost else _bytes_of(file.editor.found.entry)
+        outgrown = file.outgrown_ends
         await self._channel.drop_pages(file.inode.id)
         file.inode.cached = shown_now
+        file.inode.padded_ends -= outgrown
+
+    def has_old_end(self, inode: Inode) -> bool:
+        """Return whether `drop_old_end` has something to do."""
+        file = self._files.get(inode)
+        return file is not None and bool(file.outgrown_ends)
+
+    async def drop_old_end(self, inode: Inode) -> None:
+        """Wait until the kernel may learn the size that a file has at the time of this call.
+
+        Not for a request during which the kernel locks a page, or stops writing pages back.
+        """
+        file = self._files.get(inode)
+        if file is not None and (outgrown := file.outgrown_ends):
+            await self._channel.drop_pages(inode.id, min(outgrown))
+            inode.padded_ends -= outgrown
 
     def _drop_pages_soon(self, file: OpenFile) -> None:
         # The kernel may not be able to do it before the current call is answered.

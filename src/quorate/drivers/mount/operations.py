@@ -86,7 +86,8 @@ class Operations:
             return None if found is None else self._entry(found)
         if request.opcode == wire.Opcode.GETATTR:
             inode = self._inodes[request.inode]
-            return self._status(inode) if self.system.is_current(inode) else None
+            is_ready = self.system.is_current(inode) and not self._files.has_old_end(inode)
+            return self._status(inode) if is_ready else None
         if request.opcode == wire.Opcode.GETXATTR:
             # The kernel asks for security.capability before each write.
             name = request.body[wire.TWO_WORDS.size :]
@@ -109,7 +110,7 @@ class Operations:
     async def lookup(self, request: Request) -> bytes:
         """Return the inode of a name."""
         parent, (name,) = self._inodes[request.inode], _names(request.body)
-        return self._entry(await self.system.lookup(parent, name, request.thread))
+        return await self._safe_entry(await self.system.lookup(parent, name, request.thread))
 
     async def mkdir(self, request: Request) -> bytes:
         """Create a directory."""
@@ -198,11 +199,21 @@ class Operations:
     def _entry(self, inode: Inode) -> bytes:
         return wire.entry_reply(inode.id, self.system.status(inode), inode.fresh_seconds)
 
+    async def _safe_entry(self, inode: Inode) -> bytes:
+        """Return `_entry` of a file that may be open and have grown."""
+        reply = self._entry(inode)
+        try:
+            await self._files.drop_old_end(inode)
+        except BaseException:
+            self.system.forget(inode, 1)
+            raise
+        return reply
+
     # Metadata.
 
     async def getattr(self, request: Request) -> bytes:
         """Return what `stat` shows."""
-        return self._status(await self._current(request))
+        return await self._safe_status(await self._current(request))
 
     async def setattr(self, request: Request) -> bytes:
         """Change the size, permissions, owner or time. That of the last read is not kept."""
@@ -227,7 +238,7 @@ class Operations:
             await persist(partial(self.system.resize, self._files.usable(handle).file, size))
         elif valid & wire.SET_SIZE:
             await persist(partial(self.system.truncate, inode, size))
-        return self._status(inode)
+        return self._status(inode) if valid & wire.SET_SIZE else await self._safe_status(inode)
 
     async def getxattr(self, request: Request) -> bytes:
         """Return an extended attribute."""
@@ -271,6 +282,12 @@ class Operations:
     def _status(self, inode: Inode) -> bytes:
         return wire.status_reply(self.system.status(inode), inode.fresh_seconds)
 
+    async def _safe_status(self, inode: Inode) -> bytes:
+        """Return `_status` of a file that may be open and have grown."""
+        reply = self._status(inode)
+        await self._files.drop_old_end(inode)
+        return reply
+
     # Open files.
 
     async def create(self, request: Request) -> bytes:
@@ -286,7 +303,7 @@ class Operations:
         except BaseException:
             self.system.forget(inode, 1)
             raise
-        return self._entry(inode) + opened
+        return await self._safe_entry(inode) + opened
 
     async def open(self, request: Request) -> bytes:
         """Open a file. For O_TRUNC, the kernel sets its size afterwards."""
@@ -329,8 +346,13 @@ class Operations:
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
         self._written.add(file)
+        size_before = file.editor.size
         await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
         is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
+        if handle in self._uncached and not is_mapped:
+            await self._files.drop_old_end(file.inode)  # the reply raises the kernel's size
+        elif not is_direct and not is_mapped and not (appends and offset != size_before):
+            file.note_cached_write(size_before)
         if (appends or is_direct) and flags & os.O_DSYNC:
             # The kernel is only sure to sync what passes its cache.
             await persist(partial(self._files.publish, file))
