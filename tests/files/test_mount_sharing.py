@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import mmap
 import os
 import stat
@@ -424,6 +425,43 @@ def test_writes_to_an_open_file_appear_after_it_is_restored(
         file.write(b"3")
         os.fsync(file)
         assert files.read(path) == b"123"
+
+
+def increment(descriptor: int) -> int:
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+    number = int(os.pread(descriptor, 9, 0)) + 1
+    os.pwrite(descriptor, b"%d" % number, 0)
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    return number
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_lock_shows_the_newest_bytes_of_a_file_that_others_removed_and_restored(
+    with_trash: Machines, *, is_cut: bool
+) -> None:
+    here, there = with_trash.here / "a", with_trash.there / "a"
+    here.write_bytes(b"0")
+    with here.open("r+b", 0) as mine:
+        there.unlink()
+        until(lambda: os.fstat(mine.fileno()).st_nlink == 0)
+        if is_cut:
+            assert error_of(mine.truncate, 0) == "ESTALE"
+        with_trash.client.files.restore(f"{with_trash.path}/a")
+        with there.open("r+b", 0) as theirs:
+            turns = (theirs, theirs, mine, theirs, mine)
+            assert [increment(each.fileno()) for each in turns] == [1, 2, 3, 4, 5]
+        assert os.fstat(mine.fileno()).st_nlink == 1
+
+
+def test_a_reader_follows_a_log_that_others_removed_and_restored(with_trash: Machines) -> None:
+    here, there = with_trash.here / "a", with_trash.there / "a"
+    here.write_bytes(b"1")
+    with here.open("rb", 0) as reader:
+        there.unlink()
+        until(lambda: os.fstat(reader.fileno()).st_nlink == 0)
+        with_trash.client.files.restore(f"{with_trash.path}/a")
+        append_to(there, b"2")
+        until(lambda: os.pread(reader.fileno(), 9, 0) == b"12")
 
 
 def test_a_restore_creates_directories_with_the_modes_that_they_had(with_trash: Machines) -> None:

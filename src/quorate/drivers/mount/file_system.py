@@ -99,6 +99,8 @@ class FileSystem:
 
     def is_current(self, inode: Inode) -> bool:
         """Return whether `status` needs no `refresh`."""
+        if inode.may_return and self.files.of(inode) is not None:
+            return inode.fresh_seconds > 0
         is_followed = not inode.is_directory or self._directories.is_followed(inode)
         return inode.is_removed or (inode.fresh_seconds > 0 and is_followed)
 
@@ -472,6 +474,8 @@ class FileSystem:
     async def change(self, inode: Inode, change: Change, *, sets_time: bool = False) -> None:
         """Change metadata. That of a removed file only changes for those who have it open."""
         file = self.files.of(inode)
+        if file is not None:
+            await self.files.notice_restore(file)
         while not inode.is_removed and inode.path:
             try:
                 # Bytes that appeared later would bring their own time.

@@ -66,6 +66,11 @@ class Inode:
         return self.found.entry.kind is Kind.DIRECTORY
 
     @property
+    def may_return(self) -> bool:
+        """Whether it was removed, but the trash or S3's older versions may have it."""
+        return self.is_removed and (self.is_in_trash or not self.is_unlinked)
+
+    @property
     def fresh_seconds(self) -> float:
         """How much longer `found` may be used."""
         return max(0.0, self.fresh_until - time.monotonic())
@@ -143,6 +148,13 @@ class Inodes:
         """Note that no path leads to an inode any more."""
         inode.is_removed = True
         self._unlist(inode)
+
+    def restore(self, inode: Inode, path: Path) -> None:
+        """Note that a removed file has a path again."""
+        inode.is_in_trash = inode.is_unlinked = inode.is_removed = False
+        self.place(inode, None, path)
+        if not inode.is_retired:
+            self._by_identity.setdefault(inode.identity, inode)
 
     def retire(self, inode: Inode) -> None:
         """Leave an inode to the programs that have it open."""

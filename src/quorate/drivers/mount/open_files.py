@@ -463,7 +463,8 @@ class OpenFiles:
             return file.timed(entry) if change is None else change(file.timed(entry))
 
         self.check(file)
-        await self._notice_restore(file)
+        if inode.is_in_trash or editor.is_changed:
+            await self.notice_restore(file)
         if not file.has_news:
             return False
         if time.monotonic() < file.unanswered_until:
@@ -485,17 +486,26 @@ class OpenFiles:
             inode.cached = _bytes_of(editor.found.entry)
         return True
 
-    async def _notice_restore(self, file: OpenFile) -> None:
-        """Let a file that this mount has removed have a name again, if it was restored."""
-        inode = file.inode
-        if inode.is_in_trash and await file.editor.locate() is not None:
-            inode.is_in_trash = inode.is_unlinked = inode.is_removed = False
-            self._inodes.place(inode, None, file.editor.path)
+    async def notice_restore(self, file: OpenFile) -> None:
+        """Let a removed file have a name again if it was restored, whoever has removed it."""
+        inode, tick = file.inode, self._inodes.tick
+        if not inode.may_return:
+            return
+        found = await file.editor.locate()
+        if found is not None and inode.may_return:
+            self._inodes.restore(inode, file.editor.path)
+            if file.is_cut_in_vain:  # its caller got an error, so it must not get this size now
+                file.is_cut_in_vain = False
+                await self.discard(file)
+        self._inodes.saw(inode, found or inode.found, tick)
 
     async def update(self, file: OpenFile) -> None:
         """Read the newest entry of a file, wherever it is now."""
         inode, tick = file.inode, self._inodes.tick
-        found = None if inode.is_removed else await file.editor.locate()
+        if inode.is_removed:
+            await self.notice_restore(file)
+            return
+        found = await file.editor.locate()
         if found is None:
             self._inodes.remove(inode)
             return
@@ -522,7 +532,6 @@ class OpenFiles:
 
     async def synchronize(self, file: OpenFile) -> None:
         """Let programs see the newest bytes and size from now on."""
-        await self._notice_restore(file)
         await self.update(file)
         if _bytes_of(file.inode.found.entry) != _bytes_of(file.editor.found.entry):
             await self._commit(file)
