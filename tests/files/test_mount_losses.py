@@ -180,3 +180,32 @@ def test_a_removed_file_needs_room_in_the_quota_until_it_is_closed(mounts: Mount
                 os.pwrite(scratch, bytes(10 * MIB), 0)  # this needs no more room
                 assert error_of(stream, log, 10) == "EDQUOT"
             until(lambda: works(lambda: stream(log, 1)))
+
+
+@pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_RDWR], ids=["read only", "may write"])
+def test_bytes_that_close_refuses_are_gone_though_a_reader_has_the_file_open(
+    mounts: Mounts, flags: int
+) -> None:
+    path, rotated = mounts.hard / "file", mounts.hard / "rotated"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client:
+        client.files.set_quota("top", max_bytes=100)
+        with opened(path, flags) as reader:
+            assert error_of(append, path, bytes(200)) == "EDQUOT"
+            until(lambda: path.read_bytes() == b"old")
+            path.rename(rotated)
+            client.files.set_quota("top")
+            append(rotated, b" new")
+            os.fsync(reader)
+            assert os.pread(reader, 300, 0) == b"old new"
+        assert client.files.read("top/rotated") == b"old new"
+
+
+def test_refused_bytes_stay_while_one_of_their_writers_has_the_file_open(mounts: Mounts) -> None:
+    path = mounts.hard / "file"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client, opened(path, APPEND) as log:
+        client.files.set_quota("top", max_bytes=100)
+        os.write(log, b"x" * 200)
+        assert error_of(append, path, b"y") == "EDQUOT"
+        client.files.set_quota("top")
+        os.fsync(log)
+    assert stored(mounts).startswith(b"old" + b"x" * 200)

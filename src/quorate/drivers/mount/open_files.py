@@ -78,6 +78,8 @@ class OpenFile:
         """One for each time that it is open."""
         self.writers = 0
         """How many of them are for writing."""
+        self.authors: set[int] = set()
+        """The handles that may have written the unpublished bytes."""
         self.is_cut_in_vain = False
         """Whether its only change is a new size, which came after another client had removed it."""
         self.is_time_shown = False
@@ -124,7 +126,7 @@ class OpenFile:
     def forget_writes(self) -> None:
         """Note that no written bytes are waiting any more."""
         self.has_appends = self.is_overdue = False
-        self.failure = None
+        self.failure, self.authors = None, set()
         self.write_back, self.merges = None, self.editor.merges
         self.written_bytes, self.allowed_growth = 0, UNASKED_BYTES
 
@@ -137,6 +139,12 @@ class OpenFile:
     def has_news(self) -> bool:
         """Whether there are bytes to publish."""
         return self.editor.is_changed and not self.inode.is_unlinked and not self.is_cut_in_vain
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its unpublished bytes were refused, and all who wrote them have closed it."""
+        is_refused = self.has_news and isinstance(self.failure, REFUSALS)
+        return is_refused and self.authors.isdisjoint(self.handles)
 
     @property
     def outgrown_ends(self) -> set[int]:
@@ -298,12 +306,13 @@ class OpenFiles:
             file.is_overdue = True
 
     async def write(
-        self, file: OpenFile, data: memoryview, start: int, *, appends: bool, is_mapped: bool
+        self, handle: int, data: memoryview, start: int, *, appends: bool, is_mapped: bool
     ) -> None:
         """Write some bytes, and wait until there is space for more.
 
         Raises the error that keeps earlier ones from appearing, unless these are of mapped memory.
         """
+        file = self._handles[handle].file
         if file.is_overdue and not is_mapped:
             await self.publish(file)
         async with file.committing:
@@ -312,6 +321,9 @@ class OpenFiles:
             end = await file.editor.write(data, None if appends else start)
             file.written_bytes += len(data)
             file.note_change()
+            file.authors.add(handle)
+            if is_mapped:  # the kernel writes mapped memory with any handle
+                file.authors.update(each for each in file.handles if self._handles[each].may_map)
             file.has_appends |= appends
             self._schedule(file, len(data))
         if end != start + len(data):
@@ -586,6 +598,18 @@ class OpenFiles:
             self._start(self._publish_closed(file))
         elif not file.users:
             self._drop(file)
+        elif file.is_abandoned:
+            self._start(self._discard_abandoned(file))
+
+    async def _discard_abandoned(self, file: OpenFile) -> None:
+        async with file.committing:
+            await self._give_up_abandoned(file)
+
+    async def _give_up_abandoned(self, file: OpenFile) -> None:
+        """Forget bytes that `close` has refused: their writer may write them again, or others."""
+        if file.is_abandoned:
+            logger.warning("changes of %s are lost: %s", shown(file.editor.path), file.failure)
+            await self.discard(file)  # those who still have it open have lost nothing
 
     def _drop(self, file: OpenFile) -> None:
         if self._files.get(file.inode) is file:
@@ -595,14 +619,17 @@ class OpenFiles:
         file.editor.release()
 
     async def _publish_closed(self, file: OpenFile) -> None:
-        """Publish what the last writer has left. Readers keep refused bytes, but not lost ones."""
+        """Publish what the last writer has left, or give it up if it is refused."""
         while not file.writers and file.editor.is_changed:
             try:
                 async with file.committing:
                     await self._settle(file)
             except LOSSES:
                 continue  # the next round gives them up, unless a new writer has to be told
-            except (Refused, OSError) as trouble:
+            except REFUSALS as trouble:
+                if not file.writers:
+                    await self.give_up(file, trouble)
+            except OSError as trouble:
                 if not file.users:
                     await self.give_up(file, trouble)
             except QuorateError:
@@ -617,6 +644,7 @@ class OpenFiles:
         if isinstance(file.failure, LOSSES):
             await self.give_up(file, file.failure)
             return
+        await self._give_up_abandoned(file)
         await self._commit_in_turn(file)
         if (file.inode.is_unlinked or file.is_cut_in_vain) and not file.users:
             await self.discard(file)

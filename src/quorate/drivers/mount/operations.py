@@ -347,7 +347,7 @@ class Operations:
             self._channel.expire_status(file.inode.id)
         self._written.add(file)
         size_before = file.editor.size
-        await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
+        await self._files.write(handle, data, offset, appends=appends, is_mapped=is_mapped)
         is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
         if handle in self._uncached and not is_mapped:
             await self._files.drop_old_end(file.inode)  # the reply raises the kernel's size
