@@ -427,6 +427,26 @@ def test_writes_to_an_open_file_appear_after_it_is_restored(
         assert files.read(path) == b"123"
 
 
+def test_the_trash_has_what_was_written_before_the_removal(with_trash: Machines) -> None:
+    files, path, here = with_trash.client.files, f"{with_trash.path}/a", with_trash.here / "a"
+    with here.open("wb", 0) as file:
+        file.write(b"before")
+        here.unlink()
+    files.restore(path)
+    assert files.read(path) == b"before"
+
+
+def test_a_file_can_be_removed_though_a_quota_refuses_its_bytes(with_trash: Machines) -> None:
+    with_trash.client.files.set_quota(TOP, max_bytes=100_000_000)
+    try:
+        with (with_trash.here / "a").open("wb", 0) as file:
+            os.pwrite(file.fileno(), b"x", 200_000_000)
+            (with_trash.here / "a").unlink()
+    finally:
+        with_trash.client.files.set_quota(TOP)
+    assert not (with_trash.there / "a").exists()
+
+
 def increment(descriptor: int) -> int:
     fcntl.flock(descriptor, fcntl.LOCK_EX)
     number = int(os.pread(descriptor, 9, 0)) + 1

@@ -37,7 +37,7 @@ from quorate.drivers.mount.metadata import (
     with_posix,
     with_time,
 )
-from quorate.drivers.mount.open_files import OpenFile, OpenFiles
+from quorate.drivers.mount.open_files import LOSSES, REFUSALS, OpenFile, OpenFiles
 from quorate.drivers.mount.outages import once
 from quorate.drivers.mount.walks import Step, Walks
 from quorate.errors import FileChanged, PathExists, PathMissing, PathNotDirectory, QuorateError
@@ -411,10 +411,19 @@ class FileSystem:
             removed, is_kept = await stage.find(path), await stage.kept_seconds(path) > 0
             await (stage.remove_directory(path) if is_directory else stage.discard(path))
 
+        if inode is not None:
+            await self._publish_for_trash(inode)
         revision = await self._change_names(remove, [_path_in(parent, name)])
         self.listings.changed(parent, name)
         self._unname(inode, removed, is_kept=is_kept)
         self._directories.changed(parent, name, revision, is_directory=False)
+
+    async def _publish_for_trash(self, inode: Inode) -> None:
+        """Let the trash get all that was written. Without one, nobody could read these bytes."""
+        file = self.files.of(inode)
+        if file is not None and file.has_news and await self._tree.stage().kept_seconds(inode.path):
+            with suppress(*REFUSALS, *LOSSES):  # a removal is how users make room
+                await self.files.publish(file)
 
     async def rename(
         self, parent: Inode, name: str, new_parent: Inode, new_name: str, *, replace: bool
