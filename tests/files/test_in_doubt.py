@@ -62,7 +62,7 @@ def test_a_mount_gives_up_a_forgotten_commit_once_its_writer_was_told(
             inode = await system.lookup(system.inodes.root, "log", 0)
             reader, writer = [await system.open(inode, how) for how in (os.O_RDONLY, os.O_WRONLY)]
             file = files[writer].file
-            await files.write(file, memoryview(b"mine."), 4, appends=True, is_mapped=False)
+            await files.write(writer, memoryview(b"mine."), 4, appends=True, is_mapped=False)
             lose_next_answer(monkeypatch, happens=True)
             with pytest.raises(OutcomeUnknown):
                 await files.flush(writer)
@@ -78,6 +78,28 @@ def test_a_mount_gives_up_a_forgotten_commit_once_its_writer_was_told(
             return seen
 
     assert asyncio.run(run()) == b"old.mine.theirs."
+
+
+def test_the_end_of_a_mount_tries_again_right_after_a_failed_commit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.drivers.mount.open_files.QUEUED_SECONDS", 3_600)
+
+    async def run() -> bytes:
+        async with AsyncClient("memory:") as client:
+            await client.files.write("a/log", b"old.")
+            kernel = Mock(Channel, drop_pages=AsyncMock())
+            system = Operations(client.files.access, client.files.tree, ("a",), kernel, 0).system
+            inode = await system.lookup(system.inodes.root, "log", 0)
+            writer = await system.open(inode, os.O_WRONLY)
+            await system.files.write(writer, memoryview(b"mine."), 4, appends=True, is_mapped=False)
+            lose_next_answer(monkeypatch, happens=False)
+            with pytest.raises(OutcomeUnknown):
+                await system.files.flush(writer)
+            await system.end()
+            return await client.files.read("a/log")
+
+    assert asyncio.run(run()) == b"old.mine."
 
 
 def test_lock_calls_share_the_timeout_of_the_one_before_them(

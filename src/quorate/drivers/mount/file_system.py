@@ -482,9 +482,7 @@ class FileSystem:
 
     async def change(self, inode: Inode, change: Change, *, sets_time: bool = False) -> None:
         """Change metadata. That of a removed file only changes for those who have it open."""
-        file = self.files.of(inode)
-        if file is not None:
-            await self.files.notice_restore(file)
+        file = await self._restored_file(inode)
         while not inode.is_removed and inode.path:
             try:
                 # Bytes that appeared later would bring their own time.
@@ -506,6 +504,12 @@ class FileSystem:
             self._directories.time_was_set(inode)
         if file is not None:
             await self.files.show_newer(file)
+
+    async def _restored_file(self, inode: Inode) -> OpenFile | None:
+        """Return the open file of an inode, which knows by then if it was restored."""
+        if (file := self.files.of(inode)) is not None:
+            await self.files.notice_restore(file)
+        return file
 
     async def _find_again(self, inode: Inode) -> None:
         if (file := self.files.of(inode)) is not None:

@@ -668,12 +668,17 @@ class OpenFiles:
     async def end(self) -> None:
         """Let the changes of all files appear, since nobody can close them any more."""
         files = list(self._files.values())
-        results = await asyncio.gather(*map(self._commit, files), return_exceptions=True)
+        results = await asyncio.gather(*map(self._commit_last, files), return_exceptions=True)
         for file, result in zip(files, results, strict=True):
             if isinstance(result, BaseException):
                 logger.error("changes of %s are lost: %s", shown(file.editor.path), result)
         for task in self._tasks:
             task.cancel()
+
+    async def _commit_last(self, file: OpenFile) -> None:
+        async with file.committing:
+            file.unanswered_until = 0.0  # there is no later try
+            await self._commit_in_turn(file)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
