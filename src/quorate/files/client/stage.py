@@ -256,6 +256,10 @@ class Stage:
             self._known.learn(path[:length], directory)
         return way
 
+    def seen(self, key: bytes) -> KeyValue | None:
+        """Return the version of a key, if this stage has read one."""
+        return self._read.get(key)
+
     async def version_at(self, path: Path) -> KeyValue:
         """Return the key and value that the commit relies on. Raises PathMissing."""
         version = self._read.get((await self._place(path))[0])

@@ -39,6 +39,7 @@ from quorate.files.client.stage import (
     found_in,
     shown,
 )
+from quorate.files.client.turns import Claim, Queues, Turn, claim_in
 from quorate.files.entries import (
     BINDING,
     content_of,
@@ -60,6 +61,10 @@ TRIES: Final = 100
 EAGER_TRIES: Final = 3
 BACKOFF_SECONDS: Final = 0.002
 """Further tries wait at random, up to so much longer each, or the slowest writer would starve."""
+STARVED_NS: Final = 500 * MILLISECOND
+"""A change that has lost its eager tries and so much time asks other clients to wait."""
+TURN_PATHS: Final = 2
+"""A change of more paths than a rename has takes no turns."""
 
 
 class _TooLargeError(Exception):
@@ -93,6 +98,7 @@ class Tree:
         self._chance = chance
         self._known = NameCache(Directories(), RecentCache(clock), Counts(chance))
         self._has_own_files = False
+        self._queues = Queues()
 
     @property
     def now_ms(self) -> int:
@@ -180,10 +186,39 @@ class Tree:
         *,
         may_split: bool = True,
     ) -> int:
+        # A larger commit may wait for other things, and nobody must wait behind it.
+        takes_turns = publish is None and len(paths) <= TURN_PATHS
+        turn = Turn(self._queues, tuple(paths) if takes_turns else ())
+        try:
+            stage, revision = await self._try(make, paths, publish, turn, may_split=may_split)
+        except Exception:
+            await self._end_claim(turn.claim)
+            raise
+        else:
+            await self._end_claim(turn.claim)
+        finally:
+            turn.end()
+        await self._take_rest_along(stage, revision)
+        return revision
+
+    async def _try(
+        self,
+        make: Callable[[Stage], Awaitable[None]],
+        paths: Sequence[Path],
+        publish: Publish | None,
+        turn: Turn,
+        *,
+        may_split: bool,
+    ) -> tuple[Stage, int]:
+        """Make a change until it is committed. Return its stage and its revision."""
         left: set[int] = set()
+        began = self._clock.monotonic()
         for tried in range(TRIES):
+            if turn.needs_place(has_lost=tried > 0):
+                await turn.queue_up()
+                began = self._clock.monotonic()
             if tried > EAGER_TRIES:
-                await asyncio.sleep(self._chance.uniform(0, tried * BACKOFF_SECONDS))
+                await self._back_off(turn, tried, began)
             stage = self.stage()
             stage.left = left
             await stage.prepare(paths, fresh=tried > 0)
@@ -191,12 +226,13 @@ class Tree:
             try:
                 await make(stage)
                 is_made = True
+                if await self._gives_way(stage, turn):
+                    continue
                 await self._complete(stage)
                 revision = await _commit(stage, publish, may_split=may_split)
             except (FileRefused, InvalidRequest, PermissionDenied) as error:
                 if not stage.may_be_old:
-                    if isinstance(error, PathMissing):
-                        await self.need_own_files()
+                    await self._explain(error)
                     raise
             except QuorateError:
                 raise
@@ -207,9 +243,43 @@ class Tree:
             finally:
                 stage.end(revision)
             if revision:
-                await self._take_rest_along(stage, revision)
-                return revision
+                return stage, revision
         raise Unavailable("others change the same directories all the time: try again later")
+
+    async def _explain(self, refusal: QuorateError) -> None:
+        """Raise ConfigurationError if a path is missing because all files are elsewhere."""
+        if isinstance(refusal, PathMissing):
+            await self.need_own_files()
+
+    async def _back_off(self, turn: Turn, tried: int, began: int) -> None:
+        """Wait before another try, or ask the others to wait if that has not helped."""
+        is_starved = self._clock.monotonic() - began >= STARVED_NS
+        if is_starved and turn.paths and len(turn.paths[0]) > 1:
+            turn.claim = turn.claim or Claim(turn.paths[0], self._chance.bits(64).to_bytes(8))
+            with suppress(QuorateError):  # the change may still succeed, and has its own errors
+                await self._change_claim(turn.claim, turn.claim.put)
+        else:
+            await asyncio.sleep(self._chance.uniform(0, tried * BACKOFF_SECONDS))
+
+    async def _gives_way(self, stage: Stage, turn: Turn) -> bool:
+        """Wait for a writer that has claimed one of the paths. Return whether there was one."""
+        for path in turn.paths:
+            key = self.key_of(path[:-1])
+            claim = claim_in(stage.seen(key), path)
+            if claim is not None and claim != turn.claim and claim not in turn.outwaited:
+                turn.outwaited.add(claim)
+                if not await claim.outwait(self.store, key):
+                    await self._end_claim(claim)
+                return True
+        return False
+
+    async def _end_claim(self, claim: Claim | None) -> None:
+        if claim is not None:
+            with suppress(QuorateError):  # the next writer removes it
+                await self._change_claim(claim, claim.remove)
+
+    async def _change_claim(self, claim: Claim, make: Callable[[Stage], Awaitable[None]]) -> None:
+        await self._try(make, [claim.path[:-1]], None, Turn(self._queues, ()), may_split=False)
 
     async def _complete(self, stage: Stage) -> None:
         """Add to a stage what follows from its changes."""
