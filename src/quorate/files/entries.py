@@ -61,6 +61,9 @@ MADE: Final = "made"
 """The attribute of a directory that was made for its own sake. S3 leaves it when it is empty."""
 IMPLIED: Final = "implied"
 """The attribute of a directory that was only made on the way to something. It is no key of S3."""
+AGE_FROM: Final = "age.from"
+"""The attribute of a file with the Unix millisecond from which its age counts, if a mount has
+changed its mode, owner or name since."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""
 CHUNK_BYTES: Final = 64 * 1024 * 1024
@@ -167,6 +170,13 @@ def copies_in(top: Entry) -> int:
     """Return a top directory's own number of copies, or 0 if it follows the cluster."""
     noted = top.attributes.get(OWN_COPIES, b"") if top.kind is Kind.DIRECTORY else b""
     return int(noted) if len(noted) == 1 and noted.isdigit() else 0
+
+
+def written_ms(entry: Entry) -> int:
+    """Return from when the age of a file counts. A file that was given an old time is new."""
+    noted = entry.attributes.get(AGE_FROM, b"")
+    changed_ms = entry.posix.changed_ms if entry.posix else 0
+    return max(entry.modified_ms, int(noted) if noted.isdigit() and len(noted) < 20 else changed_ms)
 
 
 def joined(entries: Sequence[Entry]) -> tuple[tuple[Extent, ...], tuple[Slice, ...]]:

@@ -18,7 +18,8 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
-from quorate.files.client.tree import Tree
+from quorate.drivers.mount.metadata import Owner, with_posix, with_time
+from quorate.files.client.tree import Stage, Tree
 from quorate.gateways.s3.expiry import expire
 from quorate.gateways.s3.lifecycle import DAY_MS
 
@@ -225,3 +226,26 @@ def test_versions_whose_key_is_taken_can_be_deleted(
     assert s3.get_object(**place, VersionId=version)["Body"].read() == b"1"
     s3.delete_object(**place, VersionId=version)
     assert history(s3, bucket) == ([2], 0)
+
+
+def test_a_mount_restarts_the_days_of_a_file_only_by_setting_its_time(
+    served: Served, s3: Any, bucket: str
+) -> None:
+    later = served.files.tree.now_ms + 10 * DAY_MS
+    rename, chmod = with_posix(Owner(0, 0), later), with_posix(Owner(0, 0), later, mode=0o600)
+    set_old_time = with_time(Owner(0, 0), later, 0)
+    calls = {"renamed": [rename], "chmod": [chmod, rename], "rsync": [chmod, set_old_time, rename]}
+
+    async def call_all(stage: Stage) -> None:
+        for key, changes in calls.items():
+            for change in changes:
+                found = await stage.find((bucket, key))
+                assert found is not None
+                await stage.change((bucket, key), change(found.entry))
+
+    for key in calls:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    served.run(served.files.tree.change(call_all))
+    set_rules(s3, bucket, {"Expiration": {"Days": 8}})
+    sweep(served, bucket, 14)
+    assert [each["Key"] for each in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["rsync"]

@@ -12,7 +12,18 @@ import msgspec
 
 from quorate.files.client.editor import XATTRS
 from quorate.files.client.tree import Found
-from quorate.files.entries import HOLE, INDEXED, SPECIAL, TARGET, Entry, Kind, Posix, identity_of
+from quorate.files.entries import (
+    AGE_FROM,
+    HOLE,
+    INDEXED,
+    SPECIAL,
+    TARGET,
+    Entry,
+    Kind,
+    Posix,
+    identity_of,
+    written_ms,
+)
 
 XATTR_BYTES: Final = 4096
 """How much the names and values of a file's extended attributes may have: they are in memory."""
@@ -105,27 +116,34 @@ def posix_of(entry: Entry, owner: Owner) -> Posix:
 
 
 def with_posix(owner: Owner, now_ms: int, **fields: int) -> Change:
-    """Return the change that sets some fields of `Posix`."""
+    """Return the change that sets some fields of `Posix`. A file keeps its age."""
 
     def change(entry: Entry) -> Entry:
         posix = msgspec.structs.replace(posix_of(entry, owner), changed_ms=now_ms, **fields)
-        return msgspec.structs.replace(entry, posix=posix)
+        age = {AGE_FROM: b"%d" % written_ms(entry)} if entry.kind is Kind.FILE else {}
+        return msgspec.structs.replace(entry, posix=posix, attributes={**entry.attributes, **age})
 
     return change
 
 
 def with_time(owner: Owner, now_ms: int, written: int, **fields: int) -> Change:
     """Return the change that sets the time of the last write, in nanoseconds, and other fields."""
-    written_ms, rest = divmod(written, MILLISECOND)
+    modified_ms, rest = divmod(written, MILLISECOND)
     note = with_posix(owner, now_ms, nanoseconds=rest, **fields)
-    return lambda entry: msgspec.structs.replace(note(entry), modified_ms=written_ms)
+
+    def change(entry: Entry) -> Entry:
+        # Its age begins now, or a rule would delete at once what `cp -p` has just brought.
+        noted = {name: each for name, each in entry.attributes.items() if name != AGE_FROM}
+        return msgspec.structs.replace(note(entry), modified_ms=modified_ms, attributes=noted)
+
+    return change
 
 
-def after_write(entry: Entry, written_ms: int, changed_ms: int) -> Entry:
+def after_write(entry: Entry, modified_ms: int, changed_ms: int) -> Entry:
     """Return an entry with the times of new bytes. `changed_ms` counts if it is later."""
-    later = changed_ms if changed_ms > written_ms else 0
+    later = changed_ms if changed_ms > modified_ms else 0
     posix = entry.posix and msgspec.structs.replace(entry.posix, nanoseconds=0, changed_ms=later)
-    return msgspec.structs.replace(entry, modified_ms=written_ms, posix=posix)
+    return msgspec.structs.replace(entry, modified_ms=modified_ms, posix=posix)
 
 
 def changed_ms_of(entry: Entry) -> int:

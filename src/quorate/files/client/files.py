@@ -35,6 +35,7 @@ from quorate.files.client.upload import PermitEnded, Upload
 from quorate.files.client.watching import watch_directory
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget, Writers
 from quorate.files.entries import (
+    AGE_FROM,
     CHUNK_BYTES,
     HOLE,
     KEEP_SECONDS,
@@ -778,7 +779,7 @@ def _copied(source: Entry) -> dict[str, bytes]:
     return {
         name: value
         for name, value in source.attributes.items()
-        if not name.startswith("s3-") or name == "s3-parts"
+        if name == "s3-parts" or not (name.startswith("s3-") or name == AGE_FROM)
     }
 
 

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
-from quorate.files.entries import VERSIONED
+from quorate.files.entries import VERSIONED, written_ms
 from quorate.files.retention import OBJECT_LOCK, is_locked
 from quorate.gateways.s3.history import Listed, versions_in_pages
 from quorate.gateways.s3.leftovers import remove_empty
@@ -25,7 +25,6 @@ from quorate.gateways.s3.lifecycle import (
     abortion_of,
     expiry_of,
     rules_in,
-    written_ms,
 )
 from quorate.gateways.s3.names import is_bucket
 from quorate.gateways.s3.object_metadata import ETAG, NONCURRENT, with_note

@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element
 
 import msgspec
 
-from quorate.files.entries import Entry, Kind
+from quorate.files.entries import Entry, Kind, written_ms
 from quorate.gateways.s3.documents import Content, elements_of, number_in, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.notes import RULES
@@ -82,11 +82,6 @@ def _stored(packed: bytes) -> tuple[Rule, ...]:
         return msgspec.json.decode(packed, type=tuple[Rule, ...])
     except (msgspec.DecodeError, UnicodeError):
         return ()
-
-
-def written_ms(entry: Entry) -> int:
-    """Return from when the age of a version counts. A file that was given an old time is new."""
-    return max(entry.modified_ms, entry.posix.changed_ms if entry.posix else 0)
 
 
 def expiry_of(

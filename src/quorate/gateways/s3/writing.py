@@ -18,7 +18,7 @@ from quorate.errors import PermissionDenied
 from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
 from quorate.files.client.writers import FileWriter
-from quorate.files.entries import VERSIONED, Entry, Kind, Slice
+from quorate.files.entries import AGE_FROM, VERSIONED, Entry, Kind, Slice
 from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
@@ -53,6 +53,7 @@ SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
 _OF_THE_BYTES: Final = (ETAG, PARTS, *CHECKSUMS)
 _NOT_COPIED: Final = (
+    AGE_FROM,
     VERSIONED,
     NONCURRENT,
     MARKER,
