@@ -5,16 +5,20 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 from tests.files.test_garbage import Kept, with_files
+from tests.gateways.s3.gateway import Served
 from tests.gateways.s3.test_objects import code_of
 
 from quorate.errors import DirectoryNotEmpty, InvalidRequest
+from quorate.files.client import tree
 from quorate.files.client.files import Files
 from quorate.files.client.tree import Stage
 from quorate.files.server import garbage_collector
+from quorate.gateways.s3 import versions as versions_module
 from quorate.gateways.s3.versions import Versions, id_at, set_status
 
 
@@ -238,3 +242,35 @@ def test_a_bucket_moves_into_a_directory_only_without_versions() -> None:
         assert await files.quota("archive") == (0, 0, None, 10)
 
     with_files(body)
+
+
+@pytest.mark.parametrize("has_older_null", [False, True])
+def test_a_file_without_an_id_is_served_without_reading_all_versions(
+    served: Served, s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch, *, has_older_null: bool
+) -> None:
+    if has_older_null:
+        s3.put_object(Bucket=bucket, Key="a", Body=b"null")
+    keep_versions(s3, bucket)
+    for _ in range(30):
+        s3.put_object(Bucket=bucket, Key="a", Body=b"")
+    served.run(served.files.write(f"{bucket}/a", b"from Python"))
+    monkeypatch.setattr(tree, "found_in", listed := Mock(wraps=tree.found_in))
+    assert (s3.head_object(Bucket=bucket, Key="a")["VersionId"] != "null") == has_older_null
+    s3.put_object(Bucket=bucket, Key="a", Body=b"")
+    null = s3.get_object(Bucket=bucket, Key="a", VersionId="null")["Body"].read()
+    assert null == (b"null" if has_older_null else b"from Python")
+    assert listed.call_count < 30
+
+
+def test_the_version_null_is_found_behind_versions_that_an_earlier_release_has_kept(
+    s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s3.put_object(Bucket=bucket, Key="a", Body=b"null")
+    keep_versions(s3, bucket)
+    with monkeypatch.context() as earlier:
+        earlier.setattr(versions_module, "NULL_RANK", "unknown")
+        for _ in range(3):
+            s3.put_object(Bucket=bucket, Key="a", Body=b"")
+    for _ in range(2):
+        assert s3.get_object(Bucket=bucket, Key="a", VersionId="null")["Body"].read() == b"null"
+        s3.put_object(Bucket=bucket, Key="a", Body=b"")

@@ -6,7 +6,9 @@ it is there as well, without a rank in its name. So each change of an object rep
 two names, and of two changes at the same time one is made again.
 
 Other clients can put any file at the path, of any age and with any notes. So the versions behind it
-decide whether it is the version `null` and what its rank is, and each notes its own age.
+decide whether it is the version `null` and what its rank is, and each notes its own age. Each
+also notes where the version `null` is behind it. That stays true until this one is deleted, since
+versions join the older ones only at the front.
 
 Invariant: the commit that writes a version moves the one before it. So none is lost, or there
 twice.
@@ -34,6 +36,7 @@ from quorate.gateways.s3.object_metadata import (
     ACL_VERSION,
     MARKER,
     NONCURRENT,
+    NULL_RANK,
     STATUS,
     Notes,
     text_in,
@@ -188,7 +191,7 @@ class Versions:
             found = await stage.find(path)
             if found is not None and Version(path, found).id == version:
                 return Version(path, found)
-        return await self._search(stage, version)
+        return await (self._older_null(stage) if version == NULL else self._search(stage, version))
 
     async def make_room(self, stage: Stage, given: Mapping[str, bytes]) -> Notes:
         """Keep the newest version as an older one. Return what to add to the next one's notes."""
@@ -208,10 +211,11 @@ class Versions:
         marker = await self._last_marker(stage)
         # If there are both, another client has written the file after the deletion.
         kept = [each for each in (marker, file) if each is not None and each != replaced]
-        rank = await self._highest_rank(stage) if kept else 0
+        rank, null_rank = await self._ranks(stage) if kept else (0, 0)
         for each in kept:
             rank = rank_above(rank, each)
-            await self._keep(stage, each, rank)
+            await self._keep(stage, each, rank, null_rank)
+            null_rank = rank if each.id == NULL else null_rank
         if marker is not None:
             await stage.remove(marker.path)
         return {VERSIONED: b""} if self._status == ENABLED else {}
@@ -354,7 +358,7 @@ class Versions:
         if file.id != NULL or not await self.status(stage):
             return file
         marker = await self._last_marker(stage)
-        other = marker if marker and marker.id == NULL else await self._search(stage, NULL)
+        other = marker if marker and marker.id == NULL else await self._older_null(stage)
         # A reader finds the file itself there if a write has just moved it.
         if other is None or _as_newest(other.found) == _as_newest(found):
             return file
@@ -365,24 +369,43 @@ class Versions:
         found = await _file(stage, self._marker)
         return None if found is None else Version(self._marker, found)
 
-    async def _keep(self, stage: Stage, version: Version, rank: int) -> None:
-        entry = with_note(version.found, NONCURRENT, b"%d" % stage.now_ms).entry
+    async def _keep(self, stage: Stage, version: Version, rank: int, null_rank: int) -> None:
+        found = with_note(version.found, NONCURRENT, b"%d" % stage.now_ms)
+        entry = with_note(found, NULL_RANK, b"%d" % null_rank).entry
         if MARKER in entry.attributes and not version.is_marker:
             # A program gave a file this attribute.
             notes = with_notes(entry.attributes, {MARKER: b""})
             entry = msgspec.structs.replace(entry, attributes=notes)
         await stage.put((*self._hidden, name_of(self._key, rank)), entry)
 
-    async def _highest_rank(self, stage: Stage) -> int:
-        """Return the rank of the first older version, or 0."""
-        async with aclosing(self._older(stage, 1)) as older:
-            async for each in older:
-                return rank_in(each.path[-1])
-        return 0
+    async def _ranks(self, stage: Stage) -> tuple[int, int]:
+        """Return the rank of the first older version, and where `null` may be. 0 stands for none."""
+        highest = 0
+        for size in (1, _PAGE):  # only what earlier releases have kept needs more than the first
+            async with aclosing(self._older(stage, size)) as older:
+                async for each in older:
+                    rank = rank_in(each.path[-1])
+                    highest, noted = max(highest, rank), each.found.entry.attributes.get(NULL_RANK)
+                    if each.id == NULL:
+                        return highest, rank
+                    if noted is not None and noted.isdigit():
+                        return highest, int(noted)
+                    if size == 1:
+                        break
+            if not highest:
+                break
+        return highest, 0
+
+    async def _older_null(self, stage: Stage) -> Version | None:
+        """Return the older version with the id `null`, or None."""
+        _, rank = await self._ranks(stage)
+        path = (*self._hidden, name_of(self._key, rank))
+        found = await stage.find(path) if rank else None
+        return Version(path, found) if found and Version(path, found).id == NULL else None
 
     async def _search(self, stage: Stage, version: str) -> Version | None:
         """Return an older version whose id does not tell its name, or None."""
-        lowest = 0 if version == NULL else revision_in(version)
+        lowest = revision_in(version)
         async with aclosing(self._older(stage)) as older:
             async for each in older:
                 if rank_in(each.path[-1]) < lowest:
@@ -451,7 +474,7 @@ async def remove_bucket(tree: Tree, bucket: str, stage: Stage) -> None:
 
 def _as_newest(older: Found) -> Entry:
     """Return the entry of an older version that becomes the newest one again."""
-    notes = with_notes(older.entry.attributes, {NONCURRENT: b""})
+    notes = with_notes(older.entry.attributes, {NONCURRENT: b"", NULL_RANK: b""})
     return msgspec.structs.replace(older.entry, attributes=notes, written=older.revision)
 
 
