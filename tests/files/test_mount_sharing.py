@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 from tests.files import test_mount
+from tests.files.mount_process import Mount
 from tests.files.test_mount import works
-from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
+from tests.files.two_mounts import LOGIN, TOP, Machines, error_of, two_mounts
 from tests.waiting import until
 
 from quorate.drivers.mount.directories import WATCHED_MAX
@@ -596,3 +597,29 @@ def test_a_directory_without_a_watch_costs_only_what_has_changed(
         mount.end()
     assert [each.st_nlink for each in (first, same, grown, shrunk)] == [2, 2, 3, 2]
     assert first.st_mtime_ns == same.st_mtime_ns < grown.st_mtime_ns < shrunk.st_mtime_ns
+
+
+def test_on_a_shared_mount_files_from_python_take_after_their_directory(
+    two: Machines, tmp_path: Path
+) -> None:
+    def shown(path: Path) -> tuple[int, int, int]:
+        found = path.stat()
+        return stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid
+
+    for name, mode in {"team": 0o2770, "sticky": 0o1777}.items():
+        (two.here / name).mkdir()
+        os.chown(two.here / name, 4001, 4002)
+        (two.here / name).chmod(mode)
+        two.client.files.write(f"{two.path}/{name}/job/log", b"")
+    mount = Mount(two.url, tmp_path, two.path, *LOGIN, "--allow-other")
+    try:
+        assert shown(tmp_path / "team/job") == (0o2775, 4001, 4002)
+        assert shown(tmp_path / "team/job/log") == (0o664, 4001, 4002)
+        assert shown(tmp_path / "sticky/job/log") == (0o644, 4001, 4002)
+        assert shown(two.here / "team/job/log") == (0o644, os.getuid(), os.getgid())
+        os.utime(tmp_path / "team/job/log")  # this stores what was shown
+        assert shown(two.there / "team/job/log") == (0o664, 4001, 4002)
+        (tmp_path / "team/job/new").touch()
+        assert (tmp_path / "team/job/new").stat().st_gid == 4002
+    finally:
+        mount.end()

@@ -30,6 +30,7 @@ from quorate.drivers.mount.metadata import (
     Status,
     error,
     new_posix,
+    owner_below,
     posix_of,
     privileges_of,
     status_of,
@@ -66,8 +67,9 @@ class FileSystem:
     def __init__(
         self, access: Access, names: Tree, root: Path, channel: Channel, delay: float
     ) -> None:
-        self.owner = Owner(os.getuid(), os.getgid())
-        """Who has the files that no mounted directory has written."""
+        self._owner = Owner(os.getuid(), os.getgid())
+        self.is_shared = False
+        """Whether other users of this machine are let in."""
         self._tree, self._router, self._names = access.tree, access.router, names
         self._channel = channel
         self.inodes = Inodes(root, Found(Entry(Kind.DIRECTORY, ROOT, self._tree.now_ms), 0))
@@ -88,11 +90,20 @@ class FileSystem:
 
     # Reading.
 
+    def owner_of(self, inode: Inode) -> Owner:
+        """Return who has an inode if no mounted directory has given it an owner."""
+        above = inode.parent if self.is_shared and inode.found.entry.posix is None else None
+        while above is not None:
+            if above.found.entry.posix is not None:
+                return owner_below(above.found.entry.posix)
+            above = above.parent
+        return self._owner
+
     def status(self, inode: Inode) -> Status:
         """Return what `stat` shows, as far as it is known."""
         file = self.files.of(inode)
         entry = inode.found.entry if file is None else file.show()
-        status = status_of(entry, inode.number, self.owner)
+        status = status_of(entry, inode.number, self.owner_of(inode))
         if inode.is_directory:
             status = self._directories.shown(inode, status)
         return status._replace(links=0) if inode.is_removed else status
@@ -345,7 +356,8 @@ class FileSystem:
 
         async def make(stage: Stage) -> None:
             nonlocal entry
-            posix = new_posix(kind, mode, caller, (await self._entry_of(parent, stage)).entry)
+            above = posix_of((await self._entry_of(parent, stage)).entry, self.owner_of(parent))
+            posix = new_posix(kind, mode, caller, above)
             path = _path_in(parent, name)
             if await stage.find(path) is not None:
                 raise PathExists(f"{shown(path)} exists already")
@@ -386,8 +398,8 @@ class FileSystem:
             with suppress(PathMissing):
                 inode = await self.lookup(parent, name, 0)
                 break
-        entry, posix = inode.found.entry, posix_of(inode.found.entry, self.owner)
-        is_sticky = posix_of(parent.found.entry, self.owner).mode & stat.S_ISVTX
+        entry, posix = inode.found.entry, posix_of(inode.found.entry, self.owner_of(inode))
+        is_sticky = posix_of(parent.found.entry, self._owner).mode & stat.S_ISVTX
         is_guarded = is_sticky and posix.user != caller.user  # as by `fs.protected_regular`
         may_open = not caller.user or (
             surely_may_open(posix, caller, flags) and not privileges_of(entry)
@@ -443,7 +455,7 @@ class FileSystem:
             await stage.rename(source, target, replace=replace)
             moved = await stage.find(target)
             if moved is not None and moved.entry.kind is not Kind.DIRECTORY and moved.entry.posix:
-                moved = moved._replace(entry=with_posix(self.owner, stage.now_ms)(moved.entry))
+                moved = moved._replace(entry=with_posix(self._owner, stage.now_ms)(moved.entry))
                 await stage.change(target, moved.entry)
 
         # Programs replace a file by renaming a new one, and not all close that first.
@@ -475,7 +487,7 @@ class FileSystem:
             self._directories.forget(inode)
             inode.is_unlinked, inode.is_in_trash = True, is_kept
             if inode.found.entry.posix is not None:
-                touch = with_posix(self.owner, self._tree.now_ms)
+                touch = with_posix(self._owner, self._tree.now_ms)
                 inode.found = inode.found._replace(entry=touch(inode.found.entry))
 
     # Changes of metadata and sizes.
@@ -554,7 +566,7 @@ class FileSystem:
     async def resize(self, file: OpenFile, size: int, *, only_grows: bool = False) -> None:
         """Give an open file a size, at once. It gets a new time even if it has this size."""
         if not await self.files.resize(file, size, only_grows=only_grows):
-            now = with_time(self.owner, self._tree.now_ms, time.time_ns())
+            now = with_time(self.owner_of(file.inode), self._tree.now_ms, time.time_ns())
             await self.change(file.inode, now, sets_time=True)
 
 

@@ -43,6 +43,8 @@ class Owner(NamedTuple):
 
     user: int
     group: int
+    shared: int = 0
+    """What the owner of files without a mode adds to the default ones."""
 
 
 class Status(NamedTuple):
@@ -101,18 +103,30 @@ def number_of(found: Found) -> int:
     return int.from_bytes(identity_of(*found)) or 1
 
 
-def new_posix(kind: Kind, mode: int, caller: Owner, directory: Entry) -> Posix:
+def new_posix(kind: Kind, mode: int, caller: Owner, directory: Posix) -> Posix:
     """Return the permissions and owner of something that is created in a directory."""
     mode = stat.S_IMODE(mode)
-    if directory.posix is None or not directory.posix.mode & stat.S_ISGID:
-        return Posix(mode, *caller)
+    if not directory.mode & stat.S_ISGID:
+        return Posix(mode, caller.user, caller.group)
     inherited = stat.S_ISGID if kind is Kind.DIRECTORY else 0
-    return Posix(mode | inherited, caller.user, directory.posix.group)
+    return Posix(mode | inherited, caller.user, directory.group)
 
 
 def posix_of(entry: Entry, owner: Owner) -> Posix:
     """Return the permissions and owner of a file."""
-    return entry.posix or Posix(DEFAULT_MODES[entry.kind], *owner)
+    if entry.posix is not None:
+        return entry.posix
+    shared = owner.shared if entry.kind is Kind.DIRECTORY else owner.shared & ~stat.S_ISGID
+    return Posix(DEFAULT_MODES[entry.kind] | shared, owner.user, owner.group)
+
+
+def owner_below(directory: Posix) -> Owner:
+    """Return who has the files without a mode below a directory.
+
+    Who may replace them may also write them. In a sticky directory, that is only its owner.
+    """
+    writers = 0 if directory.mode & stat.S_ISVTX else stat.S_IWGRP | stat.S_IWOTH
+    return Owner(directory.user, directory.group, directory.mode & (writers | stat.S_ISGID))
 
 
 def with_posix(owner: Owner, now_ms: int, **fields: int) -> Change:

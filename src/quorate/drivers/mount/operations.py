@@ -218,7 +218,8 @@ class Operations:
     async def setattr(self, request: Request) -> bytes:
         """Change the size, permissions, owner or time. That of the last read is not kept."""
         valid, handle, size, seconds, rest, *given = wire.SETATTR_IN.unpack_from(request.body)
-        inode, owner, now_ms = self._inodes[request.inode], self.system.owner, self._now_ms
+        inode, now_ms = self._inodes[request.inode], self._now_ms
+        owner = self.system.owner_of(inode)
         known = {"mode": wire.SET_MODE, "user": wire.SET_USER, "group": wire.SET_GROUP}
         given[0] = stat.S_IMODE(given[0])
         fields = {
@@ -266,8 +267,9 @@ class Operations:
         await self._change_xattr(request, with_xattr(_xattr_name(request.body[:-1]), None))
 
     async def _change_xattr(self, request: Request, change: Change) -> None:
-        touch = with_posix(self.system.owner, self._now_ms)
-        await self.system.change(self._inodes[request.inode], lambda entry: touch(change(entry)))
+        inode = self._inodes[request.inode]
+        touch = with_posix(self.system.owner_of(inode), self._now_ms)
+        await self.system.change(inode, lambda entry: touch(change(entry)))
 
     @property
     def _now_ms(self) -> int:
@@ -342,7 +344,7 @@ class Operations:
         appends = bool(flags & os.O_APPEND) and not is_mapped
         if origin & wire.WRITE_DROPS_PRIVILEGES and privileges_of(file.inode.found.entry):
             # The kernel does this only for what passes its cache.
-            change = without_privileges(self.system.owner, self._now_ms)
+            change = without_privileges(self.system.owner_of(file.inode), self._now_ms)
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
         self._written.add(file)

@@ -280,6 +280,7 @@ def serve(  # noqa: PLR0913  the arguments of the command
             names = copy.copy(names)  # both share what is known of names
             names.store = patient.tree.store
         operations = Operations(files.access, names, root, channel, publish_delay)
+        operations.system.is_shared = allow_other
         return await Session(channel, operations, timeout if patient is None else None, ready).run()
 
     def stop(*_: object) -> None:
