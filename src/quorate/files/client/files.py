@@ -783,6 +783,13 @@ def _copied(source: Entry) -> dict[str, bytes]:
     }
 
 
+def _without_age(attributes: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    """Return the attributes that users see. The age is kept as one, but is a time of the entry."""
+    if AGE_FROM not in attributes:
+        return attributes
+    return {name: value for name, value in attributes.items() if name != AGE_FROM}
+
+
 def _need_file(names: Path, found: Found | None) -> Found:
     if found is None:
         raise PathMissing(f"there is no {shown(names)}")
@@ -806,7 +813,7 @@ def _info(path: Path, found: Found) -> PathInfo:
         entry.size,
         entry.modified_ms / 1000,
         found.revision,
-        entry.attributes,
+        _without_age(entry.attributes),
     )
 
 

@@ -212,13 +212,9 @@ class Tree:
     ) -> tuple[Stage, int]:
         """Make a change until it is committed. Return its stage and its revision."""
         left: set[int] = set()
-        began = self._clock.monotonic()
         for tried in range(TRIES):
-            if turn.needs_place(has_lost=tried > 0):
-                await turn.queue_up()
-                began = self._clock.monotonic()
-            if tried > EAGER_TRIES:
-                await self._back_off(turn, tried, began)
+            if tried or turn.is_contested:
+                await self._wait(turn, tried)
             stage = self.stage()
             stage.left = left
             await stage.prepare(paths, fresh=tried > 0)
@@ -251,9 +247,14 @@ class Tree:
         if isinstance(refusal, PathMissing):
             await self.need_own_files()
 
-    async def _back_off(self, turn: Turn, tried: int, began: int) -> None:
-        """Wait before another try, or ask the others to wait if that has not helped."""
-        is_starved = self._clock.monotonic() - began >= STARVED_NS
+    async def _wait(self, turn: Turn, tried: int) -> None:
+        """Wait before a try, or ask the others to wait if that has not helped."""
+        await turn.queue_up()
+        if tried <= 1:
+            turn.losing_since = self._clock.monotonic()
+        if tried <= EAGER_TRIES:
+            return
+        is_starved = self._clock.monotonic() - turn.losing_since >= STARVED_NS
         if is_starved and turn.paths and len(turn.paths[0]) > 1:
             turn.claim = turn.claim or Claim(turn.paths[0], self._chance.bits(64).to_bytes(8))
             with suppress(QuorateError):  # the change may still succeed, and has its own errors

@@ -110,17 +110,21 @@ class Turn:
     def __init__(self, queues: Queues, paths: tuple[Path, ...]) -> None:
         self.paths = paths
         self.claim: Claim | None = None
+        self.losing_since = 0
         self.outwaited: set[Claim] = set()
         """The claims of others that it does not wait for again."""
         self._queues = queues
         self._place: asyncio.Event | None = None
 
-    def needs_place(self, *, has_lost: bool) -> bool:
-        """Return whether `queue_up` has to come before the next try."""
-        return bool(self.paths) and not self._place and (has_lost or self.paths[0] in self._queues)
+    @property
+    def is_contested(self) -> bool:
+        """Whether the first path has a queue."""
+        return bool(self.paths) and self.paths[0] in self._queues
 
     async def queue_up(self) -> None:
-        """Wait for this client's earlier writers of the first path."""
+        """Wait for this client's earlier writers of the first path, unless that was done."""
+        if not self.paths or self._place is not None:
+            return
         self._place = self._queues.join(self.paths[0])
         with suppress(TimeoutError):
             async with asyncio.timeout(QUEUE_SECONDS):

@@ -379,7 +379,7 @@ class Versions:
         await stage.put((*self._hidden, name_of(self._key, rank)), entry)
 
     async def _ranks(self, stage: Stage) -> tuple[int, int]:
-        """Return the rank of the first older version, and where `null` may be. 0 stands for none."""
+        """Return the rank of the first older version, and that which `null` may have; or 0."""
         highest = 0
         for size in (1, _PAGE):  # only what earlier releases have kept needs more than the first
             async with aclosing(self._older(stage, size)) as older:
