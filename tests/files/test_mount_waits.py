@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import fcntl
 import os
 import signal
@@ -152,6 +153,13 @@ def test_a_signal_ends_a_wait_that_the_kernel_does_not_interrupt(
         assert stopped.wait(PATIENCE_SECONDS) != 0
     if "write" in code:
         until(lambda: (mounts.soft / "file").read_bytes() == b"new")
+
+
+def test_a_signal_ends_the_mount_whichever_thread_gets_it(mounts: Mounts) -> None:
+    process = mounts.mount.process
+    threads = {int(each.name) for each in Path(f"/proc/{process.pid}/task").iterdir()}
+    assert ctypes.CDLL(None).tgkill(process.pid, min(threads - {process.pid}), signal.SIGTERM) == 0
+    assert process.wait(PATIENCE_SECONDS) == 0
 
 
 def test_an_ignored_hangup_stays_ignored(mounts: Mounts, tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import mmap
 import pathlib
 import signal
 from collections.abc import Awaitable, Callable
+from concurrent import futures
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -92,6 +93,8 @@ BACKGROUND: Final = 64
 LOST_SECONDS: Final = 1.0
 """How long a call waits after one that got no answer."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+SIGNAL_SECONDS: Final = 0.25
+"""How often the main thread wakes. Only it runs handlers, but any thread may get the signal."""
 
 logger: logging.Logger = logging.getLogger("quorate.mount")
 
@@ -290,7 +293,10 @@ def serve(  # noqa: PLR0913  the arguments of the command
     numbers = [number for number in SIGNALS if not (has_nohup and number == signal.SIGHUP)]
     handlers = {number: signal.signal(number, stop) for number in numbers}
     try:
-        return asyncio.run_coroutine_threadsafe(run(), loop).result()
+        running = asyncio.run_coroutine_threadsafe(run(), loop)
+        while not running.done():
+            futures.wait([running], SIGNAL_SECONDS)
+        return running.result()
     finally:
         channel.unmount()
         for number, handler in handlers.items():
