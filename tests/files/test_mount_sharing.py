@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import mmap
 import os
 import stat
@@ -15,8 +16,9 @@ from pathlib import Path
 
 import pytest
 from tests.files import test_mount
+from tests.files.mount_process import Mount
 from tests.files.test_mount import works
-from tests.files.two_mounts import TOP, Machines, error_of, two_mounts
+from tests.files.two_mounts import LOGIN, TOP, Machines, error_of, two_mounts
 from tests.waiting import until
 
 from quorate.drivers.mount.directories import WATCHED_MAX
@@ -426,6 +428,63 @@ def test_writes_to_an_open_file_appear_after_it_is_restored(
         assert files.read(path) == b"123"
 
 
+def test_the_trash_has_what_was_written_before_the_removal(with_trash: Machines) -> None:
+    files, path, here = with_trash.client.files, f"{with_trash.path}/a", with_trash.here / "a"
+    with here.open("wb", 0) as file:
+        file.write(b"before")
+        here.unlink()
+    files.restore(path)
+    assert files.read(path) == b"before"
+
+
+def test_a_file_can_be_removed_though_a_quota_refuses_its_bytes(with_trash: Machines) -> None:
+    with_trash.client.files.set_quota(TOP, max_bytes=100_000_000)
+    try:
+        with (with_trash.here / "a").open("wb", 0) as file:
+            os.pwrite(file.fileno(), b"x", 200_000_000)
+            (with_trash.here / "a").unlink()
+    finally:
+        with_trash.client.files.set_quota(TOP)
+    assert not (with_trash.there / "a").exists()
+
+
+def increment(descriptor: int) -> int:
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+    number = int(os.pread(descriptor, 9, 0)) + 1
+    os.pwrite(descriptor, b"%d" % number, 0)
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    return number
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_lock_shows_the_newest_bytes_of_a_file_that_others_removed_and_restored(
+    with_trash: Machines, *, is_cut: bool
+) -> None:
+    here, there = with_trash.here / "a", with_trash.there / "a"
+    here.write_bytes(b"0")
+    with here.open("r+b", 0) as mine:
+        there.unlink()
+        until(lambda: os.fstat(mine.fileno()).st_nlink == 0)
+        if is_cut:
+            assert error_of(mine.truncate, 0) == "ESTALE"
+        with_trash.client.files.restore(f"{with_trash.path}/a")
+        with there.open("r+b", 0) as theirs:
+            turns = (theirs, theirs, mine, theirs, mine)
+            assert [increment(each.fileno()) for each in turns] == [1, 2, 3, 4, 5]
+        assert os.fstat(mine.fileno()).st_nlink == 1
+
+
+def test_a_reader_follows_a_log_that_others_removed_and_restored(with_trash: Machines) -> None:
+    here, there = with_trash.here / "a", with_trash.there / "a"
+    here.write_bytes(b"1")
+    with here.open("rb", 0) as reader:
+        there.unlink()
+        until(lambda: os.fstat(reader.fileno()).st_nlink == 0)
+        with_trash.client.files.restore(f"{with_trash.path}/a")
+        append_to(there, b"2")
+        until(lambda: os.pread(reader.fileno(), 9, 0) == b"12")
+
+
 def test_a_restore_creates_directories_with_the_modes_that_they_had(with_trash: Machines) -> None:
     inner = with_trash.here / "private" / "inner"
     inner.mkdir(parents=True)
@@ -538,3 +597,29 @@ def test_a_directory_without_a_watch_costs_only_what_has_changed(
         mount.end()
     assert [each.st_nlink for each in (first, same, grown, shrunk)] == [2, 2, 3, 2]
     assert first.st_mtime_ns == same.st_mtime_ns < grown.st_mtime_ns < shrunk.st_mtime_ns
+
+
+def test_on_a_shared_mount_files_from_python_take_after_their_directory(
+    two: Machines, tmp_path: Path
+) -> None:
+    def shown(path: Path) -> tuple[int, int, int]:
+        found = path.stat()
+        return stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid
+
+    for name, mode in {"team": 0o2770, "sticky": 0o1777}.items():
+        (two.here / name).mkdir()
+        os.chown(two.here / name, 4001, 4002)
+        (two.here / name).chmod(mode)
+        two.client.files.write(f"{two.path}/{name}/job/log", b"")
+    mount = Mount(two.url, tmp_path, two.path, *LOGIN, "--allow-other")
+    try:
+        assert shown(tmp_path / "team/job") == (0o2775, 4001, 4002)
+        assert shown(tmp_path / "team/job/log") == (0o664, 4001, 4002)
+        assert shown(tmp_path / "sticky/job/log") == (0o644, 4001, 4002)
+        assert shown(two.here / "team/job/log") == (0o644, os.getuid(), os.getgid())
+        os.utime(tmp_path / "team/job/log")  # this stores what was shown
+        assert shown(two.there / "team/job/log") == (0o664, 4001, 4002)
+        (tmp_path / "team/job/new").touch()
+        assert (tmp_path / "team/job/new").stat().st_gid == 4002
+    finally:
+        mount.end()

@@ -49,6 +49,8 @@ class Inode:
         """Whether lookups give its file another inode, with pages of its own."""
         self.cached: object = None
         """Stands for the bytes that the kernel may have cached."""
+        self.padded_ends: set[int] = set()
+        """Where reads have met the end of the file. The kernel caches zeros behind these places."""
 
     @property
     def path(self) -> Path:
@@ -62,6 +64,11 @@ class Inode:
     def is_directory(self) -> bool:
         """Whether it is a directory."""
         return self.found.entry.kind is Kind.DIRECTORY
+
+    @property
+    def may_return(self) -> bool:
+        """Whether it was removed, but the trash or S3's older versions may have it."""
+        return self.is_removed and (self.is_in_trash or not self.is_unlinked)
 
     @property
     def fresh_seconds(self) -> float:
@@ -141,6 +148,13 @@ class Inodes:
         """Note that no path leads to an inode any more."""
         inode.is_removed = True
         self._unlist(inode)
+
+    def restore(self, inode: Inode, path: Path) -> None:
+        """Note that a removed file has a path again."""
+        inode.is_in_trash = inode.is_unlinked = inode.is_removed = False
+        self.place(inode, None, path)
+        if not inode.is_retired:
+            self._by_identity.setdefault(inode.identity, inode)
 
     def retire(self, inode: Inode) -> None:
         """Leave an inode to the programs that have it open."""

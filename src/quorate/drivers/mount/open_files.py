@@ -4,6 +4,9 @@ They appear when a program closes the file, calls fsync or unlocks, and soon aft
 A new size appears within its call: later it would cut off what others have written meanwhile.
 What others have changed in place is seen at the next open or lock, or earlier; then the kernel's
 cached pages are dropped.
+
+Invariant: the kernel learns a larger size only after it has dropped the page with the old end. It
+fills that page with zeros, and programs read it without a lock, up to whatever the size is by then.
 """
 
 from __future__ import annotations
@@ -75,6 +78,8 @@ class OpenFile:
         """One for each time that it is open."""
         self.writers = 0
         """How many of them are for writing."""
+        self.authors: set[int] = set()
+        """The handles that may have written the unpublished bytes."""
         self.is_cut_in_vain = False
         """Whether its only change is a new size, which came after another client had removed it."""
         self.is_time_shown = False
@@ -121,7 +126,7 @@ class OpenFile:
     def forget_writes(self) -> None:
         """Note that no written bytes are waiting any more."""
         self.has_appends = self.is_overdue = False
-        self.failure = None
+        self.failure, self.authors = None, set()
         self.write_back, self.merges = None, self.editor.merges
         self.written_bytes, self.allowed_growth = 0, UNASKED_BYTES
 
@@ -135,6 +140,24 @@ class OpenFile:
         """Whether there are bytes to publish."""
         return self.editor.is_changed and not self.inode.is_unlinked and not self.is_cut_in_vain
 
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its unpublished bytes were refused, and all who wrote them have closed it."""
+        is_refused = self.has_news and isinstance(self.failure, REFUSALS)
+        return is_refused and self.authors.isdisjoint(self.handles)
+
+    @property
+    def outgrown_ends(self) -> set[int]:
+        """The places behind which the kernel may have cached zeros, though there are bytes now."""
+        return {end for end in self.inode.padded_ends if end < self.editor.size}
+
+    def note_cached_write(self, size_before: int) -> None:
+        """Note a write that the kernel has also put into its pages."""
+        ends = self.inode.padded_ends
+        if size_before in ends:
+            ends.remove(size_before)
+            ends.add(self.editor.size)
+
     def note_change(self) -> None:
         """Note that a program has changed the bytes."""
         self.is_cut_in_vain = self.is_time_shown = self.is_time_set = False
@@ -143,7 +166,9 @@ class OpenFile:
         """Return the entry for `stat`, with the size and times of the unpublished bytes."""
         entry = self.inode.found.entry
         if not self.editor.is_changed:
-            return entry
+            # The inode may know a newer version than reads get. The kernel would fill the gap.
+            read = self.editor.found.entry
+            return msgspec.structs.replace(entry, extents=read.extents, layout=read.layout)
         self.is_time_shown = True
         if not self.is_time_set:
             entry = after_write(entry, self.editor.written_ms, changed_ms_of(entry))
@@ -258,6 +283,8 @@ class OpenFiles:
             self._renew_pages_soon(file)
         if file.editor.is_expired:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
+        if start + size > file.editor.size:
+            file.inode.padded_ends.add(file.editor.size)  # now: it may grow during the read
         return await ahead.read(start, size)
 
     async def seek(self, handle: int, start: int, *, hole: bool) -> int:
@@ -279,12 +306,13 @@ class OpenFiles:
             file.is_overdue = True
 
     async def write(
-        self, file: OpenFile, data: memoryview, start: int, *, appends: bool, is_mapped: bool
+        self, handle: int, data: memoryview, start: int, *, appends: bool, is_mapped: bool
     ) -> None:
         """Write some bytes, and wait until there is space for more.
 
         Raises the error that keeps earlier ones from appearing, unless these are of mapped memory.
         """
+        file = self._handles[handle].file
         if file.is_overdue and not is_mapped:
             await self.publish(file)
         async with file.committing:
@@ -293,6 +321,9 @@ class OpenFiles:
             end = await file.editor.write(data, None if appends else start)
             file.written_bytes += len(data)
             file.note_change()
+            file.authors.add(handle)
+            if is_mapped:  # the kernel writes mapped memory with any handle
+                file.authors.update(each for each in file.handles if self._handles[each].may_map)
             file.has_appends |= appends
             self._schedule(file, len(data))
         if end != start + len(data):
@@ -444,7 +475,8 @@ class OpenFiles:
             return file.timed(entry) if change is None else change(file.timed(entry))
 
         self.check(file)
-        await self._notice_restore(file)
+        if inode.is_in_trash or editor.is_changed:
+            await self.notice_restore(file)
         if not file.has_news:
             return False
         if time.monotonic() < file.unanswered_until:
@@ -466,17 +498,26 @@ class OpenFiles:
             inode.cached = _bytes_of(editor.found.entry)
         return True
 
-    async def _notice_restore(self, file: OpenFile) -> None:
-        """Let a file that this mount has removed have a name again, if it was restored."""
-        inode = file.inode
-        if inode.is_in_trash and await file.editor.locate() is not None:
-            inode.is_in_trash = inode.is_unlinked = inode.is_removed = False
-            self._inodes.place(inode, None, file.editor.path)
+    async def notice_restore(self, file: OpenFile) -> None:
+        """Let a removed file have a name again if it was restored, whoever has removed it."""
+        inode, tick = file.inode, self._inodes.tick
+        if not inode.may_return:
+            return
+        found = await file.editor.locate()
+        if found is not None and inode.may_return:
+            self._inodes.restore(inode, file.editor.path)
+            if file.is_cut_in_vain:  # its caller got an error, so it must not get this size now
+                file.is_cut_in_vain = False
+                await self.discard(file)
+        self._inodes.saw(inode, found or inode.found, tick)
 
     async def update(self, file: OpenFile) -> None:
         """Read the newest entry of a file, wherever it is now."""
         inode, tick = file.inode, self._inodes.tick
-        found = None if inode.is_removed else await file.editor.locate()
+        if inode.is_removed:
+            await self.notice_restore(file)
+            return
+        found = await file.editor.locate()
         if found is None:
             self._inodes.remove(inode)
             return
@@ -503,7 +544,6 @@ class OpenFiles:
 
     async def synchronize(self, file: OpenFile) -> None:
         """Let programs see the newest bytes and size from now on."""
-        await self._notice_restore(file)
         await self.update(file)
         if _bytes_of(file.inode.found.entry) != _bytes_of(file.editor.found.entry):
             await self._commit(file)
@@ -513,8 +553,25 @@ class OpenFiles:
     async def drop_pages(self, file: OpenFile) -> None:
         """Let the kernel write back and forget what it has cached of a file."""
         shown_now = () if file.is_lost else _bytes_of(file.editor.found.entry)
+        outgrown = file.outgrown_ends
         await self._channel.drop_pages(file.inode.id)
         file.inode.cached = shown_now
+        file.inode.padded_ends -= outgrown
+
+    def has_old_end(self, inode: Inode) -> bool:
+        """Return whether `drop_old_end` has something to do."""
+        file = self._files.get(inode)
+        return file is not None and bool(file.outgrown_ends)
+
+    async def drop_old_end(self, inode: Inode) -> None:
+        """Wait until the kernel may learn the size that a file has at the time of this call.
+
+        Not for a request during which the kernel locks a page, or stops writing pages back.
+        """
+        file = self._files.get(inode)
+        if file is not None and (outgrown := file.outgrown_ends):
+            await self._channel.drop_pages(inode.id, min(outgrown))
+            inode.padded_ends -= outgrown
 
     def _drop_pages_soon(self, file: OpenFile) -> None:
         # The kernel may not be able to do it before the current call is answered.
@@ -541,6 +598,18 @@ class OpenFiles:
             self._start(self._publish_closed(file))
         elif not file.users:
             self._drop(file)
+        elif file.is_abandoned:
+            self._start(self._discard_abandoned(file))
+
+    async def _discard_abandoned(self, file: OpenFile) -> None:
+        async with file.committing:
+            await self._give_up_abandoned(file)
+
+    async def _give_up_abandoned(self, file: OpenFile) -> None:
+        """Forget bytes that `close` has refused: their writer may write them again, or others."""
+        if file.is_abandoned:
+            logger.warning("changes of %s are lost: %s", shown(file.editor.path), file.failure)
+            await self.discard(file)  # those who still have it open have lost nothing
 
     def _drop(self, file: OpenFile) -> None:
         if self._files.get(file.inode) is file:
@@ -550,14 +619,17 @@ class OpenFiles:
         file.editor.release()
 
     async def _publish_closed(self, file: OpenFile) -> None:
-        """Publish what the last writer has left. Readers keep refused bytes, but not lost ones."""
+        """Publish what the last writer has left, or give it up if it is refused."""
         while not file.writers and file.editor.is_changed:
             try:
                 async with file.committing:
                     await self._settle(file)
             except LOSSES:
                 continue  # the next round gives them up, unless a new writer has to be told
-            except (Refused, OSError) as trouble:
+            except REFUSALS as trouble:
+                if not file.writers:
+                    await self.give_up(file, trouble)
+            except OSError as trouble:
                 if not file.users:
                     await self.give_up(file, trouble)
             except QuorateError:
@@ -572,6 +644,7 @@ class OpenFiles:
         if isinstance(file.failure, LOSSES):
             await self.give_up(file, file.failure)
             return
+        await self._give_up_abandoned(file)
         await self._commit_in_turn(file)
         if (file.inode.is_unlinked or file.is_cut_in_vain) and not file.users:
             await self.discard(file)
@@ -595,12 +668,17 @@ class OpenFiles:
     async def end(self) -> None:
         """Let the changes of all files appear, since nobody can close them any more."""
         files = list(self._files.values())
-        results = await asyncio.gather(*map(self._commit, files), return_exceptions=True)
+        results = await asyncio.gather(*map(self._commit_last, files), return_exceptions=True)
         for file, result in zip(files, results, strict=True):
             if isinstance(result, BaseException):
                 logger.error("changes of %s are lost: %s", shown(file.editor.path), result)
         for task in self._tasks:
             task.cancel()
+
+    async def _commit_last(self, file: OpenFile) -> None:
+        async with file.committing:
+            file.unanswered_until = 0.0  # there is no later try
+            await self._commit_in_turn(file)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

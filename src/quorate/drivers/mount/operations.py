@@ -86,7 +86,8 @@ class Operations:
             return None if found is None else self._entry(found)
         if request.opcode == wire.Opcode.GETATTR:
             inode = self._inodes[request.inode]
-            return self._status(inode) if self.system.is_current(inode) else None
+            is_ready = self.system.is_current(inode) and not self._files.has_old_end(inode)
+            return self._status(inode) if is_ready else None
         if request.opcode == wire.Opcode.GETXATTR:
             # The kernel asks for security.capability before each write.
             name = request.body[wire.TWO_WORDS.size :]
@@ -109,7 +110,7 @@ class Operations:
     async def lookup(self, request: Request) -> bytes:
         """Return the inode of a name."""
         parent, (name,) = self._inodes[request.inode], _names(request.body)
-        return self._entry(await self.system.lookup(parent, name, request.thread))
+        return await self._safe_entry(await self.system.lookup(parent, name, request.thread))
 
     async def mkdir(self, request: Request) -> bytes:
         """Create a directory."""
@@ -198,16 +199,27 @@ class Operations:
     def _entry(self, inode: Inode) -> bytes:
         return wire.entry_reply(inode.id, self.system.status(inode), inode.fresh_seconds)
 
+    async def _safe_entry(self, inode: Inode) -> bytes:
+        """Return `_entry` of a file that may be open and have grown."""
+        reply = self._entry(inode)
+        try:
+            await self._files.drop_old_end(inode)
+        except BaseException:
+            self.system.forget(inode, 1)
+            raise
+        return reply
+
     # Metadata.
 
     async def getattr(self, request: Request) -> bytes:
         """Return what `stat` shows."""
-        return self._status(await self._current(request))
+        return await self._safe_status(await self._current(request))
 
     async def setattr(self, request: Request) -> bytes:
         """Change the size, permissions, owner or time. That of the last read is not kept."""
         valid, handle, size, seconds, rest, *given = wire.SETATTR_IN.unpack_from(request.body)
-        inode, owner, now_ms = self._inodes[request.inode], self.system.owner, self._now_ms
+        inode, now_ms = self._inodes[request.inode], self._now_ms
+        owner = self.system.owner_of(inode)
         known = {"mode": wire.SET_MODE, "user": wire.SET_USER, "group": wire.SET_GROUP}
         given[0] = stat.S_IMODE(given[0])
         fields = {
@@ -227,7 +239,7 @@ class Operations:
             await persist(partial(self.system.resize, self._files.usable(handle).file, size))
         elif valid & wire.SET_SIZE:
             await persist(partial(self.system.truncate, inode, size))
-        return self._status(inode)
+        return self._status(inode) if valid & wire.SET_SIZE else await self._safe_status(inode)
 
     async def getxattr(self, request: Request) -> bytes:
         """Return an extended attribute."""
@@ -255,8 +267,9 @@ class Operations:
         await self._change_xattr(request, with_xattr(_xattr_name(request.body[:-1]), None))
 
     async def _change_xattr(self, request: Request, change: Change) -> None:
-        touch = with_posix(self.system.owner, self._now_ms)
-        await self.system.change(self._inodes[request.inode], lambda entry: touch(change(entry)))
+        inode = self._inodes[request.inode]
+        touch = with_posix(self.system.owner_of(inode), self._now_ms)
+        await self.system.change(inode, lambda entry: touch(change(entry)))
 
     @property
     def _now_ms(self) -> int:
@@ -270,6 +283,12 @@ class Operations:
 
     def _status(self, inode: Inode) -> bytes:
         return wire.status_reply(self.system.status(inode), inode.fresh_seconds)
+
+    async def _safe_status(self, inode: Inode) -> bytes:
+        """Return `_status` of a file that may be open and have grown."""
+        reply = self._status(inode)
+        await self._files.drop_old_end(inode)
+        return reply
 
     # Open files.
 
@@ -286,7 +305,7 @@ class Operations:
         except BaseException:
             self.system.forget(inode, 1)
             raise
-        return self._entry(inode) + opened
+        return await self._safe_entry(inode) + opened
 
     async def open(self, request: Request) -> bytes:
         """Open a file. For O_TRUNC, the kernel sets its size afterwards."""
@@ -325,12 +344,17 @@ class Operations:
         appends = bool(flags & os.O_APPEND) and not is_mapped
         if origin & wire.WRITE_DROPS_PRIVILEGES and privileges_of(file.inode.found.entry):
             # The kernel does this only for what passes its cache.
-            change = without_privileges(self.system.owner, self._now_ms)
+            change = without_privileges(self.system.owner_of(file.inode), self._now_ms)
             await self.system.change(file.inode, change)
             self._channel.expire_status(file.inode.id)
         self._written.add(file)
-        await self._files.write(file, data, offset, appends=appends, is_mapped=is_mapped)
+        size_before = file.editor.size
+        await self._files.write(handle, data, offset, appends=appends, is_mapped=is_mapped)
         is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
+        if handle in self._uncached and not is_mapped:
+            await self._files.drop_old_end(file.inode)  # the reply raises the kernel's size
+        elif not is_direct and not is_mapped and not (appends and offset != size_before):
+            file.note_cached_write(size_before)
         if (appends or is_direct) and flags & os.O_DSYNC:
             # The kernel is only sure to sync what passes its cache.
             await persist(partial(self._files.publish, file))

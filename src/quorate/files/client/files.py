@@ -35,6 +35,7 @@ from quorate.files.client.upload import PermitEnded, Upload
 from quorate.files.client.watching import watch_directory
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget, Writers
 from quorate.files.entries import (
+    AGE_FROM,
     CHUNK_BYTES,
     HOLE,
     KEEP_SECONDS,
@@ -784,8 +785,15 @@ def _copied(source: Entry) -> dict[str, bytes]:
     return {
         name: value
         for name, value in source.attributes.items()
-        if not name.startswith("s3-") or name == "s3-parts"
+        if name == "s3-parts" or not (name.startswith("s3-") or name == AGE_FROM)
     }
+
+
+def _without_age(attributes: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    """Return the attributes that users see. The age is kept as one, but is a time of the entry."""
+    if AGE_FROM not in attributes:
+        return attributes
+    return {name: value for name, value in attributes.items() if name != AGE_FROM}
 
 
 def _need_file(names: Path, found: Found | None) -> Found:
@@ -811,7 +819,7 @@ def _info(path: Path, found: Found) -> PathInfo:
         entry.size,
         entry.modified_ms / 1000,
         found.revision,
-        entry.attributes,
+        _without_age(entry.attributes),
     )
 
 

@@ -18,7 +18,7 @@ from quorate.errors import PermissionDenied
 from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
 from quorate.files.client.writers import FileWriter
-from quorate.files.entries import VERSIONED, Entry, Kind, Slice
+from quorate.files.entries import AGE_FROM, VERSIONED, Entry, Kind, Slice
 from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
@@ -35,6 +35,7 @@ from quorate.gateways.s3.object_metadata import (
     MARKER,
     META,
     NONCURRENT,
+    NULL_RANK,
     OF_THE_ACL,
     PARTS,
     TAGS,
@@ -53,8 +54,10 @@ SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
 _OF_THE_BYTES: Final = (ETAG, PARTS, *CHECKSUMS)
 _NOT_COPIED: Final = (
+    AGE_FROM,
     VERSIONED,
     NONCURRENT,
+    NULL_RANK,
     MARKER,
     UPLOAD,
     FOLDER,
