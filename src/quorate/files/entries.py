@@ -63,7 +63,7 @@ IMPLIED: Final = "implied"
 """The attribute of a directory that was only made on the way to something. It is no key of S3."""
 AGE_FROM: Final = "age.from"
 """The attribute of a file with the Unix millisecond from which its age counts, if a mount has
-changed its mode, owner or name since."""
+changed its mode, owner or name."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""
 CHUNK_BYTES: Final = 64 * 1024 * 1024

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
-from quorate.drivers.mount.metadata import Owner, with_posix, with_time
+from quorate.drivers.mount.metadata import Owner, after_rename, with_posix, with_time
 from quorate.files.client.tree import Stage, Tree
 from quorate.gateways.s3.expiry import expire
 from quorate.gateways.s3.lifecycle import DAY_MS
@@ -228,13 +229,13 @@ def test_versions_whose_key_is_taken_can_be_deleted(
     assert history(s3, bucket) == ([2], 0)
 
 
-def test_a_mount_restarts_the_days_of_a_file_only_by_setting_its_time(
+def test_a_mount_restarts_the_days_of_a_file_by_renaming_it_or_setting_its_time(
     served: Served, s3: Any, bucket: str
 ) -> None:
     later = served.files.tree.now_ms + 10 * DAY_MS
-    rename, chmod = with_posix(Owner(0, 0), later), with_posix(Owner(0, 0), later, mode=0o600)
+    rename, chmod = partial(after_rename, now_ms=later), with_posix(Owner(0, 0), later, mode=0o600)
     set_old_time = with_time(Owner(0, 0), later, 0)
-    calls = {"renamed": [rename], "chmod": [chmod, rename], "rsync": [chmod, set_old_time, rename]}
+    calls = {"renamed": [rename], "chmod": [chmod], "touched": [chmod, set_old_time]}
 
     async def call_all(stage: Stage) -> None:
         for key, changes in calls.items():
@@ -248,4 +249,5 @@ def test_a_mount_restarts_the_days_of_a_file_only_by_setting_its_time(
     served.run(served.files.tree.change(call_all))
     set_rules(s3, bucket, {"Expiration": {"Days": 8}})
     sweep(served, bucket, 14)
-    assert [each["Key"] for each in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["rsync"]
+    left = s3.list_objects_v2(Bucket=bucket)["Contents"]
+    assert [each["Key"] for each in left] == ["renamed", "touched"]

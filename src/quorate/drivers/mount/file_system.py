@@ -28,6 +28,7 @@ from quorate.drivers.mount.metadata import (
     Change,
     Owner,
     Status,
+    after_rename,
     error,
     new_posix,
     owner_below,
@@ -454,8 +455,8 @@ class FileSystem:
             replaced = await stage.find(target)
             await stage.rename(source, target, replace=replace)
             moved = await stage.find(target)
-            if moved is not None and moved.entry.kind is not Kind.DIRECTORY and moved.entry.posix:
-                moved = moved._replace(entry=with_posix(self._owner, stage.now_ms)(moved.entry))
+            if moved is not None and moved.entry.kind is not Kind.DIRECTORY:
+                moved = moved._replace(entry=after_rename(moved.entry, stage.now_ms))
                 await stage.change(target, moved.entry)
 
         # Programs replace a file by renaming a new one, and not all close that first.

@@ -140,6 +140,17 @@ def with_posix(owner: Owner, now_ms: int, **fields: int) -> Change:
     return change
 
 
+def after_rename(entry: Entry, now_ms: int) -> Entry:
+    """Return a file or link that has got another name.
+
+    A file's age begins again, as that of a copy in S3 does. Otherwise a lifecycle rule would delete
+    an old file as soon as it is moved below the rule's prefix.
+    """
+    posix = entry.posix and msgspec.structs.replace(entry.posix, changed_ms=now_ms)
+    age = {AGE_FROM: b"%d" % now_ms} if entry.kind is Kind.FILE else {}
+    return msgspec.structs.replace(entry, posix=posix, attributes={**entry.attributes, **age})
+
+
 def with_time(owner: Owner, now_ms: int, written: int, **fields: int) -> Change:
     """Return the change that sets the time of the last write, in nanoseconds, and other fields."""
     modified_ms, rest = divmod(written, MILLISECOND)
