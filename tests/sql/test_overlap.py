@@ -10,6 +10,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import apsw
@@ -25,6 +26,7 @@ from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.database import ROLLED_BACK, Database, Transaction
+from quorate.sql.server.writing import write_queue
 from quorate.sql.server.writing.write_queue import WriteQueue
 
 STOCK = "SELECT number FROM stock"
@@ -32,6 +34,17 @@ SHELVES = "SELECT count(number) FROM stock"
 SELL = "UPDATE stock SET number = number - 1"
 MOMENT = 0.02
 """Virtual seconds in which all is answered that can be, and after which the leader still leads."""
+
+
+@pytest.fixture(autouse=True)
+def confirmed_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let transactions begin while the links are cut, as if the cut came just after their start.
+
+    `test_deposed_leader.py` tests that a majority confirms each start.
+    """
+    monkeypatch.setattr(
+        write_queue, "ConfirmedAnswer", lambda _, tell, __: SimpleNamespace(tell=tell)
+    )
 
 
 class SoldOutError(Exception):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from quorate.kv.commands import Refusal
+from quorate.kv.commands import Refusal, RefusalCode
+from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
+from quorate.sql.requests import BUSY, SqlResponse
+from quorate.sql.server.writing.waiting import Tell
 
 
 class Log(Protocol):
@@ -56,3 +60,43 @@ class Log(Protocol):
 
     def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
         """Return the entries from `start` to `end`, or None if the first one is gone."""
+
+
+class ConfirmedAnswer:
+    """Holds the first answer of a transaction back until a majority has confirmed the leader.
+
+    A deposed leader would let it read old rows, and only a commit would tell. The majority is
+    asked at once, while the transaction waits for its turn. If it does not confirm, `deposed` gets
+    the request's id and `tell`.
+    """
+
+    def __init__(self, log: Log, tell: Tell, deposed: Callable[[int, Tell], None]) -> None:
+        self._tell = tell
+        self._deposed = deposed
+        self._response: SqlResponse | None = None
+        self._confirmation: ReadAnswer | None = None
+        log.read(self._confirmed)
+
+    def tell(self, response: SqlResponse) -> None:
+        """Send an answer once that is allowed. A refusal that shows no rows need not wait."""
+        if isinstance(response, Failed) and (
+            response.refusal.code is not RefusalCode.STATEMENT_FAILED
+            or response.refusal.detail == BUSY
+        ):
+            self._tell(response)
+        else:
+            self._response = response
+            self._release()
+
+    def _confirmed(self, answer: ReadAnswer) -> None:
+        self._confirmation = answer
+        self._release()
+
+    def _release(self) -> None:
+        if self._response is None or self._confirmation is None:
+            return
+        if self._confirmation is ReadAnswer.READY:
+            self._tell(self._response)
+        else:
+            # Not in the middle of the queue's own step, which has called `tell`.
+            asyncio.get_running_loop().call_soon(self._deposed, self._response.id, self._tell)

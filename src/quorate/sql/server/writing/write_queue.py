@@ -43,7 +43,7 @@ from quorate.sql.requests import (
 from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
 from quorate.sql.server.statements.connection import refusal_of_sql
 from quorate.sql.server.statements.private import GONE, PrivateConnection
-from quorate.sql.server.writing.log import Log
+from quorate.sql.server.writing.log import ConfirmedAnswer, Log
 from quorate.sql.server.writing.waiting import (
     Ahead,
     InteractiveTransaction,
@@ -198,6 +198,8 @@ class WriteQueue:
             turn = self._turns[owner, request.transaction] = InteractiveTransaction(
                 owner, request, private
             )
+            if request.end is End.NOT:  # an end asks the majority by itself
+                tell = ConfirmedAnswer(self._log, tell, partial(self._deposed, turn)).tell
             turn.requests.append((request, tell))
             turn.since = self._asked_again.pop((owner, turn.number), 0.0)
             self._enqueue(turn)
@@ -212,6 +214,12 @@ class WriteQueue:
             tell(StatementsRan(request.id, self._last(), NO_RESULTS))
         else:
             turn.requests.append((request, tell))
+
+    def _deposed(self, turn: InteractiveTransaction, request: int, tell: Tell) -> None:
+        """Let a transaction begin again elsewhere, since no majority has confirmed this leader."""
+        if turn is self._turn:
+            self._end(turn, self._not_leader())
+        self._refuse([(request, tell)], self._not_leader())
 
     def stop(self, owner: object, notice: RunStatements | None = None) -> None:
         """Stop the write of a client that a notice names, or all its writes."""
