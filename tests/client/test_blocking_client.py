@@ -223,3 +223,29 @@ def test_an_interrupted_iteration_raises_the_interrupt() -> None:
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert ended
+
+
+@pytest.mark.parametrize("step", ["_check_caller", "_begin"])
+def test_an_interrupted_release_goes_on(step: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    with quorate.Client("memory:") as client:
+        lock = client.lock("a")
+        with pytest.raises(KeyboardInterrupt), lock:
+            monkeypatch.setattr(Portal, step, interrupt)
+        until(lambda: lock.holder() is None)
+
+
+def test_a_child_can_connect_although_another_thread_did_so_at_the_fork() -> None:
+    program = """
+import os, quorate.sql
+from quorate.client import portal
+from quorate.drivers.dbapi import links
+links._lock.acquire(), portal._sharing.acquire()
+if os.fork() == 0:
+    os._exit(quorate.sql.connect("memory:a/b").execute("SELECT 0").fetchone()[0])
+assert os.waitstatus_to_exitcode(os.wait()[1]) == 0
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

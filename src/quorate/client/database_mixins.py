@@ -82,4 +82,4 @@ class TransactionBody:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._portal.call(lambda: self._wrapped.__aexit__(kind, error, trace))
+        self._portal.finish(lambda: self._wrapped.__aexit__(kind, error, trace))

@@ -2,7 +2,7 @@
 
 Invariant: whoever waits gets an answer or an error. If the waiting thread is interrupted, by Ctrl-C
 or by an exception of a signal handler, its call is cancelled; if it had succeeded already, it is
-undone.
+undone. Only what ends a `with`, such as a release or a rollback, goes on.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 
 import uvloop
@@ -55,6 +56,15 @@ class LoopThread:
 
 _shared: list[LoopThread] = []
 _sharing: Final = threading.Lock()
+
+
+def _unlock_in_child() -> None:
+    """Another thread may have held the lock at the fork, and does not exist in the child."""
+    if _sharing.locked():
+        _sharing.release()
+
+
+os.register_at_fork(after_in_child=_unlock_in_child)
 
 
 def _shared_thread() -> LoopThread:
@@ -128,6 +138,30 @@ class Portal:
         If the waiting thread is interrupted, the coroutine is cancelled. If it had a result
         already, `undo` is called with that. For re-entrant locks both count as the calling thread.
         """
+        self._check_caller()
+        call = _Call(current_owner(), function, undo)
+        try:
+            return self._wait(call)
+        except BaseException:
+            if not call.failed:
+                self.note_interruption()
+                self.post(call.abandon)
+            raise
+
+    def finish(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+        """Do the same as `call` for a release or a rollback: an interruption does not stop it."""
+        call = None
+        try:
+            call = _Call(current_owner(), function, None)
+            self._check_caller()
+            return self._wait(call)
+        except BaseException as error:
+            if not (isinstance(error, QuorateError) or (call is not None and call.failed)):
+                self.note_interruption()
+                self.post(partial(self._start, call or _Call(current_owner(), function, None)))
+            raise
+
+    def _check_caller(self) -> None:
         if self.is_own_thread:
             raise InvalidRequest(
                 "a function that the client calls can't call the same client, because both would "
@@ -138,19 +172,14 @@ class Portal:
                 "the client was made before this process was forked, and its thread stayed in the "
                 "parent: make a new client in each process"
             )
-        call = _Call(current_owner(), function, undo)
-        self._calls[call] = None
+
+    def _wait(self, call: _Call[Result]) -> Result:
         try:
+            self._calls[call] = None
             self._begin(call)
             return call.wait()
-        except BaseException:
-            if not call.failed:
-                self.note_interruption()
-                with suppress(RuntimeError):
-                    self._loop.call_soon_threadsafe(call.abandon)
-            raise
         finally:
-            del self._calls[call]
+            self._calls.pop(call, None)
 
     def _begin(self, call: _Call[Result]) -> None:
         with suppress(RuntimeError):  # the loop has just been closed
@@ -246,7 +275,9 @@ class _Call(Generic[Result]):
             del error
 
     def begin(self) -> None:
-        """Start the function."""
+        """Start the function, unless it has been started."""
+        if self._task is not None:
+            return
         work = in_the_name_of(self._owner, self._function)
         self._task = asyncio.get_running_loop().create_task(work)
         self._task.add_done_callback(self._resolve)
@@ -378,13 +409,13 @@ def entered(portal: Portal, entering: AbstractAsyncContextManager[Thing]) -> Ite
         raised = error
         # The error of the body is the one to see.
         with suppress(QuorateError):
-            portal.call(lambda: leave_after(raised))
+            portal.finish(lambda: leave_after(raised))
         raise
 
     async def leave() -> None:
         await entering.__aexit__(None, None, None)
 
-    portal.call(leave)
+    portal.finish(leave)
 
 
 class follow(Iterator[Thing]):  # noqa: N801  it is used like `iterate`

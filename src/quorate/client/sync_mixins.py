@@ -78,15 +78,20 @@ class ClaimBody:
         if held is not None:
             await self._wrapped.release()
 
+    async def _release(self) -> HeldLock | None:
+        held = self._wrapped.held
+        await self._wrapped.release()
+        return held
+
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        held = self._wrapped.held
+        held = None
         try:
-            self._portal.call(self._wrapped.release)
+            held = self._portal.finish(self._release)
         except QuorateError:
             # The lease ends by itself, so an error of the body is more important.
             if error is None:

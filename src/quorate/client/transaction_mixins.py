@@ -57,7 +57,7 @@ class DistributedTransactionBody:
     ) -> None:
         enter(self._before)
         try:
-            self._portal.call(lambda: self._wrapped.__aexit__(kind, error, trace))
+            self._portal.finish(lambda: self._wrapped.__aexit__(kind, error, trace))
         except QuorateError:
             # The error of the body is the one to see.
             if error is None:

@@ -260,6 +260,10 @@ class AwaitingLink(ThreadLink):
 
         return await_only(here())
 
+    def roll_back(self) -> None:
+        """Roll the transaction back, without blocking the caller's event loop."""
+        self.call(self.connection.roll_back)
+
     def close(self) -> None:
         """Roll back, and give up the connection."""
         await_only(asyncio.to_thread(super().close))

@@ -226,8 +226,15 @@ class Connection:
         link = self._flushed()
         self._report(text)
         isolation = ISOLATIONS[text.partition(" ")[2]]
-        with translated():
-            link.call(lambda: link.connection.begin(isolation, at_once=at_once))
+        was_open = link.connection.needs_end
+        try:
+            with translated():
+                link.call(lambda: link.connection.begin(isolation, at_once=at_once))
+        except BaseException as error:
+            # After an interruption, the caller does not know that it has a transaction to end.
+            if not (was_open or isinstance(error, sqlite3.Error)):
+                link.roll_back()
+            raise
 
     def _end(self, text: str) -> None:
         link = self._flushed()
@@ -239,7 +246,7 @@ class Connection:
             if connection.needs_end:
                 self._report(text)
                 with translated():
-                    link.call(connection.commit if text == "COMMIT" else connection.roll_back)
+                    link.call(connection.commit) if text == "COMMIT" else link.roll_back()
         finally:
             if self._autocommit is False and not connection.needs_end:
                 self._begin("BEGIN")

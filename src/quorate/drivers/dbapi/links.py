@@ -30,6 +30,10 @@ class Link(Protocol):
     def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result."""
 
+    def roll_back(self) -> None:
+        """Roll the transaction back, if there is one, even if the caller is interrupted."""
+        self.call(self.connection.roll_back)
+
     def can_wait(self) -> bool:
         """Return False in the thread of the async code, where a collector may free a connection."""
         return True
@@ -86,6 +90,16 @@ _locking: Final[set[int]] = set()
 """The threads that hold the lock, or wait for it."""
 
 
+def _unlock_in_child() -> None:
+    """Another thread may have held the lock at the fork, and does not exist in the child."""
+    if _lock.locked():
+        _lock.release()
+    _locking.clear()
+
+
+os.register_at_fork(after_in_child=_unlock_in_child)
+
+
 @contextmanager
 def _locked() -> Iterator[None]:
     _locking.add(threading.get_ident())
@@ -140,6 +154,10 @@ class ThreadLink(Link):
         As with a file, the exception of a signal handler leaves the transaction open.
         """
         return self._portal.call(lambda: self.connection.shield(function))
+
+    def roll_back(self) -> None:
+        """Roll the transaction back, if there is one, even if the caller is interrupted."""
+        self._portal.finish(self.connection.roll_back)
 
     def can_wait(self) -> bool:
         """Return False in the client's thread."""
