@@ -174,3 +174,47 @@ def test_tests_run_in_parallel_on_copies_of_the_migrated_database(tmp_path: Path
     command = [sys.executable, "-m", "django", "test", "--settings=conf", "--parallel=2"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, "Ran 2 tests" in done.stderr) == (0, True), done.stderr
+
+
+def test_the_log_of_queries_sends_no_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection.ensure_connection()
+    monkeypatch.setattr(connection.connection, "cursor", None)
+    values = ["it's", None, datetime(2030, 1, 31, tzinfo=UTC)]
+    logged = connection.ops.last_executed_query(None, "SELECT %s, %s, %s", values)
+    assert logged == "SELECT 'it''s', NULL, '2030-01-31 00:00:00+00:00'"
+
+
+def test_the_functions_of_django_6_exist() -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT any_value(n), bit_and(n), bit_or(n), bit_xor(n), length(uuidv4()) "
+            "FROM (SELECT NULL AS n UNION ALL VALUES (6), (3))"
+        )
+        assert cursor.fetchall() == [(6, 2, 7, 5, 32)]
+
+
+@pytest.mark.parametrize("step", ["_start_transaction_under_autocommit", "_rollback"])
+@pytest.mark.usefixtures("shop")
+def test_an_interrupted_atomic_block_commits_nothing_and_keeps_no_later_write(
+    step: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin = connection._start_transaction_under_autocommit
+
+    def interrupt() -> None:
+        if step != "_rollback":
+            begin()
+        raise KeyboardInterrupt
+
+    def fail() -> None:
+        with transaction.atomic():
+            Shop.objects.create(name="failed")
+            raise LookupError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(connection, step, interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            fail()
+    Shop.objects.create(name="later")
+    connection.close()
+    names = Shop.objects.filter(name__in=["failed", "later"]).values_list("name", flat=True)
+    assert list(names) == ["later"]

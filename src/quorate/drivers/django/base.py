@@ -60,6 +60,7 @@ def _login_of(settings: Mapping[str, Any]) -> Credentials | None:
 class DatabaseFeatures(features.DatabaseFeatures):
     """What differs from a file of SQLite."""
 
+    max_query_params = 999  # Django 6 would ask the connection, but the nodes have the limits
     supports_regex_backreferencing = False
     test_db_allows_multiple_connections = True
 
@@ -176,6 +177,11 @@ class DatabaseClient(client.DatabaseClient):
 class DatabaseOperations(operations.DatabaseOperations):
     """Writes SQL that nodes can run."""
 
+    def _quote_params_for_last_executed_query(self, params: Iterable[Any]) -> tuple[str, ...]:
+        """Quote values for the log of queries, without a request in the user's transaction."""
+        with closing(sqlite3.connect(":memory:")) as local:
+            return tuple(local.execute("SELECT quote(?)", [each]).fetchone()[0] for each in params)
+
     def _references_graph(self, table_name: str) -> list[str]:
         """Return a table and those that refer to it, directly or by others."""
         with self.connection.cursor() as cursor:
@@ -192,6 +198,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
     transaction_mode: str | None
+    _has_atomic = False
+    """Whether the transaction of an `atomic()` may be open."""
 
     def get_connection_params(self) -> dict[str, Any]:
         """Return the arguments of `connect`.
@@ -206,12 +214,28 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         """Begin the transaction of `atomic()`. Only a `transaction_mode` may send a request."""
+        cursor = self.cursor()
+        self._has_atomic = True
         if self.transaction_mode is not None:
-            super()._start_transaction_under_autocommit()
+            cursor.execute(f"BEGIN {self.transaction_mode}")
             return
-        self.validate_thread_sharing()
         with debug_transaction(self, "BEGIN"), self.wrap_database_errors:
             self.connection.begin("IMMEDIATE", at_once=False)
+
+    def _set_autocommit(self, autocommit: bool) -> None:  # noqa: FBT001  Django's argument
+        if autocommit:
+            self._end_atomic()
+        super()._set_autocommit(autocommit)
+
+    def _end_atomic(self) -> None:
+        """Roll back what a signal's exception has left open of an `atomic()`.
+
+        Otherwise the return to autocommit would commit it, or later writes would join it.
+        """
+        if self._has_atomic:
+            with self.wrap_database_errors:
+                self.connection.rollback()
+            self._has_atomic = False
 
     def get_database_version(self) -> tuple[int, ...]:
         """Return the version of SQLite on the node."""
@@ -242,6 +266,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that takes `%s` for placeholders."""
         del name
+        if self.autocommit:
+            self._end_atomic()
         cursor: CursorWrapper = self.connection.cursor(CursorWrapper)
         return cursor
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import hashlib
 import math
+import operator
 import random
 import re
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from functools import partial
 from typing import Any, Final
+from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import apsw
@@ -36,9 +38,9 @@ def add_functions(connection: apsw.Connection) -> None:
     for name, (count, function) in FUNCTIONS.items():
         connection.create_scalar_function(name, _refusing(function), count, deterministic=True)
     connection.create_scalar_function("rand", _random, 0)
+    connection.create_scalar_function("uuidv4", lambda *_: uuid4().hex, 0)
     add_describe(connection)
-    for name, finish in AGGREGATES.items():
-        make: Any = partial(Variance, finish)
+    for name, make in AGGREGATES.items():
         connection.create_aggregate_function(name, make, 1)
 
 
@@ -269,11 +271,32 @@ def _deviation(count: int, squares: float, *, lost: int) -> float | None:
     return None if variance is None else math.sqrt(variance)
 
 
-AGGREGATES: Final = {
-    "stddev_pop": partial(_deviation, lost=0),
-    "stddev_samp": partial(_deviation, lost=1),
-    "var_pop": partial(_variance, lost=0),
-    "var_samp": partial(_variance, lost=1),
+class Fold:
+    """Combines the values that are not NULL, one after the other."""
+
+    def __init__(self, combine: Callable[[Any, Any], Any]) -> None:
+        self._combine = _refusing(combine)
+        self._result: Any = None
+
+    def step(self, value: Any) -> None:
+        """Add a value."""
+        if value is not None:
+            self._result = value if self._result is None else self._combine(self._result, value)
+
+    def final(self) -> Any:
+        """Return the result, or NULL if there was no value."""
+        return self._result
+
+
+AGGREGATES: Final[dict[str, Any]] = {
+    "any_value": partial(Fold, lambda first, _: first),
+    "bit_and": partial(Fold, operator.and_),
+    "bit_or": partial(Fold, operator.or_),
+    "bit_xor": partial(Fold, operator.xor),
+    "stddev_pop": partial(Variance, partial(_deviation, lost=0)),
+    "stddev_samp": partial(Variance, partial(_deviation, lost=1)),
+    "var_pop": partial(Variance, partial(_variance, lost=0)),
+    "var_samp": partial(Variance, partial(_variance, lost=1)),
 }
 FUNCTIONS: Final[dict[str, tuple[int, Callable[..., Any]]]] = {
     "django_date_extract": (2, _extract),
