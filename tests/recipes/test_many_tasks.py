@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.conformance.cluster import Cluster, within
 
-from quorate.errors import LockError, LockTimeout, OutcomeUnknown, Unavailable
+from quorate.errors import LockError, LockTimeout, OutcomeUnknown, Unavailable, WaitTimeout
 from quorate.recipes.claim import QUEUED_MAX
 
 
@@ -62,7 +62,7 @@ def test_an_idle_worker_goes_on_when_the_one_before_it_gives_up() -> None:
             with within(0.1):
                 await asyncio.gather(*map(client.queue("jobs").put, (b"a", b"b")))
                 first, second, third, fourth = await taken
-            assert {type(first), type(third)} == {LockTimeout}
+            assert {type(first), type(third)} == {WaitTimeout}
             assert {second, fourth} == {b"a", b"b"}
 
     Cluster(1).run(test)
