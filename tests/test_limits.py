@@ -20,7 +20,7 @@ from quorate.engines.cassandra.settings import BUCKETS_MAX
 from quorate.engines.objects.threads import THREADS
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
-from quorate.files.client import files, links, locks, stage, writers
+from quorate.files.client import files, links, locks, stage, tree, turns, writers
 from quorate.files.objects import collector
 from quorate.files.objects.layout import OBJECT_BYTES
 from quorate.files.server import garbage_collector
@@ -255,6 +255,7 @@ WRITTEN: Final = {
     "the default retention of a bucket": [s3.locks.YEARS_MAX],
     "CORS rules of a bucket": [s3.cors.RULES_MAX, s3.cors.BYTES_MAX],
     "tasks of one client in the line of a semaphore or read-write lock": [claim.QUEUED_MAX],
+    "tries of a change while others change the same names": [tree.TRIES, turns.CLAIM_SECONDS],
     "failed tries of an element of a queue": [queues.TRIES],
     "silence of a running backup": [save.TTL_SECONDS, repository.SILENT_MS / 60_000],
     "the heading of a table that is sorted": [header.HEADING_BYTES_MAX],

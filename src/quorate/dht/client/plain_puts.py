@@ -44,7 +44,7 @@ class _NodeTime:
         return self._monotonic() // 1_000_000
 
 
-class PutRequest:
+class _Request:
     """Some writes, over all tries."""
 
     __slots__ = ("_above", "_done", "_is_repeated", "_router", "_sent_ms", "_time", "_upto", "of")
@@ -60,28 +60,14 @@ class PutRequest:
         self._is_repeated = False
 
     def send(self) -> None:
-        """Send the request, and again until it has an outcome."""
-        self._router.submit(self.make, self._answered, self.of.until, self._outbid)
+        self._router.submit(self._make, self._answered, self.of.until, self._outbid)
 
-    def make(self, number: int) -> PutKeys:
-        """Return the next try."""
+    def _make(self, number: int) -> PutKeys:
         time = self._time
         self._sent_ms = time.own_ms()
         by_clock = hybrid_time(self._sent_ms + time.offset_ms + MARGIN_MS)
         self._upto = max(by_clock, time.highest + ROOM, self._above + ROOM)
         return PutKeys(number, self.of.level, tuple(self.of.writes), 0, self._above, self._upto)
-
-    def repeat(self) -> None:
-        """Send the request after a try that may take effect."""
-        self._is_repeated = True
-        self._outbid()
-        self.send()
-
-    def note(self, answer: KeysPut) -> None:
-        """Learn the nodes' time from the answer to the last try."""
-        if answer.arrived_ms:
-            self._time.offset_ms = answer.arrived_ms - self._sent_ms
-            self._time.highest = max(self._time.highest, max(answer.versions).time)
 
     def _outbid(self) -> None:
         self._above = self._upto
@@ -89,12 +75,16 @@ class PutRequest:
     def _answered(self, answer: MapResponse | QuorateError) -> None:
         time = self._time
         if isinstance(answer, KeysPut):
-            self.note(answer)
+            if answer.arrived_ms:
+                time.offset_ms = answer.arrived_ms - self._sent_ms
+                time.highest = max(time.highest, max(answer.versions).time)
             self._done(self.of, answer.versions)
         elif isinstance(answer, PutTooLate):
             time.offset_ms = answer.now_ms - self._sent_ms
             time.highest = max(time.highest, answer.next_time)
-            self.repeat()
+            self._is_repeated = True
+            self._outbid()
+            self.send()
         else:
             assert isinstance(answer, QuorateError), "the answer must fit the request"
             if self._is_repeated and not answer.may_have_happened:
@@ -153,22 +143,6 @@ class PlainPuts:
             self._queued.setdefault(key, deque()).append(queued)
         return future
 
-    def prepare(self, write: Write, level: MapConsistency) -> PutRequest:
-        """Return a request whose first try a blocking caller sends. Any thread may call it."""
-        batch = _Batch(level, 0)
-        batch.writes.append(write)
-        return PutRequest(self._router, self._time, batch, self._ended)
-
-    def resend(self, request: PutRequest) -> asyncio.Future[Version]:
-        """Go on with a request of `prepare` whose try got no answer; return its future."""
-        batch = request.of
-        if not batch.futures:
-            batch.futures.append(self._loop.create_future())
-            batch.until = self._router.deadline()
-            self._writing.setdefault(batch.writes[0][0], batch)
-            request.repeat()
-        return batch.futures[0]
-
     def _batch(self, level: MapConsistency, until: float) -> _Batch:
         batch = self._open.get((level, until))
         if batch is None:
@@ -189,7 +163,7 @@ class PlainPuts:
             self._send(batch)
 
     def _send(self, batch: _Batch) -> None:
-        PutRequest(self._router, self._time, batch, self._ended).send()
+        _Request(self._router, self._time, batch, self._ended).send()
 
     def _ended(self, batch: _Batch, outcome: Outcome) -> None:
         keys = [write[0] for write in batch.writes]
