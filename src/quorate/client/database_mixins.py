@@ -10,7 +10,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from quorate.client.portal import Portal, iterate
 from quorate.errors import StatementFailed
-from quorate.sql.client.database import ROLLED_BACK, Database, Given, Transaction
+from quorate.sql.client.database import Database, Given, Transaction, Tries
 from quorate.sql.client.result import Result
 from quorate.store.types import ReadConsistency
 
@@ -56,13 +56,13 @@ class DatabaseBody(Generic[TransactionT]):
 
         If the transaction is lost, for example with its node, the function is called again.
         """
-        deadline = time.monotonic() + self._wrapped.timeout
+        tries = Tries(time.monotonic, self._wrapped.timeout)
         while True:
             try:
                 with self.transaction() as transaction:
                     return function(transaction)
             except StatementFailed as error:
-                if error.code != ROLLED_BACK or time.monotonic() >= deadline:
+                if not tries.allows_another(error):
                     raise
 
 

@@ -26,6 +26,7 @@ from quorate.drivers.dbapi.connections import LEGACY_TRANSACTION_CONTROL, Connec
 from quorate.drivers.dbapi.errors import translated
 from quorate.drivers.dbapi.links import Link, ThreadLink, client_timeout
 from quorate.drivers.dbapi.urls import DatabaseUrl, parse_url
+from quorate.errors import Unauthenticated
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.channel import TemporaryLostError
 from quorate.sql.client.connection import DatabaseConnection
@@ -169,7 +170,7 @@ class QuorateDialect(SQLiteDialect_pysqlite):
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         """Return whether an error means that the pool needs a new connection."""
-        is_broken = isinstance(e.__cause__, ForkedError | TemporaryLostError)
+        is_broken = isinstance(e.__cause__, ForkedError | TemporaryLostError | Unauthenticated)
         return is_broken or super().is_disconnect(e, connection, cursor)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:

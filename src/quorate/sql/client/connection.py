@@ -35,7 +35,7 @@ from quorate.errors import (
 from quorate.kv.refusals import error_of
 from quorate.sql.client import pragmas
 from quorate.sql.client.channel import ABORT, COPY, Channel, is_gone
-from quorate.sql.client.database import ROLLED_BACK, Database
+from quorate.sql.client.database import CONSTRAINT, ROLLED_BACK, Database
 from quorate.sql.client.spooled_rows import SpooledRows
 from quorate.sql.client.streamed_rows import StreamedRows
 from quorate.sql.client.syntax import (
@@ -71,8 +71,6 @@ READONLY: Final = 8
 INTERRUPTED: Final = "interrupted"
 ERROR: Final = 1
 """SQLITE_ERROR: the statement makes no sense, so it did nothing to its transaction."""
-CONSTRAINT: Final = 19
-"""SQLITE_CONSTRAINT, the lowest byte of its extended codes."""
 TOGETHER_MAX: Final = 256
 """How many statements of a script share a request at most."""
 POSITION: Final = "SELECT quorate_position()"
@@ -471,14 +469,20 @@ class DatabaseConnection:
     async def _end(self, transaction: OpenTransaction, end: End) -> None:
         if end is End.COMMIT:
             await self._commit(transaction)
-        elif not transaction.is_lost:
-            # It is lost in any case: with its node, or because it was silent for too long.
-            with suppress(StatementFailed, Unavailable, OutcomeUnknown):
-                if transaction.number:
+            self._forget_transaction(is_undone=False)
+            return
+        # Whatever becomes of the request, nothing may commit the transaction later. Without a
+        # rollback it ends with its node, or because it is silent for too long.
+        try:
+            with suppress(QuorateError):
+                if transaction.number and not transaction.is_lost:
                     await self._channel.run_in_transaction(transaction.number, (), end)
-                elif self.has_temporary:
+                elif self.has_temporary and not transaction.is_lost:
                     await self._send_to_node("ROLLBACK")
-        self._forget_transaction(is_undone=end is End.ROLL_BACK)
+        except asyncio.CancelledError:
+            self.abandon()
+            raise
+        self._forget_transaction(is_undone=True)
 
     async def _commit(self, transaction: OpenTransaction) -> None:
         may_be_committed = False

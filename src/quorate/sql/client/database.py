@@ -73,6 +73,10 @@ LAST: Final = 1 << 62
 LOST: Final = b"lost"
 ROLLED_BACK: Final = 516
 """SQLITE_ABORT_ROLLBACK: the transaction was rolled back, and can be run again."""
+CONSTRAINT: Final = 19
+"""SQLITE_CONSTRAINT, the lowest byte of its extended codes."""
+TRIES_AFTER_CONFLICT: Final = 3
+"""How often `run` calls a function whose own statement may have rolled its transaction back."""
 UNCONFIRMED: Final = (
     "the transaction was rolled back, and has read changes that may be lost with their node: run "
     "it again"
@@ -397,14 +401,13 @@ class Database:
 
         If the transaction is lost, for example with its node, the function is called again.
         """
-        deadline = asyncio.get_running_loop().time() + self.timeout
+        tries = Tries(asyncio.get_running_loop().time, self.timeout)
         while True:
             try:
                 async with self.transaction() as transaction:
                     return await function(transaction)
             except StatementFailed as error:
-                late = asyncio.get_running_loop().time() >= deadline
-                if error.code != ROLLED_BACK or late:
+                if not tries.allows_another(error):
                     raise
 
     async def commit_prepared(self, name: str) -> None:
@@ -547,6 +550,21 @@ class Database:
         return results_of(answer)
 
 
+class Tries:
+    """Decides whether `run` calls its function again."""
+
+    def __init__(self, now: Callable[[], float], timeout: float) -> None:
+        self._now = now
+        self._deadline = now() + timeout
+        self._conflicts = 0
+
+    def allows_another(self, error: StatementFailed) -> bool:
+        """Return whether a try that has failed with this error is repeated."""
+        self._conflicts += _is_conflict(error.__cause__)
+        is_hopeless = self._conflicts >= TRIES_AFTER_CONFLICT or self._now() >= self._deadline
+        return error.code == ROLLED_BACK and not is_hopeless
+
+
 @checked
 class Transaction:
     """A transaction over several calls: use it with `async with`."""
@@ -561,6 +579,9 @@ class Transaction:
         self._on_provisional: Callable[[bool], None] | None = None
         self._is_provisional = False
         """Whether it has seen transactions that may still be lost."""
+        self._conflict: StatementFailed | None = None
+        """The error of the last statement, if that has violated a constraint."""
+        self._failed_commit: QuorateError | None = None
 
     async def execute(self, sql: str, parameters: Given = ()) -> Result:
         """Run a statement. If SQLite refuses it, the transaction stays open."""
@@ -575,7 +596,12 @@ class Transaction:
         return await self._run(tuple(map(_statement, statements)))
 
     async def commit(self) -> None:
-        """Make the changes. The end of the `async with` does this, too."""
+        """Make the changes. The end of the `async with` does this, too.
+
+        If it fails, the transaction has ended, and another call raises the same error.
+        """
+        if self._failed_commit is not None:
+            raise self._failed_commit
         await self._end(End.COMMIT)
 
     async def prepare(self, name: str) -> bool:
@@ -629,28 +655,59 @@ class Transaction:
             raise InvalidRequest("the transaction has ended: begin another one")
         begins, self._begun = not self._begun, True
         try:
-            return await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
-                self._number,
-                statements,
-                End.NOT,
-                begins=begins,
-                on_provisional=self._on_provisional,
-            )
-        except (Unavailable, OutcomeUnknown):
+            return await self._ask(statements, End.NOT, begins=begins)
+        except (Unavailable, OutcomeUnknown) as error:
             self._is_lost = True
+            if begins and isinstance(error, OutcomeUnknown):
+                raise Unavailable(str(error)) from error  # nothing can have been committed
             raise
         except StatementFailed as error:
             self._is_lost = error.code == ROLLED_BACK
             self._is_provisional &= self._is_lost  # only committed rows make a statement fail
             raise
+        except UnicodeError:
+            self._begun = not begins  # the request could not be encoded
+            raise
 
     async def _end(self, end: End) -> None:
         ended, self._ended = self._ended, True
-        if self._begun and not ended:
-            # After a commit that has failed, its own error says what is known.
-            self._is_provisional &= end is End.ROLL_BACK
-            await self._database._ask_in_transaction(self._number, (), end, begins=False)  # noqa: SLF001  two classes, one idea
+        if ended or not self._begun:
+            return
+        if end is End.ROLL_BACK:
+            await self._ask((), end)
             self._is_provisional = False
+            return
+        self._is_provisional = False  # if the commit fails, its own error says what is known
+        self._failed_commit = OutcomeUnknown("the commit was interrupted, and may have succeeded")
+        try:
+            await self._ask((), end)
+        except QuorateError as error:
+            self._failed_commit = error
+            if _is_conflict(error):  # a deferred foreign key: SQLite keeps the transaction open
+                with suppress(QuorateError):
+                    await self._ask((), End.ROLL_BACK)
+            raise
+        self._failed_commit = None
+
+    async def _ask(
+        self, statements: tuple[Statement, ...], end: End, *, begins: bool = False
+    ) -> list[Result]:
+        conflict, self._conflict = self._conflict, None
+        on_provisional = self._on_provisional if end is End.NOT else None
+        try:
+            return await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
+                self._number, statements, end, begins=begins, on_provisional=on_provisional
+            )
+        except StatementFailed as error:
+            if _is_conflict(error):
+                self._conflict = error
+            elif error.code == ROLLED_BACK and conflict is not None:
+                raise error from conflict  # as by ON CONFLICT ROLLBACK, which no answer tells
+            raise
+
+
+def _is_conflict(error: BaseException | None) -> bool:
+    return isinstance(error, StatementFailed) and error.code & 0xFF == CONSTRAINT
 
 
 def _is_conclusion(error: BaseException) -> bool:

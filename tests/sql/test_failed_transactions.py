@@ -1,0 +1,75 @@
+"""What is left of a transaction after its statement or its commit has failed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from tests.conformance.cluster import Cluster
+
+from quorate.errors import StatementFailed, Unavailable
+from quorate.sql.client.database import TRIES_AFTER_CONFLICT, Transaction
+
+TABLES = (
+    "CREATE TABLE shelf(id INTEGER PRIMARY KEY ON CONFLICT ROLLBACK)",
+    "CREATE TABLE book(shelf REFERENCES shelf DEFERRABLE INITIALLY DEFERRED)",
+    "INSERT INTO shelf VALUES (1)",
+)
+
+
+def test_a_failed_commit_frees_the_database_and_fails_again() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = client.database("shop")
+            await database.batch(TABLES)
+            transaction = database.transaction()
+            await transaction.execute("INSERT INTO book VALUES (9)")
+            for _ in range(2):
+                with pytest.raises(StatementFailed, match="FOREIGN KEY"):
+                    await transaction.commit()
+            async with asyncio.timeout(1):  # virtual time
+                await database.execute("INSERT INTO book VALUES (1)")
+
+    Cluster().run(test)
+
+
+def test_a_function_that_rolls_itself_back_is_not_repeated_until_the_timeout() -> None:
+    calls = []
+
+    async def add_again(transaction: Transaction) -> None:
+        calls.append(transaction)
+        with suppress(StatementFailed):
+            await transaction.execute("INSERT INTO shelf VALUES (1)")
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.database("shop").batch(TABLES)
+            with pytest.raises(StatementFailed, match="rolled back") as raised:
+                await client.database("shop").run(add_again)
+            assert "UNIQUE" in str(raised.value.__cause__)
+
+    Cluster().run(test)
+    assert len(calls) == TRIES_AFTER_CONFLICT
+
+
+def test_a_first_statement_that_cannot_be_sent_begins_nothing() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client, client.database("shop").transaction() as open_one:
+            with pytest.raises(UnicodeError):
+                await open_one.execute("SELECT ?", ["\ud800"])
+            assert (await open_one.execute("SELECT 1")).scalar() == 1
+
+    Cluster().run(test)
+
+
+def test_a_transaction_that_has_only_waited_has_no_unknown_outcome() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as other, cluster.client(timeout=2) as client:
+            await client.database("shop").batch(TABLES)
+            async with other.database("shop").transaction() as holder:
+                await holder.execute("INSERT INTO book VALUES (1)")
+                with pytest.raises(Unavailable):
+                    await client.database("shop").run(lambda each: each.execute("SELECT 1"))
+
+    Cluster().run(test)
