@@ -180,7 +180,7 @@ PAGES: Final = {
 """Iterators that have a method for whole pages, so that not every item waits for the loop."""
 DIRECT: Final = {
     *(("KV", each) for each in ("get", "put", "delete", "commit")),
-    *(("SyncMap", each) for each in ("get", "get_entry", "put", "delete")),
+    *(("SyncMap", each) for each in ("get", "get_entry")),
 }
 """Methods that the caller's thread may do by itself: see `client/direct.py`."""
 THREAD_SAFE: Final = {"SyncMergingValues"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import resource
 import signal
@@ -88,7 +89,8 @@ def next_exchange(then: Callable[[Callable[[], object]], object]) -> Iterator[No
 
 def test_simple_calls_wake_no_other_thread(client: quorate.Client) -> None:
     prices = client.map("prices", values=int)
-    until_direct(lambda: (client.kv.get("key"), prices.put("tea", 1)))
+    prices["tea"] = 3
+    until_direct(lambda: (client.kv.get("key"), prices.get("tea")))
     with counted_hand_overs() as calls:
         revision = client.kv.put("key", "a")
         assert client.kv.get("key").mod_revision == revision
@@ -96,10 +98,8 @@ def test_simple_calls_wake_no_other_thread(client: quorate.Client) -> None:
         assert client.kv.get("key", revision=revision).value == b"a"
         assert client.kv.delete("key").deleted == 1
         assert client.kv.get("key") is None
-        prices["tea"] = 3
         assert prices["tea"] == 3
-        del prices["tea"]
-        assert "tea" not in prices
+        assert "coffee" not in prices
     assert not calls
 
 
@@ -122,7 +122,7 @@ WRONG_CALLS = {
     "no consistency": lambda client: client.kv.get("key", consistency="some"),
     "no operation": lambda client: client.kv.commit(then=["put"]),
     "no key of a map": lambda client: client.map("m").get(1.5),
-    "no level": lambda client: client.map("m").put("tea", b"", consistency=99),
+    "no level": lambda client: client.map("m").get("tea", consistency=99),
 }
 
 
@@ -157,35 +157,57 @@ def test_a_write_without_an_answer_happens_once(client: quorate.Client, *, is_se
 
 
 def test_an_interrupted_write_does_not_land_after_a_later_one(client: quorate.Client) -> None:
-    prices, late = client.map("late", values=int), []
+    late = []
 
     def keep(line: OpenLine, data: bytes, *_: object) -> None:
         late.append((line._socket.dup(), data))
         raise KeyboardInterrupt
 
-    until_direct(lambda: (client.kv.put("key", "0"), prices.put("tea", 0)))
-    for first, second, read in (
-        (lambda: client.kv.put("key", "1"), lambda: client.kv.put("key", "2"), "kv"),
-        (lambda: prices.put("tea", 1), lambda: prices.put("tea", 2), "map"),
-    ):
-        client._portal._interrupted_at = -1e9
-        with pytest.MonkeyPatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012  two steps
-            patch.setattr(OpenLine, "_exchange", keep)
-            first()
-        second()
-        connection, data = late.pop()
-        with connection:
-            connection.settimeout(60)
-            connection.sendall(data)
-            assert connection.recv(1000)
-        assert (int(client.kv.get("key").value) if read == "kv" else prices["tea"]) == 2
+    until_direct(lambda: client.kv.put("key", "0"))
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012  two steps
+        patch.setattr(OpenLine, "_exchange", keep)
+        client.kv.put("key", "1")
+    client.kv.put("key", "2")
+    connection, data = late.pop()
+    with connection:
+        connection.settimeout(60)
+        connection.sendall(data)
+        assert connection.recv(1000)
+    assert client.kv.get("key").value == b"2"
+
+
+def test_a_slow_write_is_waited_for_and_keeps_its_large_result(
+    cluster: LocalCluster, client: quorate.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    until_direct(lambda: client.kv.put("key/large", bytes(2000)))
+    monkeypatch.setattr(direct_line, "WAIT_SECONDS", 0.01)
+
+    def tell_nodes(number: int) -> None:
+        for node in cluster.nodes:
+            os.kill(node.pid, number)
+
+    monkeypatch.setattr(client._wrapped.store, "check_node", lambda: tell_nodes(signal.SIGCONT))
+    tell_nodes(signal.SIGSTOP)
+    try:
+        done = client.kv.commit(then=[kv.put("key", "a"), kv.get("key/large")])
+    finally:
+        tell_nodes(signal.SIGCONT)
+    assert done.results[1].value == bytes(2000)
+
+
+def test_a_line_that_was_idle_for_long_is_not_used(client: quorate.Client) -> None:
+    until_direct(lambda: client.kv.get("key"))
+    client._wrapped.store.direct_line._latest().used_at -= direct_line.IDLE_SECONDS
+    with counted_hand_overs() as calls:
+        client.kv.put("key", "a")
+    assert calls
 
 
 def test_a_signal_handler_may_raise_what_a_socket_raises(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(*_: object) -> None:
-        raise TimeoutError
+        raise TimeoutError(errno.ETIMEDOUT, "the time is over")
 
     until_direct(lambda: client.kv.get("key"))
     monkeypatch.setattr(OpenLine, "_answer_in", interrupt)

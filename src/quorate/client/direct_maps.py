@@ -1,23 +1,23 @@
-"""The calls of a plain map that a blocking caller does in its own thread."""
+"""The reads of a plain map that a blocking caller does in its own thread.
+
+Writes go to the loop: one that is repeated gets a newer version, so only a lost node may cause it.
+"""
 
 from __future__ import annotations
 
 from functools import partial
 
-from quorate.client.direct import finish_on_loop
 from quorate.client.portal import Portal
-from quorate.dht.client.batches import Write
 from quorate.dht.client.encoded_keys import PlainKeyClient, level_of
 from quorate.dht.client.router import NodeRouter
-from quorate.dht.requests import Found, GetKeys, KeysFound, KeysPut, Version
+from quorate.dht.requests import Found, GetKeys, KeysFound
 from quorate.engines.cluster.direct_line import REQUEST, REQUEST_BYTES_MAX
-from quorate.kv.refusals import error_of
-from quorate.kv.requests import Failed, encode
+from quorate.kv.requests import encode
 from quorate.protocol.leaderless import MapConsistency
 
 
 class DirectKeys:
-    """Has the methods of a key client that `SyncMap` calls by its twin. They block."""
+    """Has the method of a key client that `SyncMap` calls by its twin. It blocks."""
 
     def __init__(self, portal: Portal, keys: PlainKeyClient, router: NodeRouter) -> None:
         self._portal = portal
@@ -32,23 +32,3 @@ class DirectKeys:
             if type(answer) is KeysFound and answer.found:
                 return answer.found[0]
         return self._portal.wait_for(partial(self._keys.get, encoded_key, level))
-
-    async def put(self, write: Write, level: MapConsistency | None) -> Version:
-        """Write an encoded key; return its version."""
-        if len(write[0]) + len(write[1] or b"") <= REQUEST_BYTES_MAX:
-            put = self._keys.puts.prepare(write, level_of(level))
-            request = encode(put.make(REQUEST))
-            if line := self._router.take_line(write[0]):
-                try:
-                    answer = line.ask(request, lambda answer: type(answer) is KeysPut)
-                    if type(answer) is KeysPut:
-                        put.note(answer)
-                        return answer.versions[0]
-                    if type(answer) is not Failed or error_of(answer.refusal).may_have_happened:
-                        return finish_on_loop(self._portal, partial(self._keys.puts.resend, put))
-                except BaseException:
-                    # It may be on its way. If the loop repeats it, later writes come after it.
-                    self._portal.note_interruption()
-                    self._portal.post(lambda: self._keys.puts.resend(put).cancel())
-                    raise
-        return self._portal.wait_for(partial(self._keys.put, write, level))

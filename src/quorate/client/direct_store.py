@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
@@ -10,7 +11,7 @@ from typing import Any, Final
 from quorate.client.direct import finish_on_loop
 from quorate.client.portal import Portal
 from quorate.engines.cluster.direct_line import REQUEST, REQUEST_BYTES_MAX, OpenLine
-from quorate.engines.cluster.leader_link import MOVE_CODES
+from quorate.engines.cluster.leader_link import MOVE_CODES, SECOND
 from quorate.engines.cluster.store import ClusterStore
 from quorate.engines.cluster.writes import INVALID, Envelope
 from quorate.kv.commands import (
@@ -38,6 +39,8 @@ from quorate.store.types import (
 
 NOT_WRITTEN: Final[Any] = object()
 """The line has written nothing, so the loop may."""
+PATIENCE_SECONDS: Final = 5.0
+"""How long a write waits on the line at most, in case only that connection is broken."""
 NEEDS_LINK: Final = (RefusalCode.SESSION_EXPIRED, RefusalCode.UNAUTHENTICATED)
 """Outcomes after which the link begins a new session, or logs in again."""
 
@@ -45,10 +48,11 @@ NEEDS_LINK: Final = (RefusalCode.SESSION_EXPIRED, RefusalCode.UNAUTHENTICATED)
 class DirectStore:
     """Has the methods of a store that `KV` calls by its twin. They block, and raise the same."""
 
-    def __init__(self, portal: Portal, store: ClusterStore) -> None:
+    def __init__(self, portal: Portal, store: ClusterStore, timeout: float) -> None:
         self._portal = portal
         self._store = store
         self._line = store.direct_line
+        self._patience_ns = int(min(timeout / 2, PATIENCE_SECONDS) * SECOND)
 
     async def get(
         self, key: bytes, *, revision: int, consistency: ReadConsistency
@@ -128,7 +132,15 @@ class DirectStore:
     def _send(self, line: OpenLine, envelope: Envelope) -> object:
         session, sequence = envelope.session, envelope.sequence
         request = Write(REQUEST, session, envelope.birth, sequence, sequence - 1, envelope.body)
-        answer = line.ask(encode(request), lambda answer: type(answer) is Written)
+        began, target = time.monotonic_ns(), self._line.target
+
+        def waits_on() -> bool:
+            # A slow node is waited for: it keeps no large result for a write that is repeated.
+            self._portal.post(self._store.check_node)
+            is_there = target is not None and self._line.target is target
+            return is_there and time.monotonic_ns() < began + self._patience_ns
+
+        answer = line.ask(encode(request), lambda answer: type(answer) is Written, waits_on)
         if type(answer) is Written:
             (outcome,) = decode_outcomes(answer.outcomes)
             if type(outcome) is Refusal and outcome.code in NEEDS_LINK:
@@ -137,7 +149,8 @@ class DirectStore:
             return outcome
         if type(answer) is Failed and _is_certain(answer.refusal):
             return NOT_WRITTEN
-        return finish_on_loop(self._portal, partial(self._store.resend, envelope))
+        waited_ns = time.monotonic_ns() - began
+        return finish_on_loop(self._portal, partial(self._store.resend, envelope, waited_ns))
 
 
 def _is_certain(refusal: Refusal) -> bool:

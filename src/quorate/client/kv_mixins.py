@@ -22,4 +22,5 @@ class KVBody(DirectCalls[AsyncKV]):
         from quorate.client.direct_store import DirectStore
 
         self._timeout = timeout
-        return AsyncKV(cast("Store", DirectStore(self._portal, cast("ClusterStore", store))))
+        direct = DirectStore(self._portal, cast("ClusterStore", store), timeout)
+        return AsyncKV(cast("Store", direct))

@@ -48,10 +48,10 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
         return found
 
     def __setitem__(self, key: KeyT, value: Value) -> None:
-        self._call(lambda wrapped: wrapped.put(key, value))
+        self._portal.call(lambda: self._wrapped.put(key, value))
 
     def __delitem__(self, key: KeyT) -> None:
-        self._call(lambda wrapped: wrapped.delete(key))
+        self._portal.call(lambda: self._wrapped.delete(key))
 
     def __contains__(self, key: KeyT) -> bool:
         return self._call(lambda wrapped: wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT

@@ -42,7 +42,10 @@ class SyncTransaction(TransactionBody):
         return self._portal.call(lambda: self._wrapped.batch(statements))
 
     def commit(self) -> None:
-        """Make the changes. The end of the `with` does this, too."""
+        """Make the changes. The end of the `with` does this, too.
+
+        If it fails, the transaction has ended, and another call raises the same error.
+        """
         self._portal.call(self._wrapped.commit)
 
     def prepare(self, name: str) -> bool:

@@ -81,15 +81,15 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         consistency: MapConsistency | None = None,
     ) -> Version:
         """Write a key. It expires `ttl` seconds from now, or `max_idle` seconds after a read."""
-        return self._call(
-            lambda wrapped: wrapped.put(
+        return self._portal.call(
+            lambda: self._wrapped.put(
                 key, value, ttl=ttl, max_idle=max_idle, consistency=consistency
             )
         )
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a key. It need not exist."""
-        return self._call(lambda wrapped: wrapped.delete(key, consistency=consistency))
+        return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
 
     def pop(self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.

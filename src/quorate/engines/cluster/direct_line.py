@@ -1,7 +1,7 @@
 """A second connection beside a link, on which a blocking caller sends a request by itself.
 
 This saves the event loop, and waking two threads. The line only serves the usual case, in which the
-node answers at once. For everything else it is closed, and the caller asks the loop.
+node answers. For everything else it is closed, and the caller asks the loop.
 
 Invariant: an exception of a signal handler, at any point, costs no more than the connection.
 """
@@ -13,6 +13,7 @@ import select
 import socket
 import ssl
 import time
+import traceback
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -38,7 +39,9 @@ REQUEST_BYTES_MAX: Final = 16 * 1024
 """An empty socket takes so much at once."""
 RECEIVE_BYTES: Final = 64 * 1024
 WAIT_SECONDS: Final = 0.1
-"""How long a caller waits for its answer before it asks the loop."""
+"""How long a caller waits for its answer, before it considers asking the loop."""
+IDLE_SECONDS: Final = 30.0
+"""After this time without a call, a firewall or the node may have forgotten a line."""
 PAUSE_SECONDS: Final = 5.0
 """The time between two attempts to open a line."""
 CALLS_BEFORE_OPENING: Final = 16
@@ -79,10 +82,19 @@ class DirectLine:
     def take(self) -> OpenLine | None:
         """Return the line for one `ask`, or None if it is in use or not open."""
         try:
-            return self._idle.pop()
+            line = self._idle.pop()
         except IndexError:
             self._open_if_due()
             return None
+        if time.monotonic() < line.used_at + IDLE_SECONDS:
+            return line
+        line.close()
+        return None
+
+    @property
+    def target(self) -> object:
+        """A value that is another object whenever the link has left its node."""
+        return self._target
 
     def _open_if_due(self) -> None:
         target = self._target
@@ -138,6 +150,7 @@ class OpenLine:
         # A line that an exception has taken from its caller is closed without a warning.
         self.close: weakref.finalize[[], OpenLine] = weakref.finalize(self, connected.close)
         self.close.atexit = False
+        self.used_at = 0.0
         self.commit_index = 0
         """As of the handshake."""
         self.session = self.sequence = 0
@@ -163,14 +176,17 @@ class OpenLine:
         if login is not None:
             asyncio.run(login.log_in(ask))
 
-    def ask(self, request: bytes, is_usual: Callable[[Any], bool]) -> Any:
+    def ask(
+        self, request: bytes, is_usual: Callable[[Any], bool], waits_on: Callable[[], bool] = bool
+    ) -> Any:
         """Send an encoded request, and return the answer, or None if none came in time.
 
+        After each `WAIT_SECONDS` without one, `waits_on` says whether to wait longer.
         This gives the line back if the answer `is_usual`, and closes it otherwise.
         """
         is_kept = False
         try:
-            answer = self._exchange(encode_frame(request), self._answer_in, WAIT_SECONDS)
+            answer = self._exchange(encode_frame(request), self._answer_in, WAIT_SECONDS, waits_on)
             is_kept = is_usual(answer)
             return answer
         finally:
@@ -179,29 +195,42 @@ class OpenLine:
             else:
                 self.close()
 
-    def _exchange(self, data: bytes, find: Callable[[list[bytes]], Any], seconds: float) -> Any:
-        until = time.monotonic() + seconds
+    def _exchange(
+        self,
+        data: bytes,
+        find: Callable[[list[bytes]], Any],
+        seconds: float,
+        waits_on: Callable[[], bool] = bool,
+    ) -> Any:
+        now = self.used_at = time.monotonic()
+        until = now + seconds
         try:
             if self._socket.send(data) < len(data):
                 return None
-            while seconds > 0 and self._poll.poll(seconds * 1000):
-                try:
-                    received = self._socket.recv(RECEIVE_BYTES)
-                except (ssl.SSLWantReadError, BlockingIOError):
-                    pass  # a part of a record, or one without data
-                else:
-                    if not received:
-                        return None
-                    frames = self._frames.feed(received)
+            while True:
+                if self._poll.poll((until - now) * 1000):
+                    frames = self._receive()
                     if frames and (found := find(frames)) is not None:
                         return found
-                seconds = until - time.monotonic()
-        except FrameInvalid:
+                if (now := time.monotonic()) >= until:
+                    if not waits_on():
+                        return None
+                    until = now + seconds
+        except (FrameInvalid, EOFError):
             pass
         except OSError as error:
-            if error.errno is None:  # not the socket's: a signal handler has raised TimeoutError
+            if not _is_from_socket(error):
                 raise
         return None
+
+    def _receive(self) -> list[bytes]:
+        try:
+            received = self._socket.recv(RECEIVE_BYTES)
+        except (ssl.SSLWantReadError, BlockingIOError):
+            return []  # a part of a record, or one without data
+        if not received:
+            raise EOFError
+        return self._frames.feed(received)
 
     def _answer_in(self, frames: list[bytes]) -> Any:
         """Return the answer among the frames. The node also sends news, which the link gets too."""
@@ -213,6 +242,12 @@ class OpenLine:
             if getattr(answer, "id", 0) == REQUEST:
                 return answer
         return None
+
+
+def _is_from_socket(error: OSError) -> bool:
+    """Return False for the error of a signal handler, such as a TimeoutError for a time limit."""
+    *_, (innermost, _) = traceback.walk_tb(error.__traceback__)
+    return innermost.f_globals.get("__name__") in (__name__, ssl.__name__)
 
 
 def _connect(dialer: Dialer, address: str) -> socket.socket:

@@ -176,6 +176,11 @@ class LeaderLink:
         if self._connection is not None:
             self._connection.send(payload)
 
+    def check_node(self) -> None:
+        """Leave the node if it stays silent: it owes an answer on the direct line."""
+        if self._detector is not None:
+            self._detector.sent(0, 0)
+
     def flush(self) -> None:
         """Send the submitted requests now instead of at the end of the turn."""
         if self._connection is not None:

@@ -182,6 +182,7 @@ class ClusterStore:
             timeout=timeout,
         )
         self.direct_line = self._link.direct_line
+        self.check_node = self._link.check_node
         self.resend = self._writer.resend
         """With `direct_line`, for blocking callers that send their requests by themselves."""
         self._watches = Watches(self._link)
