@@ -149,6 +149,8 @@ async def statements_and_savepoints_of_one_transaction(run: Run) -> None:
             await connection.run(f"SAVEPOINT s{number}")
             await connection.run(INSERT, ((number, number + 1),))
         await connection.commit()
+        # A commit is answered once the logs have it. A read waits until the file has it too.
+        await connection.run("SELECT count(*) FROM t")
 
 
 @grows(500, quick=True)
