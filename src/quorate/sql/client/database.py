@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from os import PathLike, fspath
 from types import TracebackType
 from typing import Any, Final, Self, TypeAlias, TypeVar
+
+from msgspec.structs import replace
 
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import (
@@ -19,6 +23,7 @@ from quorate.errors import (
     StatementFailed,
     Unavailable,
 )
+from quorate.kv.refusals import error_of
 from quorate.runtime.changes import Changes
 from quorate.runtime.ports import Randomness
 from quorate.runtime.renamed import deprecated
@@ -38,6 +43,7 @@ from quorate.sql.client.saving import save_file, trying_other_nodes
 from quorate.sql.client.sessions import SESSION_SECONDS, Session, sessions_of
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.client.streams import read_parts
+from quorate.sql.client.syntax import CHANGES, verb_of
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
@@ -77,6 +83,7 @@ CONSTRAINT: Final = 19
 """SQLITE_CONSTRAINT, the lowest byte of its extended codes."""
 TRIES_AFTER_CONFLICT: Final = 3
 """How often `run` calls a function whose own statement may have rolled its transaction back."""
+READS_COUNTER: Final = re.compile(r"(?:changes|last_insert_rowid)\W*\(", re.IGNORECASE)
 UNCONFIRMED: Final = (
     "the transaction was rolled back, and has read changes that may be lost with their node: run "
     "it again"
@@ -555,11 +562,14 @@ class Tries:
 
     def __init__(self, now: Callable[[], float], timeout: float) -> None:
         self._now = now
-        self._deadline = now() + timeout
+        self._timeout = timeout
+        self._deadline = math.inf
+        """One timeout after the first failure: a transaction itself may take any time."""
         self._conflicts = 0
 
     def allows_another(self, error: StatementFailed) -> bool:
         """Return whether a try that has failed with this error is repeated."""
+        self._deadline = min(self._deadline, self._now() + self._timeout)
         self._conflicts += _is_conflict(error.__cause__)
         is_hopeless = self._conflicts >= TRIES_AFTER_CONFLICT or self._now() >= self._deadline
         return error.code == ROLLED_BACK and not is_hopeless
@@ -582,6 +592,8 @@ class Transaction:
         self._conflict: StatementFailed | None = None
         """The error of the last statement, if that has violated a constraint."""
         self._failed_commit: QuorateError | None = None
+        self._last_row = self._changed = self._changed_in_all = 0
+        """What `last_insert_rowid()`, `changes()` and `total_changes()` return."""
 
     async def execute(self, sql: str, parameters: Given = ()) -> Result:
         """Run a statement. If SQLite refuses it, the transaction stays open."""
@@ -655,19 +667,51 @@ class Transaction:
             raise InvalidRequest("the transaction has ended: begin another one")
         begins, self._begun = not self._begun, True
         try:
-            return await self._ask(statements, End.NOT, begins=begins)
+            return await self._ask(self._with_counters(statements), End.NOT, begins=begins)
         except (Unavailable, OutcomeUnknown) as error:
             self._is_lost = True
-            if begins and isinstance(error, OutcomeUnknown):
-                raise Unavailable(str(error)) from error  # nothing can have been committed
+            if begins:
+                await self._start_over()
+                if isinstance(error, OutcomeUnknown):
+                    raise Unavailable(str(error)) from error
             raise
         except StatementFailed as error:
             self._is_lost = error.code == ROLLED_BACK
             self._is_provisional &= self._is_lost  # only committed rows make a statement fail
             raise
-        except UnicodeError:
-            self._begun = not begins  # the request could not be encoded
+        except (UnicodeError, LimitExceeded):
+            if begins and len(statements) == 1:  # it may not even have been sent
+                await self._start_over()
             raise
+
+    async def _start_over(self) -> None:
+        """Take another number, so that a first request that has failed is never committed."""
+        number, database = self._number, self._database
+        self._number, self._begun = database._randomness.bits(62), False  # noqa: SLF001  two classes, one idea
+        with suppress(QuorateError, TimeoutError):
+            async with asyncio.timeout(ROLLBACK_SECONDS):
+                await database._ask_in_transaction(number, (), End.ROLL_BACK, begins=False)  # noqa: SLF001  the same
+
+    def _with_counters(self, statements: tuple[Statement, ...]) -> tuple[Statement, ...]:
+        """Add what SQLite would remember of the earlier statements. The nodes don't."""
+        # Only on demand: otherwise `lastrowid` is None for a statement that inserts nothing.
+        if not any(READS_COUNTER.search(each.text) for each in statements):
+            return statements
+        counters = self._changed, self._changed_in_all
+        return tuple(
+            replace(each, last_row=self._last_row, counters=counters) for each in statements
+        )
+
+    def _note_counters(self, statements: tuple[Statement, ...], results: list[Result]) -> None:
+        """Take over the counters of results. Raises the error that a result has instead of rows."""
+        for statement, result in zip(statements, results, strict=False):
+            rows = result.content
+            self._last_row = rows.last_row or self._last_row
+            self._changed_in_all += rows.changed_in_all
+            if verb_of(statement.text) in CHANGES:
+                self._changed = rows.changed
+            if rows.aftermath is not None and rows.aftermath.error is not None:
+                raise error_of(rows.aftermath.error)
 
     async def _end(self, end: End) -> None:
         ended, self._ended = self._ended, True
@@ -695,15 +739,17 @@ class Transaction:
         conflict, self._conflict = self._conflict, None
         on_provisional = self._on_provisional if end is End.NOT else None
         try:
-            return await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
+            results = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
                 self._number, statements, end, begins=begins, on_provisional=on_provisional
             )
+            self._note_counters(statements, results)
         except StatementFailed as error:
             if _is_conflict(error):
                 self._conflict = error
             elif error.code == ROLLED_BACK and conflict is not None:
                 raise error from conflict  # as by ON CONFLICT ROLLBACK, which no answer tells
             raise
+        return results
 
 
 def _is_conflict(error: BaseException | None) -> bool:
@@ -730,7 +776,9 @@ def storable(given: Given) -> Parameters:
             f"parameters are a list, a tuple or a dict, not {given!r:.60}: write (value,) for one"
         )
     if isinstance(given, Mapping):
-        return {plain(name): _checked_value(value) for name, value in given.items()}
+        # No placeholder has another name than a text, and nodes take no other key.
+        named = (each for each in given.items() if isinstance(each[0], str))
+        return {plain(name): _checked_value(value) for name, value in named}
     return tuple(map(_checked_value, given))
 
 
