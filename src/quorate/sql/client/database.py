@@ -777,8 +777,8 @@ def storable(given: Given) -> Parameters:
         )
     if isinstance(given, Mapping):
         # No placeholder has another name than a text, and nodes take no other key.
-        named = (each for each in given.items() if isinstance(each[0], str))
-        return {plain(name): _checked_value(value) for name, value in named}
+        named = {plain(name): value for name, value in given.items()}
+        return {name: _checked_value(value) for name, value in named.items() if type(name) is str}
     return tuple(map(_checked_value, given))
 
 
