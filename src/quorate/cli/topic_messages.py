@@ -94,19 +94,19 @@ async def _chunk() -> bytes:
 async def _all_input() -> bytes:
     data = b""
     while chunk := await _chunk():
-        data = _bounded(data + chunk)
+        data += chunk
+        _check_size(len(data))
     return data
 
 
-def _bounded(data: bytes) -> bytes:
-    if len(data) > BATCH_BYTES_MAX:
+def _check_size(size: int) -> None:
+    if size > BATCH_BYTES_MAX:
         raise LimitExceeded(f"a message has at most {BATCH_BYTES_MAX} bytes")
-    return data
 
 
 async def _lines(encoding: str) -> AsyncIterator[bytes]:
     """Iterate over the lines as they come, without their ends."""
-    chunk, rest = await _chunk(), b""
+    chunk, rest = await _chunk(), bytearray()
     while any(mark.startswith(chunk) for mark in MARKS) and chunk and (more := await _chunk()):
         chunk += more
     encoding = next((name for mark, name in MARKS.items() if chunk.startswith(mark)), encoding)
@@ -119,12 +119,15 @@ async def _lines(encoding: str) -> AsyncIterator[bytes]:
             raise InvalidRequest(f"it or a later one is not in {encoding} ({error})") from error
         if data:  # CR and LF may come in two chunks
             data, after_cr = data.removeprefix(b"\n") if after_cr else data, data.endswith(b"\r")
-        *lines, rest = LINE_END.split(rest + data)
-        for line in lines if chunk else [*lines, rest]:
-            yield line
+        *ends, beginning = LINE_END.split(data)
+        for end in ends:
+            yield bytes(rest) + end
+            rest.clear()
+        rest += beginning
         if not chunk:
+            yield bytes(rest)
             return
-        _bounded(rest)
+        _check_size(len(rest))
         chunk = await _chunk()
 
 
