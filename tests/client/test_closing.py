@@ -14,7 +14,6 @@ from tests.shared_servers import SharedServers
 
 from quorate import AsyncClient, MapWrites, OutcomeUnknown, QuorateError
 from quorate.cli.local_cluster import LocalCluster
-from quorate.errors import Unavailable
 
 Call = Callable[[AsyncClient], Awaitable[Any]]
 
@@ -104,10 +103,8 @@ def test_calls_end_with_their_client_also_if_no_node_answers(tmp_path: Path) -> 
         for name, error in errors.items():
             assert isinstance(error, QuorateError), name
             assert "is closed" in str(error), name
-        sent = ("put", "map put", "compare and set")
+        sent = ("put", "map put", "compare and set", "INSERT")
         assert all(isinstance(errors[name], OutcomeUnknown) for name in sent)
-        # It still waited for its session, so the statement was not sent.
-        assert isinstance(errors["INSERT"], Unavailable)
 
     cluster.start()
     try:

@@ -124,7 +124,7 @@ def test_a_client_with_many_slow_writes_takes_turns_with_the_others(
 def test_any_number_of_writes_may_pass_a_slow_query_of_their_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in ("client.database", "server.applying.replica"):
+    for module in ("client.sessions", "server.applying.replica"):
         monkeypatch.setattr(f"quorate.sql.{module}.SESSION_WINDOW", 8)
 
     async def test() -> None:
