@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import signal
 import sqlite3
 import subprocess
 from collections.abc import Sequence
@@ -220,7 +221,7 @@ class PostgreSql(Peer):
     async def close(self) -> None:
         self._pool.terminate()
         for process in self._processes:
-            process.terminate()
+            process.send_signal(signal.SIGINT)  # after SIGTERM, it would wait for all clients
         for process in self._processes:
             process.wait()
 
