@@ -6,12 +6,11 @@ key client whose methods block, so that the method returns without an event loop
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from functools import cached_property
 from typing import Any, Final, Generic, TypeVar
 
 from quorate.client.portal import Portal
-from quorate.errors import InvalidRequest, OutcomeUnknown
 
 Result = TypeVar("Result")
 Wrapped = TypeVar("Wrapped")
@@ -46,20 +45,3 @@ class DirectCalls(Generic[Wrapped]):
             result: Result = end.value
             return result
         raise AssertionError("a twin never waits for the loop")
-
-
-def finish_on_loop(portal: Portal, resend: Callable[[], Awaitable[Result]]) -> Result:
-    """Return the outcome of a write that may have reached the node. Raises as that write does."""
-    began: list[bool] = []
-
-    def begin() -> Awaitable[Result]:
-        began.append(True)
-        return resend()
-
-    try:
-        return portal.wait_for(begin)
-    except InvalidRequest as error:
-        if began:
-            raise
-        message = "the client was closed, while a write waited for its answer"
-        raise OutcomeUnknown(message) from error

@@ -1,6 +1,7 @@
 """The reads of a plain map that a blocking caller does in its own thread.
 
-Writes go to the loop: one that is repeated gets a newer version, so only a lost node may cause it.
+Writes go to the loop. A repeated write gets a newer version, so it may only be repeated when its
+node is lost, and a line can't tell that.
 """
 
 from __future__ import annotations

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.client.direct import finish_on_loop
 from quorate.client.portal import Portal
 from quorate.engines.cluster.direct_line import REQUEST, REQUEST_BYTES_MAX, OpenLine
 from quorate.engines.cluster.leader_link import MOVE_CODES, SECOND
 from quorate.engines.cluster.store import ClusterStore
 from quorate.engines.cluster.writes import INVALID, Envelope
+from quorate.errors import InvalidRequest, OutcomeUnknown
 from quorate.kv.commands import (
     Command,
     Refusal,
@@ -149,8 +149,23 @@ class DirectStore:
             return outcome
         if type(answer) is Failed and _is_certain(answer.refusal):
             return NOT_WRITTEN
-        waited_ns = time.monotonic_ns() - began
-        return finish_on_loop(self._portal, partial(self._store.resend, envelope, waited_ns))
+        return self._resend(envelope, time.monotonic_ns() - began)
+
+    def _resend(self, envelope: Envelope, waited_ns: int) -> object:
+        """Let the loop repeat a write that may have reached the node, and return its outcome."""
+        began: list[bool] = []
+
+        def begin() -> Awaitable[object]:
+            began.append(True)
+            return self._store.resend(envelope, waited_ns)
+
+        try:
+            return self._portal.wait_for(begin)
+        except InvalidRequest as error:
+            if began:
+                raise
+            message = "the client was closed, while a write waited for its answer"
+            raise OutcomeUnknown(message) from error
 
 
 def _is_certain(refusal: Refusal) -> bool:
