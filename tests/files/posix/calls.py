@@ -154,7 +154,7 @@ class Process:
 
     def stat(self, place: str | int, follows: bool) -> int:
         follows |= isinstance(place, int)
-        return stat.S_IFMT(os.stat(self._at(place), follow_symlinks=follows).st_mode)  # noqa: PTH116
+        return stat.S_IFMT(os.stat(self._at(place), follow_symlinks=follows).st_mode)  # noqa: PTH116  the system call is compared
 
     def access(self, path: str, mode: int) -> bool:
         return os.access(self._path(path), mode, effective_ids=True)

@@ -11,7 +11,7 @@ from tests.gateways.s3.gateway import Served
 from tests.gateways.s3.requests import send
 from tests.gateways.s3.test_object_lock import UNTIL, configure, put
 from tests.gateways.s3.test_objects import code_of
-from tests.gateways.s3.test_public import DENIED, Site, set_policy, site, statement  # noqa: F401
+from tests.gateways.s3.test_public import DENIED, Site, set_policy, site, statement  # noqa: F401  a fixture
 from tests.gateways.s3.test_versions import keep_versions
 
 from quorate.gateways.s3.access import Authorizer
