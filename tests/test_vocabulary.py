@@ -148,6 +148,8 @@ def test_a_value_that_would_not_come_back_is_refused(client: quorate.Client, kin
 )
 def test_a_program_with_every_part_has_no_unknown_type(checker: tuple[str, ...]) -> None:
     tools = Path(sys.executable).parent
+    if not (tools / checker[0]).exists():  # `make python3.N` installs no linters
+        pytest.skip(f"{checker[0]} is not installed")
     done = subprocess.run(
         [tools / checker[0], *checker[1:], "tests/typed/every_part.py"],
         cwd=ROOT,
