@@ -232,7 +232,7 @@ class NotLeader(Refused):
         self.leader = leader
 
 
-CLIENT_CLOSED: Final = "the client is closed: make a new one"
+CLIENT_CLOSED: Final = "the client is closed: create a new one"
 
 
 class Unavailable(QuorateError):
@@ -296,8 +296,9 @@ class StaleToken(LockError):
 
     def __str__(self) -> str:
         return (
-            f"{self.resource!r} refused the fencing token {self.token}: it has seen "
-            f"{self.highest}, so another took the lock since; stop, you no longer hold it"
+            f"{self.resource!r} rejected the fencing token {self.token}: it has already seen "
+            f"{self.highest}, so another client has taken the lock since. Stop, because you no "
+            "longer hold it"
         )
 
 

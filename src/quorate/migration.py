@@ -215,7 +215,7 @@ class Migration:
                 )
             return progress
         if (await read_page(self._target, FIRST)).items:
-            raise InvalidRequest("the target has keys already: use an empty store")
+            raise InvalidRequest("the target already has keys: use an empty store")
         progress = Progress(self._name, await self._source_revision())
         await self._raise(progress.revision)
         await self._commit([], progress)

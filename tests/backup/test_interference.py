@@ -66,7 +66,7 @@ def test_a_frozen_restore_overwrites_nothing_after_a_second_one(
 
         async with cluster.client() as client, cluster.client() as other:
             stall(monkeypatch, BlockReader.read, calls, second)
-            with pytest.raises(InvalidRequest, match="taken over"):
+            with pytest.raises(InvalidRequest, match="took over"):
                 await client.backups(tmp_path).restore()
             assert await kind.read(other, "thing") == b"later"
 
@@ -81,7 +81,7 @@ def test_a_map_that_is_being_restored_is_in_no_whole_backup_and_loses_no_block(
     async def test(cluster: Cluster) -> None:
         async def nightly() -> None:
             assert not (await cluster.store(other).health()).available
-            with pytest.raises(Unavailable, match="its restore has not ended"):
+            with pytest.raises(Unavailable, match="its restore has not finished"):
                 await other.backups(tmp_path).save(keep=1)
             raise TimeoutError
 

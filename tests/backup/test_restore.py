@@ -99,7 +99,7 @@ def test_an_interrupted_restore_is_shown_and_goes_on(tmp_path: Path) -> None:
                     await client.backups(tmp_path).restore(on_progress=interrupt)
                 await asyncio.sleep(2)  # of virtual time: the node that reports may be behind
                 assert not (await cluster.store(client).health()).available
-                with pytest.raises(InvalidRequest, match="has not ended"):
+                with pytest.raises(InvalidRequest, match="has not finished"):
                     await client.backups(tmp_path).save()
         async with cluster.client() as client:
             await client.backups(tmp_path).restore()
@@ -227,7 +227,7 @@ def test_a_prefix_brings_back_no_lock_and_touches_no_lock_or_file(tmp_path: Path
             await client.store.put(b"held", b"", lease=(await client.store.grant(60)).id)
             await client.files.write("docs/later", b"1")
             info = await client.backups(tmp_path).restore_prefix("", replace=True)
-            assert "1 keys with a lease" in info.warnings[0]
+            assert "1 keys were left out" in info.warnings[0]
             keys = [x.key async for x in client.kv.items() if not x.key.startswith(b"quorate.")]
             assert keys == [b"held", b"key"]
             assert await client.files.read("docs/later") == b"1"
@@ -404,7 +404,7 @@ def test_a_restore_of_one_thing_refuses_before_it_harms_others(tmp_path: Path) -
             versioned = replace(top, attributes={VERSIONING: b"Enabled"})
             await files.tree.change(lambda stage: stage.change(("bucket",), versioned))
             await files.write("bucket/key", b"newest")
-            with pytest.raises(InvalidRequest, match="S3 keeps versions"):
+            with pytest.raises(InvalidRequest, match="has S3 versioning"):
                 await backups.restore_path("bucket/key", replace=True)
             assert await files.read("bucket/key") == b"newest"
 

@@ -148,9 +148,9 @@ def test_what_the_cluster_has_lost_is_named_and_the_rest_is_saved(tmp_path: Path
             assert (await cluster.store(client).health()).last_backup_ms == good.time_ms
             with pytest.raises(SnapshotDamaged, match="it lacks the database 'alone'"):
                 await backups.verify()
-            with pytest.raises(InvalidRequest, match="is not whole"):
+            with pytest.raises(InvalidRequest, match="is incomplete"):
                 await backups.restore_path("safe", to="again")
-            with pytest.raises(InvalidRequest, match="so it replaces none"):
+            with pytest.raises(InvalidRequest, match="so it can't replace existing ones"):
                 await backups.restore_path("once", replace=True, backup=info.id)
             await backups.restore_path("safe", to="again", backup=info.id)
             assert await client.files.read("again/file") == b"1"
@@ -242,7 +242,9 @@ def test_damage_to_any_file_is_found_and_the_next_backup_is_whole(
                 harmed.write_bytes(data if harm == "flip" else file.read_bytes()[:-1])
                 if harm == "delete":
                     harmed.unlink()
-                with pytest.raises((SnapshotDamaged, InvalidRequest), match=r"not whole|no backup"):
+                with pytest.raises(
+                    (SnapshotDamaged, InvalidRequest), match=r"incomplete|no backup"
+                ):
                     await client.backups(place).verify()
                 assert not any(each.whole for each in await client.backups(place).list())
                 await client.backups(place).save(keep=1)

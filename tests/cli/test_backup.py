@@ -49,11 +49,11 @@ def test_everything_is_saved_listed_verified_and_restored(run: Callable[..., Don
 
     next(Path("place/packs").iterdir()).write_bytes(b"")
     damaged = run("backup", "verify", "place")
-    assert (damaged.code, "is not whole" in damaged.error) == (1, True)
+    assert (damaged.code, "is incomplete" in damaged.error) == (1, True)
 
 
 def test_a_map_that_is_gone_does_not_replace_its_backup(run: Callable[..., Done]) -> None:
-    assert "plain map 'users' is not in it" in run("map", "save", "users", "x", "--serial").error
+    assert "plain map 'users' is not included" in run("map", "save", "users", "x", "--serial").error
     run("map", "save", "users", "users.map")
     with quorate.Client("file:old") as client:
         client.map("users").drop()
@@ -80,6 +80,6 @@ def test_a_save_whose_keep_fails_exits_with_1(run: Callable[..., Done]) -> None:
     manifest.write_text('{"format": 99}')
     assert run("backup", "save", "place").code == 0
     done = run("backup", "save", "place", "--keep", "1")
-    assert (done.code, "--keep has failed" in done.error) == (1, True)
+    assert (done.code, "--keep failed" in done.error) == (1, True)
     manifest.unlink()
     assert run("backup", "save", "place", "--keep", "1").code == 0

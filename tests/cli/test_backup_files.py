@@ -165,5 +165,5 @@ def test_a_name_that_is_no_peer_is_refused(
 ) -> None:
     done = here(capsys, *restore_arguments(backup, tmp_path / "d", "d"))
     assert done.code == 2
-    assert "does not name this node, 'd'" in done.error
+    assert "does not include this node, 'd'" in done.error
     assert not (tmp_path / "d").exists()

@@ -66,7 +66,7 @@ def test_a_node_that_can_start_has_no_problem(
 def test_the_settings_can_be_in_a_file(capsys: Capture, tmp_path: Path) -> None:
     file = tmp_path / "quorate.toml"
     file.write_text(f'name = "a"\ndata_dir = "{tmp_path}/data"\npeers = ["b=127.0.0.1:1"]\n')
-    assert problems(capsys, "--config", str(file)) == ["--peers does not name this node, 'a'"]
+    assert problems(capsys, "--config", str(file)) == ["--peers does not include this node, 'a'"]
     file.write_text("name = ")
     (found,) = problems(capsys, "--config", str(file))
     assert "can't be read as TOML" in found
@@ -77,7 +77,9 @@ def test_each_finding_is_a_line_that_says_what_to_do(capsys: Capture) -> None:
     done = here(capsys, "doctor", "--url", f"quorate://127.0.0.1:{port}")
     assert done.code == 1
     refused, silent = done.out.splitlines()
-    assert refused.startswith(f"warning  nodes        nothing listens for 127.0.0.1:{port}: start")
+    assert refused.startswith(
+        f"warning  nodes        nothing is listening for 127.0.0.1:{port}: start"
+    )
     assert silent.startswith("problem  nodes        no node answers, so the cluster can't be used:")
 
 
@@ -185,7 +187,7 @@ def test_a_good_certificate_is_no_problem(
     ("name", "days", "says"),
     [
         ("127.0.0.1", -1, "expired on "),
-        ("127.0.0.2", 365, "does not name 127.0.0.1"),
+        ("127.0.0.2", 365, "is not valid for 127.0.0.1"),
     ],
 )
 def test_a_certificate_that_others_refuse_is_found(
@@ -213,7 +215,7 @@ def test_a_certificate_of_another_authority_is_found(
 ) -> None:
     options = authority.write(trustme.CA().issue_cert("127.0.0.1"))
     (found,) = problems(capsys, *node, *options)
-    assert "was not signed by the authority" in found
+    assert "was not signed by the configured certificate authority" in found
 
 
 def test_a_key_that_does_not_fit_is_found(
@@ -222,7 +224,7 @@ def test_a_key_that_does_not_fit_is_found(
     options = authority.issue("127.0.0.1")
     trustme.CA().issue_cert("127.0.0.1").private_key_pem.write_to_path(tmp_path / "node.key")
     (found,) = problems(capsys, *node, *options)
-    assert "does not fit the certificate" in found
+    assert "does not match the certificate" in found
 
 
 # Ports and limits.
@@ -231,7 +233,7 @@ def test_a_key_that_does_not_fit_is_found(
 def test_a_taken_port_is_found(capsys: Capture, node: tuple[str, ...]) -> None:
     host, port = node[2].removeprefix("--listen=").split(":")
     with socket.create_server((host, int(port))):
-        assert problems(capsys, *node) == [f"{host}:{port} is taken by another program"]
+        assert problems(capsys, *node) == [f"{host}:{port} is in use by another program"]
 
 
 def test_a_low_limit_of_open_files_is_found(node: tuple[str, ...]) -> None:
@@ -254,9 +256,9 @@ def test_the_limits_of_a_control_group_count(
     (groups / "cpu.max").write_text("50000 100000\n")
     monkeypatch.setattr(limits, "GROUPS", groups)
     assert problems(capsys, *node) == [
-        "the node gets only 100 MB of memory, and may be killed at any time"
+        "the node has only 100 MB of memory, and may be killed at any time"
     ]
-    assert any("gets 0.5 of a CPU core" in each for each in warnings(capsys, *node))
+    assert any("is limited to 0.5 of a CPU core" in each for each in warnings(capsys, *node))
 
 
 # The other nodes.
@@ -274,7 +276,7 @@ def test_a_machine_that_answers_nothing_is_found(capsys: Capture, node: tuple[st
         found = problems(capsys, *node[:3], others)
         for client in clients:
             client.close()
-    assert found == [f"nothing comes back from b at 127.0.0.1:{address[1]}"]
+    assert found == [f"there is no response from b at 127.0.0.1:{address[1]}"]
 
 
 def test_a_clock_that_differs_is_found(tmp_path: Path) -> None:

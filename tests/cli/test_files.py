@@ -178,12 +178,12 @@ def test_files_are_moved_and_removed(files: SyncFiles, capsys: pytest.CaptureFix
 def test_a_wrong_argument_gets_one_line(
     files: SyncFiles, tree: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert "there is no" in refused(capsys, "cat", f"{HOME}/missing")
-    assert "there is no missing" in refused(capsys, "cp", "missing", "quorate:a")
+    assert "does not exist" in refused(capsys, "cat", f"{HOME}/missing")
+    assert "missing does not exist" in refused(capsys, "cp", "missing", "quorate:a")
     assert "copy it with -r" in refused(capsys, "cp", str(tree), "quorate:a")
-    assert "must be of the cluster" in refused(capsys, "cp", "a", "b")
+    assert "must be in the cluster" in refused(capsys, "cp", "a", "b")
     assert "within this machine" in refused(capsys, "cp", str(tree), f"quorate:{HOME}", "b")
-    assert "needs a file" in refused(capsys, "cp", "-", "quorate:a/")
+    assert "needs a target file" in refused(capsys, "cp", "-", "quorate:a/")
     (tree / "circle").symlink_to(tree)
     assert "link" in refused(capsys, "cp", "-r", str(tree), f"quorate:{HOME}/a")
     assert files.list(HOME) == []
@@ -210,7 +210,7 @@ def test_removed_files_are_listed_and_restored(
     assert json.loads(run(capsys, "trash", "--json", HOME).out)["size"] == 4
     run(capsys, "restore", f"{HOME}/report")
     assert run(capsys, "cat", f"{HOME}/report").out == "text"
-    assert "nothing that was removed" in refused(capsys, "restore", f"{HOME}/report")
+    assert "nothing to restore" in refused(capsys, "restore", f"{HOME}/report")
 
 
 def test_a_quota_is_set_shown_and_removed(

@@ -42,7 +42,7 @@ def test_a_node_without_a_leader_is_healthy_but_not_ready(
         done = here(capsys, "health", "--ready", "--http", alone.http)
         assert (done.code, done.error) == (
             1,
-            "quorate: the node knows no leader, or does not work: see its log\n",
+            "quorate: the node has no leader, or is not healthy: see its log\n",
         )
     finally:
         cluster.stop()

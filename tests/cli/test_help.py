@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import re
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -59,9 +60,17 @@ def test_every_command_and_subcommand_prints_its_help(
 
 @pytest.mark.parametrize("parser", PARSERS)
 def test_the_reference_names_every_command_and_option(parser: argparse.ArgumentParser) -> None:
-    text = REFERENCE.read_text()
-    assert parser.prog in text
-    text = text.partition(f"## `quorate {parser.prog.split()[1]}`")[2].partition("\n## ")[0]
+    _, command, *inner = parser.prog.split()
+    text = REFERENCE.read_text().partition(f"## `quorate {command}`")[2].partition("\n## ")[0]
+    assert text
+    for name in inner:
+        assert f"- **`{name} " in text or f"- **`{name}`" in text
+    # "All" includes the options of the section that it links to.
+    for anchor in re.findall(r"\(#([\w-]+)\): (?:.*; )?all\b", text):
+        heading = anchor.replace("quorate-", "`quorate ", 1) + "`"
+        if anchor.startswith("options-"):
+            heading = "Options and exit codes"
+        text += REFERENCE.read_text().partition(f"## {heading}")[2].partition("\n## ")[0]
     for action in parser._actions:
         if action.help != argparse.SUPPRESS:
             for option in action.option_strings[:1]:

@@ -22,7 +22,7 @@ def test_a_taken_port_is_refused_by_name_and_not_remembered(tmp_path: Path) -> N
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = other.getsockname()[1]
         cluster = LocalCluster(tmp_path / "new", 1, taken)
-        with pytest.raises(ConfigurationError, match=f"127.0.0.1:{taken} is taken .* with --port"):
+        with pytest.raises(ConfigurationError, match=f"127.0.0.1:{taken} is in use .* with --port"):
             cluster.check_ports()
         (free,) = free_ports(1)
         assert LocalCluster(tmp_path / "new", 1, free).nodes[0].address == f"127.0.0.1:{free}"
@@ -49,7 +49,7 @@ def test_an_etcd_port_of_another_program_is_named_until_it_is_free(tmp_path: Pat
         directory = used(tmp_path / "old", f"{node} {http} {taken}\n")
         cluster = LocalCluster(directory, 1, 0)
         (note,) = notes(cluster, directory, nodes=None, port=None)
-        assert f"another program has 127.0.0.1:{taken}" in note
+        assert f"another program is using 127.0.0.1:{taken}" in note
         assert cluster.nodes[0].etcd == ""
     assert LocalCluster(directory, 1, 0).nodes[0].etcd == f"127.0.0.1:{taken}"
 
@@ -79,5 +79,5 @@ def test_a_damaged_list_of_ports_is_named(tmp_path: Path) -> None:
 
 def test_a_port_that_can_not_be_is_refused(tmp_path: Path) -> None:
     for port in (-1, 65_500, 99_999):
-        with pytest.raises(ConfigurationError, match="--port is 0 to"):
+        with pytest.raises(ConfigurationError, match="--port must be between 0 and"):
             LocalCluster(tmp_path, 3, port)

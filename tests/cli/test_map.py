@@ -40,7 +40,7 @@ def test_typed_values_are_json_on_the_command_line(
         assert {"key": "bob", "value": {"age": 11}} in map(json.loads, shown)
 
         refused = users("put", "eve", "12")
-        assert (refused.code, "have a type" in refused.error) == (2, True)
+        assert (refused.code, "has typed values" in refused.error) == (2, True)
         unclear = users("put", "eve", "Eve", "--values", "typed")
         assert (unclear.code, "'\"Eve\"'" in unclear.error) == (2, True)
         assert "eve" not in map_

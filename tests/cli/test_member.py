@@ -47,9 +47,9 @@ def test_only_a_node_that_can_lead_gets_the_leadership(tmp_path: Path) -> None:
         assert await transfer(follower.config.name) == (0, f"{follower.config.name} leads\n")
         assert follower.status(0).role == "leader"
         code, text = await transfer("c")
-        assert (code, "c can't lead now" in text) == (3, True)
+        assert (code, "c can't become the leader now" in text) == (3, True)
         code, text = await transfer("d")
-        assert (code, "d is a learner and can't lead" in text) == (2, True)
+        assert (code, "d is a learner and can't become the leader" in text) == (2, True)
         assert follower.status(0).role == "leader"
         await store.close()
         for node in nodes:

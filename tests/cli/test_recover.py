@@ -118,7 +118,7 @@ def test_it_warns_of_what_may_be_lost(directory: Path, capsys: pytest.CaptureFix
     where = ["--data-dir", str(directory), "--name", "node2", "--address", "127.0.0.1:7400"]
     shown = here(capsys, "recover", *where).out
     assert "nothing was changed" in shown
-    assert "the store may lack its latest writes" in shown
+    assert "the store may be missing its latest writes" in shown
     assert "held by node1, node3" in shown
     assert "--also-from" in shown
     assert "delete" not in shown.lower()
@@ -170,7 +170,7 @@ def test_a_hole_between_snapshot_and_log_is_refused(
     wal.close()
     done = recover(capsys, directory, "--force-new-cluster")
     assert done.code == 1
-    assert "lacks the entries 3 to 9" in done.error
+    assert "is missing the entries 3 to 9" in done.error
     assert not (directory / "before-recovery-1").exists()
 
 
@@ -203,7 +203,7 @@ def test_a_node_that_runs_is_left_alone(
     finally:
         unlock()
     assert done.code == 2
-    assert "another process uses" in done.error
+    assert "another process is using" in done.error
     assert not (directory / "before-recovery-1").exists()
 
 
@@ -219,9 +219,9 @@ def test_another_nodes_directory_is_refused(
 def test_no_directory_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     done = recover(capsys, tmp_path / "none")
     assert done.code == 2
-    assert "there is no directory" in done.error
+    assert "does not exist" in done.error
     done = recover(capsys, tmp_path)
-    assert "is no data directory of a node" in done.error
+    assert "is not a node's data directory" in done.error
 
 
 class PowerCutError(Exception):

@@ -14,13 +14,13 @@ PAGE = TOOL["PAGE"].read_text()
 updated = TOOL["updated"]
 
 
-def test_a_new_option_gets_a_row_and_all_else_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_option_gets_an_item_and_all_else_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     parser = cap.build_parser()
     parser.add_argument("--cut", default=12.0, metavar="S", help="as in [A|B], unless --seed")
     monkeypatch.setattr(cap, "build_parser", lambda: parser)
-    row = "| `--cut` S | 12 | as in `[A\\|B]`, unless `--seed` |\n"
-    assert row in updated(PAGE)
-    assert updated(PAGE).replace(row, "") == PAGE
+    item = "- `--cut` S: as in `[A|B]`, unless `--seed` (default: 12)\n"
+    assert item in updated(PAGE)
+    assert updated(PAGE).replace(item, "") == PAGE
 
 
 def test_the_page_does_not_depend_on_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -65,11 +65,11 @@ def test_elements_go_into_a_queue_and_out_of_it(url: str) -> None:
     assert json.loads(quorate_command(url, "queue", "size", "jobs", "--json").stdout) == {"size": 2}
     failing = [sys.executable, "-c", "raise SystemExit(4)"]
     done = quorate_command(url, "queue", "take", "jobs", "--", *failing)
-    assert (done.returncode, "in the queue again" in done.stderr) == (4, True)
+    assert (done.returncode, "put back into the queue" in done.stderr) == (4, True)
     echo = [sys.executable, "-c", "print(input().upper())"]
     assert quorate_command(url, "queue", "take", "jobs", "--", *echo).stdout == "SOON\n"
     taken = json.loads(quorate_command(url, "queue", "take", "jobs", "--json").stdout)
     assert taken["value"] == "late"
     assert quorate_command(url, "queue", "size", "jobs").stdout == "0\n"
     late = quorate_command(url, "queue", "take", "jobs", "--wait", "0")
-    assert (late.returncode, "no free element" in late.stderr) == (3, True)
+    assert (late.returncode, "no element available" in late.stderr) == (3, True)

@@ -90,7 +90,7 @@ def test_a_watch_sees_what_is_written_right_after_its_beginning(
 def test_a_watch_that_can_not_begin_says_so() -> None:
     async def body() -> None:
         async with quorate.AsyncClient("quorate://127.0.0.1:1", timeout=0.1) as client:
-            with pytest.raises(Unavailable, match="could not begin"):
+            with pytest.raises(Unavailable, match="could not start"):
                 await client.kv.watch("a").__aenter__()
 
     asyncio.run(body())

@@ -90,5 +90,5 @@ def test_fsspec_refuses_the_url_of_a_cluster_as_a_path() -> None:
 
     for password in PASSWORDS:
         shown = shown_by(fsspec.open, f"quorate://ann:{password}@127.0.0.1:1/bucket/name")
-        assert "is no path" in shown
+        assert "invalid path" in shown
         assert "Zq8" not in shown

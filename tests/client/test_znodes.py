@@ -59,7 +59,7 @@ def test_children_are_sorted_over_pages(
 def test_bad_paths_and_too_much_data_are_refused(znodes: SyncZnodes) -> None:
     for path in ("", "app", "/app/", "/a//b", "/a/..", "/a\0", "/\udcff"):
         for call in (znodes.get, znodes.children, znodes.delete, lambda at: znodes.put(at, b"")):
-            with pytest.raises(InvalidRequest, match="not the path of a znode"):
+            with pytest.raises(InvalidRequest, match="invalid znode path"):
                 call(path)
     znodes.put("/large", bytes(DATA_BYTES_MAX))
     with pytest.raises(LimitExceeded):
@@ -67,7 +67,10 @@ def test_bad_paths_and_too_much_data_are_refused(znodes: SyncZnodes) -> None:
 
 
 def test_other_engines_have_no_znodes() -> None:
-    with quorate.Client("memory:") as client, pytest.raises(UnsupportedByEngine, match="no znodes"):
+    with (
+        quorate.Client("memory:") as client,
+        pytest.raises(UnsupportedByEngine, match="does not support znodes"),
+    ):
         client.znodes.get("/")
 
 

@@ -18,7 +18,7 @@ def check_restored(kind: Kind, place: Path) -> None:
             await client.backups(place).restore()
             assert await kind.read(client, "thing") == b"saved"
             await kind.write(client, "thing", b"later")
-            with pytest.raises(InvalidRequest, match="only into a new cluster"):
+            with pytest.raises(InvalidRequest, match="needs an empty cluster"):
                 await client.backups(place).restore()
             assert await kind.read(client, "thing") == b"later"
 

@@ -323,7 +323,7 @@ def test_a_recovery_without_any_copy_says_what_else_helps(kind: Kind) -> None:
                 await cluster.drain(client, node)
             await kind.write(client, "thing", b"1")
             cluster.nodes[0].kill()
-            with pytest.raises(Unavailable, match=r"no copy of .* can be reached.*backup"):
+            with pytest.raises(Unavailable, match=r"no replica of .* is reachable.*backup"):
                 await kind.recover(client, "thing", True)
 
     Cluster(3).run(test)
@@ -550,7 +550,7 @@ def test_a_copy_that_was_away_for_all_writes_is_not_recovered(kind: Kind) -> Non
                 node.kill()
             away.start()
             await asyncio.sleep(5)  # virtual time, for the store's election
-            with pytest.raises(Unavailable, match="that has any data"):
+            with pytest.raises(Unavailable, match="that has data"):
                 await kind.recover(client, "thing", True)
             for node in lost:
                 node.start()
@@ -583,7 +583,7 @@ def test_a_recovery_whose_answer_is_lost_is_reported_as_done(kind: Kind) -> None
 
 def test_a_node_of_an_earlier_release_is_judged_by_its_messages() -> None:
     route, older, newer = LeaderOfDatabase(), {HOSTING: 2}, {HOSTING: HOSTING_VERSION}
-    proposed = Refusal(RefusalCode.NOT_LEADER, "leadership was lost meanwhile")
+    proposed = Refusal(RefusalCode.NOT_LEADER, "leadership was lost in the meantime")
     unseen = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
     assert route.is_doubtful(proposed, older)
     assert not route.is_doubtful(unseen, older)

@@ -187,7 +187,7 @@ def test_a_commit_that_is_too_large_in_all_is_refused_before_it_is_sent(
     async def body() -> None:
         store = ZooKeeperStore(server.addresses, "/large")
         half = bytes(600_000)
-        with pytest.raises(LimitExceeded, match="make several smaller ones"):
+        with pytest.raises(LimitExceeded, match="split it into smaller writes"):
             await store.commit(then=[Put(b"a", half), Put(b"b", half)])
         assert await store.put(b"a", half) > 0
         await store.close()

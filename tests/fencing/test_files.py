@@ -95,7 +95,7 @@ def test_a_killed_writer_leaves_the_old_file_and_the_new_token(
     _, errors = killed.communicate(timeout=60)
     assert killed.returncode == -signal.SIGXFSZ, errors
     assert path.read_bytes() == b"old"
-    with pytest.raises(StaleToken, match="it has seen 8"):
+    with pytest.raises(StaleToken, match="it has already seen 8"):
         fenced_write(path, b"stale", 5)
     assert path.read_bytes() == b"old"
     fenced_write(path, b"of the next holder", 8)

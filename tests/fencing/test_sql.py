@@ -55,7 +55,7 @@ def test_a_stale_holder_writes_nothing(connect: Connect) -> None:
     with later:
         write(later, 8, "of the next holder")
     sleeper.execute("INSERT INTO ledger VALUES ('even before the check', 5)")
-    with pytest.raises(StaleToken, match="it has seen 8"), sleeper:
+    with pytest.raises(StaleToken, match="it has already seen 8"), sleeper:
         write(sleeper, 5, "after its sleep")
     assert entries(later) == ["before its sleep", "of the next holder"]
 

@@ -43,7 +43,7 @@ def test_a_connection_writes_with_the_highest_token_only(engine: Engine) -> None
         with engine.begin() as connection:
             FENCE.check(connection, "ledger", token)
             connection.execute(WRITE, {"token": token})
-    with pytest.raises(StaleToken, match="it has seen 8"), engine.begin() as connection:
+    with pytest.raises(StaleToken, match="it has already seen 8"), engine.begin() as connection:
         write_and_check(connection, 5)
     assert written(engine) == [5, 8, 8]
 

@@ -47,7 +47,7 @@ def test_processes_share_the_fence_and_it_outlives_them() -> None:
     async def body() -> None:
         store = MemoryStore()
         await StoreFence(store).admit("ledger", 8)
-        with pytest.raises(StaleToken, match="it has seen 8"):
+        with pytest.raises(StaleToken, match="it has already seen 8"):
             await StoreFence(store).admit("ledger", 5)
         await StoreFence(store, "others").admit("ledger", 5)
 
@@ -61,7 +61,7 @@ def test_a_token_overtaken_by_a_newer_one_is_refused() -> None:
             if before:
                 await StoreFence(store).admit(resource, before)
             store.first = (resource, 8)
-            with pytest.raises(StaleToken, match="it has seen 8"):
+            with pytest.raises(StaleToken, match="it has already seen 8"):
                 await StoreFence(store).admit(resource, 5)
             store.first = (resource, 9)
             await StoreFence(store).admit(resource, 10)

@@ -38,7 +38,7 @@ def test_after_an_error_of_the_disk_it_is_logged_and_starts_again(
 
     monkeypatch.setattr(work, "run", fail_once)
     Cluster().run(test)
-    assert "has failed, and starts again" in caplog.text
+    assert "failed, and is restarting" in caplog.text
 
 
 def test_a_large_removal_is_followed_and_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -296,7 +296,7 @@ def test_exclusive_creation_has_one_winner(fs: Any) -> None:
     fs.mkdir("d")
     with pytest.raises(IsADirectoryError):
         fs.open("d", "wb")
-    with pytest.raises(InvalidRequest, match="opened with"):
+    with pytest.raises(InvalidRequest, match="the mode must be one of"):
         fs.open("a", "rwb")
 
 

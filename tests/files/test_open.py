@@ -209,7 +209,7 @@ def test_an_exit_within_a_with_is_logged(
 
 def test_no_file_has_a_negative_size(files: SyncFiles) -> None:
     files.write("a", b"precious")
-    with files.open("a", "r+b") as file, pytest.raises(ValueError, match="no place -1"):
+    with files.open("a", "r+b") as file, pytest.raises(ValueError, match="invalid file offset -1"):
         file.truncate(-1)
     assert files.read("a") == b"precious"
 

@@ -139,7 +139,7 @@ def test_a_killed_migration_can_continue(tmp_path: Path) -> None:
         again = migrate(old_url, new_url, "--once")
         _, error = again.communicate(timeout=60)
         assert again.returncode == 2
-        assert "the target has keys already" in error
+        assert "the target already has keys" in error
 
 
 @pytest.mark.parametrize(

@@ -159,7 +159,7 @@ def test_data_acls_and_every_field_of_the_stat_are_copied(
     done = migrate()
     assert (done.code, done.error) == (0, "")
     assert "copied 5 znodes" in done.out
-    assert "is of one moment" in done.out
+    assert "is a consistent snapshot" in done.out
     found = copied(url, source.top)
     assert {path: each.data for path, each in found.items()} == {"": b"", **data}
     assert {path: each.acl for path, each in found.items() if each.acl} == {"/null": acl}
@@ -261,7 +261,9 @@ def test_a_source_that_keeps_changing_is_named_and_can_be_copied_again(
         change_after_walks(patch, *[lambda: source.set("/busy", b"")] * 100)
         done = migrate()
     assert done.code == 1
-    assert f"NOT of one moment, since these kept changing: {source.top}/busy\n" in done.out
+    assert (
+        f"NOT a consistent snapshot, because these kept changing: {source.top}/busy\n" in done.out
+    )
 
     source.delete("/old")
     source.set("/busy", b"last")

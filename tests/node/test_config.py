@@ -37,7 +37,7 @@ def test_an_unknown_setting_is_refused(tmp_path: Path) -> None:
     [
         ({"name": ""}, "needs a name"),
         ({"data_dir": ""}, "needs a data directory"),
-        ({"listen": "nowhere"}, "write host:port"),
+        ({"listen": "nowhere"}, "expected host:port"),
         ({"listen": "::1:7401"}, r"\[host\]:port for IPv6"),
         ({"listen": "127.0.0.1:80001"}, "a port from 1 to 65535"),
         ({"advertise": "127.0.0.1:0"}, "a port from 1 to 65535"),
@@ -58,7 +58,7 @@ def test_invalid_settings_are_refused(settings: dict[str, object], message: str)
         (("a=10.0.0.1:1", "b=10.0.0.2:1", "a=10.0.0.3:1"), "names 'a' twice"),
         (("a=10.0.0.1:1", "a=10.0.0.1:1"), "names 'a' twice"),
         (("a=10.0.0.1:1", "b=10.0.0.1:1"), "10.0.0.1:1 for 'a' and 'b'"),
-        (("b=10.0.0.1:1",), "does not name this node"),
+        (("b=10.0.0.1:1",), "does not include this node"),
         (("a",), "NAME=HOST:PORT"),
     ],
 )

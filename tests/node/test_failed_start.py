@@ -60,7 +60,7 @@ def test_a_taken_port_is_named_and_ends_everything(tmp_path: Path, setting: str)
                 node = Node(config(tmp_path, "one", free, address))
             else:
                 node = Node(config(tmp_path, "one", taken))
-            with pytest.raises(OSError, match=f"{address} is taken .* with {setting}") as caught:
+            with pytest.raises(OSError, match=f"{address} is in use .* with {setting}") as caught:
                 await node.start()
             assert caught.value.errno == errno.EADDRINUSE
             assert asyncio.all_tasks() == {asyncio.current_task()}

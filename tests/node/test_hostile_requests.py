@@ -139,7 +139,7 @@ def test_a_watch_ends_with_an_error_if_a_revision_is_too_large(tmp_path: Path) -
             watch = store.watch(WatchRequest(b"large/", b"large0", detail=WatchDetail.PREVIOUS))
             await watch.opened.wait()
             assert (await store.delete_range(b"large/", b"large0")).deleted == 70
-            with pytest.raises(LimitExceeded, match="too much for a watch"):
+            with pytest.raises(LimitExceeded, match="too large for a watch"):
                 async for _ in watch:
                     pass
             await store.put(b"still", b"there")

@@ -110,7 +110,7 @@ def test_peers_get_in_where_clients_are_refused(tmp_path: Path, monkeypatch) -> 
         await cluster.start("abc")
         try:
             await until(lambda: all(each.status(0).leader for each in cluster.nodes.values()))
-            with pytest.raises(Unavailable, match="limit of open files"):
+            with pytest.raises(Unavailable, match="open file limit"):
                 async with AsyncClient(f"quorate://{cluster.address('a')}", timeout=2) as client:
                     await client.kv.get("key")
         finally:

@@ -489,7 +489,7 @@ def test_directories_that_do_not_fit_are_refused(past: Past, tmp_path: Path) -> 
     copy_of(past, tmp_path, "cde")
     before = contents(tmp_path, "c")
     unlock = RealFiles().lock(f"{tmp_path}/d/lock")
-    with pytest.raises(ConfigurationError, match="another process uses"):
+    with pytest.raises(ConfigurationError, match="another process is using"):
         recover_from(tmp_path, "cd", [])
     unlock()
     (tmp_path / "d/lineage.json").write_text('{"disk": 5, "founders": [5]}')
@@ -498,8 +498,8 @@ def test_directories_that_do_not_fit_are_refused(past: Past, tmp_path: Path) -> 
         ("cd", [], "another history"),
         ("ce", [], "another cluster"),
         ("cc", [], "own directory"),
-        ("cz", [], "no data directory"),
-        ("c", [str(tmp_path)], "no file disk"),
+        ("cz", [], "not a node's data directory"),
+        ("c", [str(tmp_path)], "not a file disk"),
     ):
         with pytest.raises(ConfigurationError, match=words):
             recover_from(tmp_path, names, disks)

@@ -56,7 +56,7 @@ def test_a_node_whose_peers_differ_is_refused_with_the_reason_until_they_are_cor
         peers = (f"a=127.0.0.1:{first}", f"b=127.0.0.1:{second}")
         async with running(tmp_path, "a", first, *peers) as node:
             async with running(tmp_path, "b", second, f"a=127.0.0.1:{wrong}", peers[1]):
-                await until(lambda: "began with the same peers" in caplog.text)
+                await until(lambda: "started with the same peers" in caplog.text)
                 assert not node.status(0).leader
             assert "no link to node" in caplog.text
             async with running(tmp_path, "b", second, *peers):

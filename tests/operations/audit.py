@@ -110,7 +110,7 @@ class Audit:
             await self._read()
             health = await self.health()
             texts = [each.text for each in health.problems if each.unavailable]
-            if self._errors or not all("full" in e or "no room" in e for e in texts):
+            if self._errors or not all("full" in e or "no space" in e for e in texts):
                 continue
             if texts or not any([await self._is_impaired(e, set()) for e in WRITABLE]):
                 break

@@ -35,7 +35,7 @@ def test_no_concurrent_token_is_accepted_after_a_higher_one(url: str, name: str)
             tokens = [1 + number * 7 % TOKENS for number in range(TOKENS)]
             assert all(await asyncio.gather(*(come(token) for token in tokens)))
             assert highest == TOKENS
-            with pytest.raises(StaleToken, match=f"it has seen {TOKENS}"):
+            with pytest.raises(StaleToken, match=f"it has already seen {TOKENS}"):
                 await fences[0].admit(name, TOKENS - 1)
             await fences[1].admit(name, TOKENS)
 

@@ -38,7 +38,7 @@ def test_a_task_behind_many_others_keeps_its_timeout_and_its_errors() -> None:
             async with client.read_lock("lock"):
                 writers = asyncio.gather(*(write(client) for _ in range(QUEUED_MAX + 5)))
                 await asyncio.sleep(1)
-                with within(0.1), pytest.raises(LockError, match="wait for itself"):
+                with within(0.1), pytest.raises(LockError, match="would deadlock"):
                     await client.write_lock("lock").acquire()
                 with within(1.1), pytest.raises(LockTimeout):
                     await asyncio.ensure_future(client.read_lock("lock").acquire(timeout=1))

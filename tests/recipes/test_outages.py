@@ -63,7 +63,7 @@ def test_a_client_that_loses_every_race_gives_up() -> None:
             return await commit(**request)
 
         store.commit = arrive_late
-        with pytest.raises(Unavailable, match="too busy"):
+        with pytest.raises(Unavailable, match="too much contention"):
             await Counter(store, "visits", LocalTurns(10)).add()
 
     run(body)

@@ -100,11 +100,11 @@ def test_a_table_without_space_says_so(
 
     table = LmdbTable(str(tmp_path))
     monkeypatch.setattr(table, "_write", refuse)
-    with pytest.raises(DiskFull, match="make room"):
+    with pytest.raises(DiskFull, match="free some space"):
         table.write([(b"key", b"value")])
     table.close()
     monkeypatch.setattr(lmdb, "open", refuse)
-    with pytest.raises(DiskFull, match="make room"):
+    with pytest.raises(DiskFull, match="free some space"):
         LmdbTable(str(tmp_path))
 
 

@@ -125,7 +125,7 @@ def test_a_file_that_lacks_its_last_write_is_damaged(tmp_path: Path, *, is_gone:
         table.write([(b"key-0001", b"newer")])
     (tmp_path / "data.mdb").write_bytes(b"" if is_gone else older)
     with opened(tmp_path) as table:
-        with pytest.raises(TableDamaged, match="lacks its last writes"):
+        with pytest.raises(TableDamaged, match="missing its latest writes"):
             table.get(b"key-0001")
         table.salvage()
         assert table.gaps == (EVERYTHING,)

@@ -142,7 +142,7 @@ def test_damage_names_the_file_the_offset_and_the_way_out() -> None:
     error = refused(files)
     assert error is not None
     assert error.startswith(f"{second.path}, offset {second.start}: batch 2 is damaged or missing")
-    assert "remove it from the cluster and add it anew" in error
+    assert "remove it from the cluster and add it again" in error
     assert "quorate recover" in error
 
 

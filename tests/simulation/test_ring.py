@@ -189,7 +189,11 @@ def test_a_removed_member_has_no_data(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(
     ("weight", "complaint"),
-    [(-1.0, "neither 0 nor"), (float("nan"), "neither 0 nor"), (1e300, "neither 0 nor")],
+    [
+        (-1.0, "must be 0 or between"),
+        (float("nan"), "must be 0 or between"),
+        (1e300, "must be 0 or between"),
+    ],
 )
 def test_an_invalid_weight_is_refused(cluster: Cluster, weight: float, complaint: str) -> None:
     node = cluster.call(cluster.store.members()).members[0].id

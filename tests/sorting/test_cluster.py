@@ -329,7 +329,7 @@ def test_a_node_stops_even_if_leaving_the_cluster_fails(
 def test_a_node_refuses_tasks_that_name_its_own_files() -> None:
     piece = Piece("/etc/passwd", 0, 100)
     task = SortRun(KIND, 0, Run((piece,), 0, 100), "", 1, unique=False)
-    with pytest.raises(InvalidRequest, match="files of this machine"):
+    with pytest.raises(InvalidRequest, match="local files"):
         check_task(task)
 
 

@@ -164,7 +164,7 @@ def test_values_are_compared_by_their_type(
     [
         (Csv.by("a"), b"a,b\n1,2\n3\n4,5\n", r"in, line 3: the row has 1 fields, .* 2"),
         (Csv.by("a"), b"a,b\n1,2\n3,4,5\n", r"in, line 3: the row has 3 fields"),
-        (Csv.by("a"), b'a,b\n1,2\n3,5" disk\n', r"in, line 3: a quote stands inside"),
+        (Csv.by("a"), b'a,b\n1,2\n3,5" disk\n', r"in, line 3: a field contains a stray quote"),
         (Csv.by("a"), b'a,b\n1,2\n3,"4\n5,6\n', r"in, line 3: a quote is opened"),
         (
             Csv.by("a:integer"),
@@ -228,9 +228,9 @@ def test_files_with_different_columns_are_refused(tmp_path: Path) -> None:
 def test_invalid_keys_and_delimiters_are_refused() -> None:
     assert Key.parse("a:b:text:desc:nulls-first") == Key("a:b", True, True, Kind.TEXT)
     for text in ("", "a:text:time"):
-        with pytest.raises(ConfigurationError, match="is not a key"):
+        with pytest.raises(ConfigurationError, match="invalid key"):
             Csv.by(text)
-    with pytest.raises(ConfigurationError, match="name at least one column"):
+    with pytest.raises(ConfigurationError, match="specify at least one column"):
         JsonLines.by()
     with pytest.raises(ConfigurationError, match="is not a valid delimiter"):
         Csv.by("a", delimiter='"')

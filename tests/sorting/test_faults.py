@@ -128,7 +128,7 @@ def test_a_disk_that_is_too_small_is_refused_before_anything_is_read(
     disk.mkdir()
     small_disks.mount(disk, "size=64m")
     try:
-        with pytest.raises(DiskFull, match=r"sorting 50,000,000 bytes takes 100,000,000"):
+        with pytest.raises(DiskFull, match=r"sorting 50,000,000 bytes needs 100,000,000"):
             quorate.sort(records, disk / "out", format=Records())
         assert not list(disk.iterdir())
     finally:

@@ -71,7 +71,7 @@ def test_an_existing_directory_is_refused(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     path.write_text("a\n")
     output.mkdir()
-    with pytest.raises(ConfigurationError, match="name a new directory for 2 files"):
+    with pytest.raises(ConfigurationError, match="specify a new directory for 2 files"):
         quorate.sort(path, output, format=Lines(), files=2)
     with pytest.raises(ConfigurationError, match="must be at least 1, not 0"):
         quorate.sort(path, output, files=0)

@@ -37,9 +37,9 @@ def test_workers_share_the_memory_and_runs_fit(
 
 def test_too_little_memory_is_refused_with_the_needed_amount() -> None:
     inputs = [Input("in", 10 * GIB, 0)]
-    with pytest.raises(ConfigurationError, match=r"takes (\d+) MiB of memory at least") as raised:
+    with pytest.raises(ConfigurationError, match=r"needs at least (\d+) MiB of memory") as raised:
         make_plan(Lines(), inputs, 64 * MIB, 2)
-    least = int(str(raised.value).split(" takes ")[1].split()[0])
+    least = int(str(raised.value).split(" needs at least ")[1].split()[0])
     assert make_plan(Lines(), inputs, least * MIB, 2).workers == 1
     with pytest.raises(ConfigurationError, match="must be at least 1, not 0"):
         make_plan(Lines(), inputs, GIB, 0)

@@ -76,9 +76,11 @@ def test_buckets_have_similar_sizes_for_all_distributions_of_keys(
 def test_a_truncated_record_is_refused_with_its_offset(tmp_path: Path) -> None:
     path = tmp_path / "in"
     path.write_bytes(bytes(250))
-    with pytest.raises(InvalidRequest, match=r"in ends inside a record: after 2 .* offset 200"):
+    with pytest.raises(
+        InvalidRequest, match=r"in ends in the middle of a record: after 2 .* offset 200"
+    ):
         quorate.sort(path, tmp_path / "out", format=Records())
-    with pytest.raises(InvalidRequest, match="ends inside a record"):
+    with pytest.raises(InvalidRequest, match="ends in the middle of a record"):
         check_sorted(path, format=Records())
     assert sorted(tmp_path.iterdir()) == [path]
 
@@ -104,7 +106,7 @@ def test_a_file_can_be_sorted_in_place_through_a_link(tmp_path: Path) -> None:
 def test_invalid_settings_and_files_are_refused(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     path.write_bytes(bytes(100))
-    with pytest.raises(ConfigurationError, match="does not lie inside"):
+    with pytest.raises(ConfigurationError, match="does not fit inside"):
         Records(10, 5, 6)
     with pytest.raises(ConfigurationError, match="at least"):
         quorate.sort(path, output, memory=1 << 20, format=Records())

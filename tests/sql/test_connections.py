@@ -474,8 +474,11 @@ def test_the_url_of_a_directory_names_the_database(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("url", "reason"),
     [
-        ("shop.db", "is no URL of a database"),
-        ("quorate://me:secret@127.0.0.1:7400", "^'quorate://me@127.0.0.1:7400' names no database"),
+        ("shop.db", "invalid database URL"),
+        (
+            "quorate://me:secret@127.0.0.1:7400",
+            "^'quorate://me@127.0.0.1:7400' has no database name",
+        ),
         ("memory:a/b?mode=ro", "unknown option 'mode'"),
     ],
 )

@@ -109,7 +109,7 @@ def test_without_a_good_copy_nothing_is_saved_and_the_last_one_stays(
             await asyncio.sleep(2)  # virtual time, until all nodes have their copies
             for node in cluster.nodes:
                 damage(node, "page")
-            with pytest.raises(Unavailable, match=r"not whole.*shop.*damaged"):
+            with pytest.raises(Unavailable, match=r"incomplete.*shop.*damaged"):
                 await client.backups(tmp_path / "backups").save()
             await asyncio.sleep(30)
             with pytest.raises(StatementFailed, match="damaged"):

@@ -38,7 +38,7 @@ def test_another_node_sends_the_database_or_only_that_is_missing(
             await database.execute("CREATE TABLE t(x)")
             await asyncio.sleep(2)  # virtual time, until all nodes have their copies
             if size == 1:
-                with pytest.raises(Unavailable, match=r"not whole.*'shop' on "):
+                with pytest.raises(Unavailable, match=r"incomplete.*'shop' on "):
                     await backups.save()
                 assert len(await backups.list()) == 1
             else:

@@ -145,9 +145,9 @@ def test_new_settings_wait_until_all_nodes_keep_them(settings: TopicSettings) ->
             other = next(each for each in cluster.nodes if each is not leader)
             streams.host.peers.met(cluster.id_of(other), {SERVICE: 2})
             assert not streams.catalog.is_upgraded
-            with pytest.raises(InvalidRequest, match="need all nodes upgraded"):
+            with pytest.raises(InvalidRequest, match="require all nodes to be upgraded"):
                 await broker.create("new", 1, settings)
-            with pytest.raises(InvalidRequest, match="need all nodes upgraded"):
+            with pytest.raises(InvalidRequest, match="require all nodes to be upgraded"):
                 await broker.alter("t", settings=SettingsChange(TopicSettings(), settings))
 
     small().run(test)

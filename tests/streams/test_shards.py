@@ -311,7 +311,7 @@ def test_a_node_that_has_lost_its_directory_of_streams_does_not_vote() -> None:
         node.start()
         await asyncio.sleep(1)
         assert not node.serving
-        assert "streams/wal is gone" in str(node.refusal)
+        assert "streams/wal is missing" in str(node.refusal)
 
     small().run(test)
 

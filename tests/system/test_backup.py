@@ -222,7 +222,7 @@ def test_a_leader_that_dies_meanwhile_leaves_no_file(cluster: LocalCluster, tmp_
 
     done = asyncio.run(body())
     assert done.returncode == 3, done.stdout
-    assert done.stderr == "quorate: the snapshot ended too early: save it again\n"
+    assert done.stderr == "quorate: the snapshot was truncated: save it again\n"
     assert not list(backups.iterdir())
 
 
@@ -316,4 +316,4 @@ def test_a_node_that_runs_is_not_recovered(shared: LocalCluster) -> None:
     arguments += ["--address", node.address, "--force-new-cluster"]
     done = quorate_command("recover", *arguments)
     assert done.returncode == 2
-    assert "another process uses" in done.stderr
+    assert "another process is using" in done.stderr

@@ -63,7 +63,7 @@ def test_a_node_is_stopped_and_started_again(dev: Dev) -> None:
         until(lambda: dev.parts() == {"node1": True, "node2": True, "node3": True})
         again = dev.ask("start", "node2")
         assert again.returncode == 2
-        assert "node2 runs already" in again.stderr
+        assert "node2 is already running" in again.stderr
 
 
 @pytest.mark.soak
@@ -98,14 +98,14 @@ def test_a_killed_node_stays_dead_until_it_is_started_and_the_others_say_so(dev:
 def test_a_name_that_nobody_has_is_refused(dev: Dev) -> None:
     done = dev.ask("stop", "node9")
     assert done.returncode == 2
-    assert done.stderr == ("quorate: no node is called 'node9': there are node1, node2, node3\n")
+    assert done.stderr == ("quorate: unknown node 'node9': the nodes are node1, node2, node3\n")
 
 
 def test_a_second_dev_on_the_directory_is_refused_in_one_line(dev: Dev) -> None:
     done = quorate_command("dev", "--data-dir", str(dev.directory))
     assert done.returncode == 2
     assert done.stderr.count("\n") == 1
-    assert "a dev cluster runs on" in done.stderr
+    assert "a dev cluster is already running in" in done.stderr
     assert dev.parts() == {"node1": True, "node2": True, "node3": True}
 
 
@@ -128,7 +128,7 @@ def test_the_socket_is_its_owners_alone_and_takes_no_nonsense(dev: Dev) -> None:
             connection.connect(short)
             connection.sendall(nonsense)
             answer = json.loads(connection.makefile("rb").readline())
-            assert "not a request" in answer["error"]
+            assert "invalid request" in answer["error"]
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(short)
         # Whoever closes before all was read resets the connection.
@@ -144,7 +144,7 @@ def test_no_dev_there_is_said(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "none"):
         done = quorate_command("dev", "start", "node1", "--data-dir", str(directory))
         assert done.returncode == 2
-        assert "no dev cluster runs on" in done.stderr
+        assert "no dev cluster is running in" in done.stderr
 
 
 @pytest.mark.soak
@@ -156,7 +156,7 @@ def test_a_dev_that_died_leaves_the_directory_free(tmp_path: Path) -> None:
     for name in ("node1", "node2", "node3"):
         until_free(tmp_path / "dev" / name / "lock")
     done = quorate_command("dev", "stop", "node1", "--data-dir", str(tmp_path / "dev"))
-    assert "no dev cluster runs on" in done.stderr
+    assert "no dev cluster is running in" in done.stderr
     second = Dev(tmp_path / "dev")
     assert second.ask("stop", "node1").returncode == 0
     assert second.close() == 0

@@ -82,7 +82,7 @@ def test_a_node_whose_port_is_taken_ends_with_one_line(tmp_path: Path) -> None:
         done = quorate_command(*arguments, "--peers", f"a={address}", "--etcd-listen", address)
     assert done.returncode == 1
     assert done.stderr.count("\n") == 1
-    assert f"{address} is taken by another program" in done.stderr
+    assert f"{address} is in use by another program" in done.stderr
     assert "--etcd-listen" in done.stderr
 
 
@@ -155,7 +155,7 @@ def test_a_directory_in_use_is_refused(shared: LocalCluster) -> None:
         "serve", "--name", node.name, "--data-dir", str(node.directory), "--listen", "127.0.0.1:0"
     )
     assert done.returncode == 2
-    assert "another process uses" in done.stderr
+    assert "another process is using" in done.stderr
 
 
 @pytest.mark.soak

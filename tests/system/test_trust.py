@@ -158,14 +158,14 @@ def test_only_the_member_itself_is_let_in_as_a_peer(guarded: TlsCluster, tmp_pat
             assert isinstance(connected.store, ClusterStore)
             led_by = (await connected.store.status()).name
         await knock(first.address, named, hello)
-        with pytest.raises(HandshakeRefused, match="does not name the member node2"):
+        with pytest.raises(HandshakeRefused, match="is not valid for the member node2"):
             await knock(first.address, stranger, hello)
         other = peer_hello(second, guarded.peers, cluster_id=12345)
         with pytest.raises(HandshakeRefused, match="belongs to cluster"):
             await knock(first.address, named, other)
         unknown = Hello(PROTOCOL_VERSION, Role.PEER, hello.cluster_id, 7, 0, "elsewhere.example:1")
         leader = next(each for each in guarded.cluster.nodes if each.name == led_by)
-        with pytest.raises(HandshakeRefused, match="is no member"):
+        with pytest.raises(HandshakeRefused, match="is not a member"):
             await knock(leader.address, stranger, unknown)
         # As a client the stranger is welcome: the authority vouches for it.
         async with quorate.AsyncClient(guarded.cluster.url, tls=stranger) as connected:
@@ -208,7 +208,7 @@ def test_a_node_whose_certificate_names_another_host_is_not_spoken_with(tmp_path
 
     async def body() -> None:
         async with one_node(tmp_path, tls) as address:
-            with pytest.raises(HandshakeRefused, match="names the address"):
+            with pytest.raises(HandshakeRefused, match="is valid for this address"):
                 await probe(address, 0, tls=client)
 
     asyncio.run(body())

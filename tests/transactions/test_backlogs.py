@@ -236,7 +236,7 @@ def test_a_damaged_record_stops_no_worker() -> None:
 def test_a_worker_needs_a_slot() -> None:
     async def main() -> None:
         async with AsyncClient("memory:") as client:
-            with pytest.raises(InvalidRequest, match="one or more"):
+            with pytest.raises(InvalidRequest, match="at least 1"):
                 await client.transactions.work(at_once=0)
 
     asyncio.run(main())

@@ -51,11 +51,11 @@ UNFIT = {
     "def refund(order, reason): ...": "refund does not take 1 arguments",
     "def recall(number): ...": "recall does not take 3 arguments",
     "def receipt(): ...": "receipt does not take 1 arguments",
-    "del refund": "no function 'shop:refund'",
+    "del refund": "can't find the function 'shop:refund'",
     "@dataclass\nclass Order:\n amount: int\n tax: int": "tax has no default",
-    "@dataclass\nclass Order:\n total: int = 0": "amount is gone, and total may be its new name",
-    "@dataclass\nclass Order:\n total: int = 0\n def __post_init__(self): ...": "is gone",
-    "class Address(BaseModel):\n town: str = ''": "city is gone",
+    "@dataclass\nclass Order:\n total: int = 0": "no longer exists, and total may be its new name",
+    "@dataclass\nclass Order:\n total: int = 0\n def __post_init__(self): ...": "no longer exists",
+    "class Address(BaseModel):\n town: str = ''": "city no longer exists",
 }
 FIT = [
     "async def ship(n, by, address, fast=False): ...",

@@ -89,7 +89,7 @@ def test_a_compacted_topic_follows_one_table() -> None:
         shop, items = client.database("shop"), client.topic("items", compact=True)
         shop.batch([TABLE, TABLE.replace("item", "other")])
         items.follow(shop, "item", wait=False)
-        with pytest.raises(InvalidRequest, match="a topic for each table"):
+        with pytest.raises(InvalidRequest, match="a separate topic for each table"):
             items.follow(shop, "other", wait=False)
 
 

@@ -110,7 +110,7 @@ def test_drawn_steps_take_effect_once_or_not_at_all(engine: Engine) -> None:
             for _ in range(2):
                 for request in sent(undo, chance.sample(wanted, len(wanted))):
                     deliver(request)
-            with pytest.raises(ServiceRefused, match="undone already"):
+            with pytest.raises(ServiceRefused, match="already undone"):
                 deliver(chance.choice(late))
         assert balances(engine) == {owner: total for owner, total in expected.items() if total}
 
@@ -140,7 +140,7 @@ def test_a_retry_with_other_content_is_refused(engine: Engine) -> None:
             if owner == "kim":
                 give(booking)
             else:
-                with pytest.raises(ServiceRefused, match="other arguments"):
+                with pytest.raises(ServiceRefused, match="different arguments"):
                     give(booking)
     assert balances(engine) == {"kim": 1}
 

@@ -135,7 +135,7 @@ def test_a_repeated_call_gets_the_first_answer(rooms: str, engine: Engine) -> No
         httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
     with entered(Call("0123", 2, Operation.ACT)):  # late
         late = httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
-    assert (late.status_code, "undone already" in late.text) == (409, True)
+    assert (late.status_code, "already undone" in late.text) == (409, True)
     assert guests(engine) == ["kim"]
 
 

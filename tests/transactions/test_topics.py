@@ -205,12 +205,12 @@ async def test_mistakes_are_refused_at_once(client: AsyncClient) -> None:
         for mistake, text in (
             (lambda: tx.send(topic, "text"), "values are bytes"),
             (lambda: tx.send(topic, b"key", b"value"), "one value"),
-            (lambda: tx.send(topic, bytes(2_000_000)), "a transaction takes"),
-            (lambda: tx.send(topic, b"1", timeout=1), "no timeout"),
+            (lambda: tx.send(topic, bytes(2_000_000)), "the limit in a transaction"),
+            (lambda: tx.send(topic, b"1", timeout=1), "its own timeout"),
             (lambda: tx.send(other.topic("orders"), b"1"), "its own client"),
             (lambda: tx.send(client.queue("jobs"), b"1", key="kim"), "only a message for a topic"),
-            (lambda: tx.consume(ungrouped), "only for a group"),
-            (lambda: tx.consume([b"1"]), "consumes a message"),
+            (lambda: tx.consume(ungrouped), "messages of a group"),
+            (lambda: tx.consume([b"1"]), "expected a message"),
         ):
             with pytest.raises(InvalidRequest, match=text):
                 mistake()
@@ -253,7 +253,9 @@ async def test_a_conflict_names_its_cause(client: AsyncClient) -> None:
         await topic.send(value)
     async with aclosing(topic.consume(group="booking")) as messages:
         await consume(first := await anext(messages))
-        with pytest.raises(TransactionConflict, match="has consumed the offset 0 of partition 0"):
+        with pytest.raises(
+            TransactionConflict, match="has already consumed offset 0 of partition 0"
+        ):
             await consume(first)
         second = await anext(messages)
     with pytest.raises(TransactionConflict, match="'booking' has lost partition 0"):
@@ -363,7 +365,7 @@ def test_threads_do_the_same(local_url: str) -> None:
 
 @pytest.mark.parametrize("prefix", [TOPIC, KAFKA_TOPIC])
 def test_an_earlier_worker_takes_a_batch_for_a_function_that_it_lacks(prefix: str) -> None:
-    with pytest.raises(InvalidRequest, match="there is no function"):
+    with pytest.raises(InvalidRequest, match="can't find the function"):
         function_at(f"{prefix}orders/0")
 
 

@@ -189,7 +189,7 @@ def test_a_numbered_member_keeps_its_meaning_or_is_refused(monkeypatch) -> None:
     monkeypatch.setitem(globals(), "Kind", enum.Enum("Kind", "CHARGE PAYOUT"))
     monkeypatch.setitem(globals(), "Right", enum.Flag("Right", "ADMIN READ WRITE"))
     for stored in (refund, both):
-        with pytest.raises(InvalidRequest, match="is gone"):
+        with pytest.raises(InvalidRequest, match="no longer exists"):
             values.decode(stored)
 
 

@@ -139,7 +139,7 @@ def test_a_plan_goes_on_after_its_unknown_step_was_done_by_hand() -> None:
             functions._by_name.clear()
             await client.transactions.start(plan, "plan", here=False)
             assert (await parked(client)).phase == "open"
-            with pytest.raises(InvalidRequest, match="would keep a part"):
+            with pytest.raises(InvalidRequest, match="would apply only part"):
                 await client.transactions.decide("plan", commit=True)
             await client.transactions.skip("plan", 1)
             await client.transactions.result("plan")
@@ -152,7 +152,7 @@ def test_no_command_commits_half() -> None:
     async def main() -> None:
         async with AsyncClient("memory:") as client:
             await left_by_the_dead(client, Phase.OPEN, call(NOTE), name="open")
-            with pytest.raises(InvalidRequest, match="would keep a part"):
+            with pytest.raises(InvalidRequest, match="would apply only part"):
                 await client.transactions.decide("open", commit=True)
             branch = Part(PartKind.TWO_PHASE, PartState.DONE, action="stock")
             await left_by_the_dead(client, Phase.COMMITTING, branch, name="decided")

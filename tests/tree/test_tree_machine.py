@@ -215,7 +215,7 @@ def test_a_replaced_subtree_keeps_its_sequence_numbers_rising(driver: Driver) ->
         ("/lock/a/b", [("", Znode())], "is ephemeral"),
         ("/a", [("", Znode()), ("/b/c", Znode())], "has no parent"),
         ("/a", [("/b", Znode())], "have no root"),
-        ("/a", [("", Znode()), ("/..", Znode())], "is no path"),
+        ("/a", [("", Znode()), ("/..", Znode())], "invalid znode path"),
         ("/", [("", Znode()), ("/zookeeper/quota/a", Znode())], "quotas"),
     ],
 )

@@ -56,7 +56,7 @@ class Accounts(Part):
             for user in image.accounts:
                 await restoring.fence.check()
                 if user.name in there:
-                    restoring.warnings.append(f"the user {user.name!r} keeps its present password")
+                    restoring.warnings.append(f"the user {user.name!r} keeps its current password")
                 await self._change(AddUser(user.name, user.verifier))
                 for name in user.roles:
                     await self._change(GrantRole(user.name, name))

@@ -51,12 +51,14 @@ class Backups:
         saved, and Unavailable is raised; with `partial`, the result's `missing` tells it instead.
         """
         if keep is not None and keep < 1:
-            raise InvalidRequest(f"keep at least 1 backup, not {keep}")
+            raise InvalidRequest(f"you must keep at least 1 backup, not {keep}")
         async with self._repository() as repository:
             save = Save(self._cluster(), repository, on_progress or _ignore)
             info = await save.run(keep=keep, full=full)
         if info.missing and not partial:
-            raise Unavailable(f"the backup {info.id} is not whole. It lacks {info.missing[0]}")
+            raise Unavailable(
+                f"the backup {info.id} is incomplete: it is missing {info.missing[0]}"
+            )
         return info
 
     async def list(self) -> BackupInfos:
@@ -76,7 +78,7 @@ class Backups:
             info = await repository.verify(info, on_progress or _ignore)
         if not info.whole:
             faults = "; ".join((*info.damage, *(f"it lacks {each}" for each in info.missing)))
-            raise SnapshotDamaged(f"the backup {info.id} is not whole: {faults}")
+            raise SnapshotDamaged(f"the backup {info.id} is incomplete or damaged: {faults}")
         return info
 
     async def restore(

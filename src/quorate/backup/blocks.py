@@ -91,7 +91,9 @@ class BlockReader:
         """Return the block with a digest or a source."""
         location = self.index.find(name)
         if location is None:
-            raise SnapshotDamaged(f"the backup in {self._place.shown} lacks the block {name.hex()}")
+            raise SnapshotDamaged(
+                f"the backup in {self._place.shown} is missing the block {name.hex()}"
+            )
         return await self.read_at(location)
 
     async def read_at(self, location: Location) -> bytes:
@@ -120,7 +122,7 @@ class BlockReader:
             self._reads.append(read)
         block = read[2][first - read[1] : last - read[1]]
         if sha256(block).digest() != location.digest:
-            state = "damaged" if len(block) == location.size else "missing or cut off"
+            state = "damaged" if len(block) == location.size else "missing or truncated"
             raise SnapshotDamaged(f"{self._place.shown}/{PACKS}/{pack} is {state}")
         return block
 

@@ -35,7 +35,9 @@ class Cluster:
             found = await self.store.get(backup_keys.RESTORING)
             if (await self.store.accounts.list()).complete:
                 return "" if found is None else found.value.decode(errors="replace")
-        raise PermissionDenied("a backup has everything: log in as a user with the role root")
+        raise PermissionDenied(
+            "a backup includes all data, so you must log in as a user with the root role"
+        )
 
     def parts(self) -> list[Part]:
         """Return new parts, in the order in which they are saved and restored."""

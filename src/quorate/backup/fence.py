@@ -39,5 +39,5 @@ class Fence:
         if result.succeeded:
             return result.revision
         if not when or not (await self._store.commit(when=own)).succeeded:
-            raise InvalidRequest("another restore has taken over: this one has stopped")
+            raise InvalidRequest("this restore was stopped because another one took over")
         return 0

@@ -108,7 +108,8 @@ class Keys(Part):
             leased += await put_all(fence, [x for x in puts if not x.lease], keep_leased=True)
         if leased:
             restoring.warnings.append(
-                f"{leased} keys with a lease, then or now, were left out: such are locks"
+                f"{leased} keys were left out because they are or were attached to a lease, as "
+                "locks are"
             )
 
     async def _check_space(self, prefix: bytes, needed: int, *, replace: bool) -> None:
@@ -117,14 +118,14 @@ class Keys(Part):
             for each in (each for each in page if not each.lease):
                 if not replace:
                     raise InvalidRequest(
-                        f"the cluster has the key {shown(each.key)}: replace all keys with this "
-                        "prefix, or restore under another one"
+                        f"the cluster already has the key {shown(each.key)}: replace all keys "
+                        "with this prefix, or restore under another one"
                     )
                 needed -= counted_bytes(each)
         status = await self._store.status()
         if needed > 0 and 0 < status.quota_bytes <= status.store_bytes + needed:
             raise QuotaExceeded(
-                f"these keys need {needed:,} more bytes, too much for the store's quota of "
+                f"these keys need {needed:,} more bytes, which exceeds the store's quota of "
                 f"{status.quota_bytes:,}: raise it, or delete other keys"
             )
 
@@ -179,4 +180,4 @@ def _check_key(key: bytes) -> None:
     if not key or OWN.match(key):
         raise InvalidRequest(f"a key would be named {shown(key)}: restore under another prefix")
     if len(key) > Limits().key_bytes:
-        raise LimitExceeded(f"a key would have {len(key)} bytes: restore under a shorter prefix")
+        raise LimitExceeded(f"a key would be {len(key)} bytes long: restore under a shorter prefix")

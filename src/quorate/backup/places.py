@@ -75,7 +75,7 @@ class Place(ABC):
             yield
         except Exception as error:  # each file system has its own errors
             if isinstance(error, OSError) and error.errno in NO_SPACE:
-                raise DiskFull(f"no space left in {self.shown}: make room there") from error
+                raise DiskFull(f"no space left in {self.shown}: free some space there") from error
             cause = str(error).replace(self._address, self.shown) or type(error).__name__
             raise StorageFailed(f"{self.shown} can't be {what}: {cause}") from error
 
@@ -182,12 +182,12 @@ class RemoteDirectory(Place):
 def open_place(address: str, options: Mapping[str, Any]) -> Place:
     """Return the place for a path or a URL. Raises InvalidRequest and ConfigurationError."""
     if not address:
-        raise InvalidRequest("name a directory or a URL for the backups")
+        raise InvalidRequest("specify a directory or a URL for the backups")
     path = address.removeprefix("file://")
     if "://" in path:
         return RemoteDirectory(address, options)
     if options:
-        raise InvalidRequest(f"{address} is a local directory, which has no storage options")
+        raise InvalidRequest(f"{address} is a local directory, so it takes no storage options")
     return Directory(path)
 
 

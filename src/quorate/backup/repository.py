@@ -86,7 +86,7 @@ class Repository:
             try:
                 info = (await self.manifest(backup)).info
                 marked = sorted((await self._packs_of(backup)).intersection(marks)) if marks else ()
-                damage = tuple(f"{PACKS}/{pack} has failed a verification" for pack in marked)
+                damage = tuple(f"{PACKS}/{pack} failed verification" for pack in marked)
             except UNUSABLE as error:
                 damage = (str(error),)
             infos.append(replace(info, damage=damage[:NAMED_MAX]))
@@ -134,7 +134,7 @@ class Repository:
     async def check_present(self, catalogue: Catalogue) -> None:
         """Raise SnapshotDamaged unless all packs of a backup are there."""
         for pack in await self.absent(catalogue):
-            raise SnapshotDamaged(f"{self.place.shown}/{PACKS}/{pack} is missing or cut off")
+            raise SnapshotDamaged(f"{self.place.shown}/{PACKS}/{pack} is missing or truncated")
 
     async def usable(self, catalogue: Catalogue) -> dict[str, int]:
         """Return the packs of a backup that are not known to be damaged, with their sizes."""
@@ -188,7 +188,7 @@ class Repository:
                 done += location.size
                 on_progress("verifying", done, total)
         for pack in await self.absent(catalogue):
-            damaged.setdefault(pack, f"{self.place.shown}/{PACKS}/{pack} has another size")
+            damaged.setdefault(pack, f"{self.place.shown}/{PACKS}/{pack} has the wrong size")
         return damaged
 
     @asynccontextmanager
@@ -258,8 +258,8 @@ class Repository:
                 garbage -= await self._packs_of(backup)
             except UNUSABLE as error:
                 raise SnapshotDamaged(
-                    f"no space is freed while the backup {backup} can't be read ({error}): repair "
-                    f"or delete {self.place.shown}/{MANIFESTS}/{backup}.json"
+                    f"can't free any space while the backup {backup} is unreadable ({error}): "
+                    f"repair or delete {self.place.shown}/{MANIFESTS}/{backup}.json"
                 ) from error
         await self.remove(PACKS, sorted(garbage))
         marks = await self.thread.run(self.place.sizes, DAMAGED)

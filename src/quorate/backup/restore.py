@@ -46,8 +46,8 @@ class Restore:
         info = await self._choose(backup or begun or None, "")
         if begun not in ("", info.id):
             raise InvalidRequest(
-                f"this cluster has a part of the backup {begun}: restore that one, or begin with "
-                "empty data directories"
+                f"this cluster contains an unfinished restore of the backup {begun}: finish that "
+                "one, or start with empty data directories"
             )
         fence = Fence(self._store, backup_keys.RESTORING, info.id)
         async with self._opened(info, fence) as (catalogue, restoring):
@@ -71,7 +71,9 @@ class Restore:
         ends = [self._store.accounts.enable()] if enables else []
         await asyncio.gather(fence.commit((), [Delete(fence.key)]), *ends)
         if enables:
-            self._warnings.append("accounts are on now, as in the backup: every client must log in")
+            self._warnings.append(
+                "accounts are now enabled, as in the backup: every client must log in"
+            )
         return replace(info, warnings=tuple(self._warnings))
 
     async def one(self, backup: str | None, name: str, selection: Selection) -> BackupInfo:
@@ -84,8 +86,8 @@ class Restore:
         async with self._opened(info, fence) as (catalogue, restoring):
             if selection.replace and name in catalogue.incomplete and not part.has_whole_items:
                 raise InvalidRequest(
-                    f"the backup {info.id} lacks some {name}, so it replaces none: take another "
-                    "backup, or restore under another name"
+                    f"the backup {info.id} is missing some {name}, so it can't replace existing "
+                    "ones: use another backup, or restore under another name"
                 )
             # Names in queues and versions of files have revisions, and later ones must be higher.
             now = await self._store.range(Range(b"\0", b"\1", content=Content.COUNT))
@@ -112,13 +114,13 @@ class Restore:
             infos = [each for each in infos if each.series in (series, "")]
         if len({each.series for each in infos} - {""}) > 1:
             raise InvalidRequest(
-                f"{place} has backups of several clusters: name one of quorate backup list"
+                f"{place} has backups of several clusters: choose one from quorate backup list"
             )
         if not infos[-1].whole:
             cause = (*infos[-1].damage, *infos[-1].missing)[0]
             raise InvalidRequest(
-                f"the last backup in {place}, {infos[-1].id}, is not whole ({cause}): name it, or "
-                "another one of quorate backup list"
+                f"the latest backup in {place}, {infos[-1].id}, is incomplete or damaged "
+                f"({cause}): choose it explicitly, or another one from quorate backup list"
             )
         return infos[-1]
 
@@ -140,9 +142,8 @@ class Restore:
         for part in parts:
             if found := await part.existing():
                 raise InvalidRequest(
-                    f"a whole backup is restored only into a new cluster, and this one has "
-                    f"{found}: start a new one, or restore one database, map, topic, znode, path "
-                    "or prefix"
+                    f"a full restore needs an empty cluster, but this one has {found}: start a "
+                    "new cluster, or restore a single database, map, topic, znode, path or prefix"
                 )
 
     async def _check_restorable(
@@ -154,7 +155,7 @@ class Restore:
         if info.damage:
             raise SnapshotDamaged(
                 f"the backup {info.id} is damaged ({info.damage[0]}): restore another one, or "
-                "single things of it. If it is repaired, verify it"
+                "restore individual items from it. If you have repaired it, verify it again"
             )
         await self._repository.check_present(catalogue)
         quota, needed = (await self._store.status()).quota_bytes, info.store_bytes + SPARE_BYTES
@@ -179,7 +180,7 @@ class Restore:
             await repository.note_restore(info.series, first)
         except StorageError as error:
             self._warnings.append(
-                f"this restore is not on record ({error}): if you recover this cluster, save a "
-                "backup of it before you restore again, so that fencing tokens keep rising"
+                f"this restore could not be recorded ({error}): if you recover this cluster, save "
+                "a backup of it before you restore again, so that fencing tokens keep increasing"
             )
         await repeating(partial(self._store.raise_revision, first))

@@ -54,7 +54,7 @@ class Save:
     async def run(self, *, keep: int | None, full: bool) -> BackupInfo:
         """Save the backup, and remove old ones."""
         if restoring := await self._cluster.interrupted_restore():
-            raise InvalidRequest(f"the restore of {restoring} has not ended: run it again first")
+            raise InvalidRequest(f"the restore of {restoring} has not finished: run it again first")
         backup, series = await self._repository.new_id(), await self._series()
         with suppress(StorageError):  # first, too: the place may be full
             await self._repository.collect_garbage()
@@ -65,14 +65,14 @@ class Save:
             if info.whole:
                 await repeating(partial(self._store.put, backup_keys.LAST, b"%d" % info.time_ms))
         except QuorateError as error:
-            warnings.append(f"the cluster's health does not show this backup: {error}")
+            warnings.append(f"this backup could not be recorded in the cluster's health: {error}")
         try:
             if keep is not None and info.whole:
                 for part, kept in (await self._repository.keep_only(keep, series)).items():
                     warnings.append(
-                        f"the backup {kept} is kept, as the last one with the {part}: when you no "
-                        f"longer need it, delete {self._repository.place.shown}/{MANIFESTS}/"
-                        f"{kept}.json"
+                        f"the backup {kept} is kept because it is the last one with the {part}: "
+                        "when you no longer need it, delete "
+                        f"{self._repository.place.shown}/{MANIFESTS}/{kept}.json"
                     )
             await self._repository.collect_garbage()
         except StorageError as error:
@@ -205,7 +205,7 @@ class Save:
         now, _ = await read_range(self._store, prefix_range(prefix))
         keys = {each.key for each in (*saving.state.below(prefix), *now)}
         for key in sorted(keys):
-            saving.miss(shown(key.removeprefix(prefix)), "its restore has not ended")
+            saving.miss(shown(key.removeprefix(prefix)), "its restore has not finished")
         return {
             key.removeprefix(prefix).partition(b"/")[0].decode(errors="replace") for key in keys
         }

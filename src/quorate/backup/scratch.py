@@ -46,4 +46,6 @@ def _explaining() -> Iterator[None]:
         yield
     except sqlite3.OperationalError as error:
         kind = DiskFull if error.sqlite_errorcode == sqlite3.SQLITE_FULL else StorageFailed
-        raise kind(f"a temporary file failed ({error}): set TMPDIR to a disk with room") from error
+        raise kind(
+            f"can't use a temporary file ({error}): set TMPDIR to a disk with free space"
+        ) from error

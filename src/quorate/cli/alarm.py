@@ -1,4 +1,4 @@
-"""List the alarms that stop the store, and clear them once the cause is gone."""
+"""List the alarms that block the store, and clear them once the cause is fixed."""
 
 from __future__ import annotations
 
@@ -14,9 +14,8 @@ from quorate.client.async_client import AsyncClient
 from quorate.kv.commands import Alarm, AlarmKind
 
 WAY_OUT: Final = (
-    "the store takes no new data until it has free space: delete keys, or start the nodes with a "
-    "larger "
-    "--quota-bytes"
+    "the store rejects new data until it has free space: delete keys, or restart the nodes with a "
+    "larger --quota-bytes"
 )
 
 

@@ -1,4 +1,4 @@
-"""Require logins (enable), or let everybody do everything (disable). See docs/how-to/users.md."""
+"""Turn required logins on or off. See docs/how-to/users.md."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore
 
 COMMANDS = {
-    "enable": "require a login; there must be a user root with the role root",
-    "disable": "require no login: anyone who can connect can do everything",
+    "enable": "require a login; the user root must exist and have the role root",
+    "disable": "stop requiring a login, so that anyone who can connect has full access",
     "status": "print whether logins are required",
 }
 ZOOKEEPER = (
-    "note: ZooKeeper's clients have no accounts. A node now ends and refuses their sessions, "
-    "unless it runs with --zookeeper-open"
+    "note: ZooKeeper clients can't log in to accounts. Nodes now close their sessions and refuse "
+    "new ones, unless started with --zookeeper-open"
 )
 
 

@@ -1,7 +1,7 @@
 """Save, check and restore backups of keys, users, maps, databases, files, topics and znodes.
 
-PLACE is a directory, or a URL of fsspec such as s3://bucket/prefix. It holds many backups, which
-share the blocks that did not change.
+PLACE is a directory, or an fsspec URL such as s3://bucket/prefix. It can hold many backups, which
+share unchanged blocks.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from quorate.errors import InvalidRequest
 SELECTIONS: Final = ("database", "map", "topic", "znode", "path", "prefix")
 UNITS: Final = {"maps": "entries of maps", "topics": "messages"}
 RESTORE_ABOUT: Final = """\
-Restores everything into a new cluster, which runs and has no data yet. If it is interrupted, run
-it again. With --database, --map, --topic, --znode, --path or --prefix, it restores only this,
-into any cluster."""
+The new cluster must be running and empty. If the restore is interrupted, run it again.
+With --database, --map, --topic, --znode, --path or --prefix, only that item is restored,
+and the cluster need not be empty."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -42,8 +42,8 @@ def build_parser() -> argparse.ArgumentParser:
     save = add_command(
         commands,
         "save",
-        "save everything, while programs write",
-        about="If the cluster can't give some data, the rest is saved, and the exit code is 1. "
+        "back up everything while the cluster stays in use",
+        about="If some data is unavailable, the rest is saved and the exit code is 1.\n"
         "It is also 1 if --keep fails.",
         example="quorate backup save /backups/quorate --keep 14",
     )
@@ -51,26 +51,27 @@ def build_parser() -> argparse.ArgumentParser:
         "--keep",
         type=int,
         metavar="N",
-        help="then delete this cluster's backups before the last N whole ones",
+        help="afterwards, delete this cluster's backups that are older than the last N complete "
+        "ones",
     )
-    save.add_argument("--full", action="store_true", help="use no blocks of earlier backups")
+    save.add_argument("--full", action="store_true", help="don't reuse blocks from earlier backups")
     listing = add_command(
         commands,
         "list",
-        "show the backups, the oldest first",
+        "list the backups, oldest first",
         example="quorate backup list /backups/quorate",
     )
     verify = add_command(
         commands,
         "verify",
-        "read all of a backup, and check it",
-        about="This needs no cluster. The exit code is 1 unless the backup is whole.",
+        "read an entire backup and check its integrity",
+        about="This needs no cluster. Exits with 1 if the backup is incomplete or damaged.",
         example="quorate backup verify /backups/quorate",
     )
     restore = add_command(
         commands,
         "restore",
-        "restore everything into a new cluster, or one thing into any",
+        "restore a whole backup into a new cluster, or one item into any cluster",
         about=RESTORE_ABOUT,
         example="quorate backup restore /backups/quorate\n"
         "quorate backup restore /backups/quorate --database shop --as shop-of-monday",
@@ -79,13 +80,15 @@ def build_parser() -> argparse.ArgumentParser:
     one.add_argument("--database", metavar="NAME", help="restore only this database")
     one.add_argument("--map", metavar="NAME", help="restore only this map")
     one.add_argument("--topic", metavar="NAME", help="restore only this topic, with its offsets")
-    one.add_argument("--znode", metavar="PATH", help="restore only this znode, with all below it")
+    one.add_argument("--znode", metavar="PATH", help="restore only this znode and its descendants")
     one.add_argument("--path", "--directory", help="restore only this file or directory")
     one.add_argument("--prefix", help="restore only the keys with this prefix")
     restore.add_argument(
         "--as", dest="to", metavar="NAME", help="restore it under another name, path or prefix"
     )
-    restore.add_argument("--replace", action="store_true", help="replace what has the name")
+    restore.add_argument(
+        "--replace", action="store_true", help="replace an existing item of the same name"
+    )
     for command in (save, listing, verify, restore):
         command.add_argument("place", metavar="PLACE")
         (add_connection if command in (save, restore) else add_json)(command)
@@ -93,7 +96,7 @@ def build_parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--backup",
             metavar="ID",
-            help="this backup; the beginning of its id is enough (default: the last)",
+            help="the backup's id, or a prefix of it (default: the latest)",
         )
     return parser
 
@@ -123,7 +126,7 @@ async def _save(backups: Backups, arguments: argparse.Namespace) -> int:
         arguments, info, f"{state} {info.id}, with {decimal(info.new_bytes)} new", contents=True
     )
     if info.keep_failed:
-        print("--keep has failed: older backups still take their space", file=sys.stderr)
+        print("--keep failed: older backups still take up space", file=sys.stderr)
     return 0 if info.whole and not info.keep_failed else 1
 
 
@@ -205,9 +208,12 @@ def _print_result(
             unit = UNITS.get(each.part, each.part)
             print(f"  {unit:16}{each.count:>12,}{decimal(each.size_bytes):>12}")
     for lack in info.missing:
-        print(f"the backup lacks {lack}", file=sys.stderr)
+        print(f"the backup is missing {lack}", file=sys.stderr)
     for part, url in info.elsewhere:
-        note = f"the {part} are in {url}, and not in this backup: save them with its own tools"
+        note = (
+            f"the {part} are in {url}, and not in this backup: back them up with that system's "
+            "own tools"
+        )
         print(f"note: {note}", file=sys.stderr)
     for warning in info.warnings:
         print(f"note: {warning}", file=sys.stderr)

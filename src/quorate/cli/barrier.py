@@ -25,8 +25,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser("barrier", __doc__ or "")
     commands = add_commands(parser)
     for name, short in (
-        ("raise", "close the barrier: later arrivals wait"),
-        ("lift", "open the barrier: everybody who waits goes on"),
+        ("raise", "close the barrier, so that later arrivals wait"),
+        ("lift", "open the barrier and release everyone who is waiting"),
     ):
         command = add_command(commands, name, short, example=f"quorate barrier {name} deploy")
         command.add_argument("name", help="the barrier's name; its key is NAME/barrier")
@@ -43,7 +43,7 @@ def build_parser() -> argparse.ArgumentParser:
         dest="wait_timeout",
         type=float,
         metavar="SECONDS",
-        help="stop waiting after this time, with exit code 3 (default: wait for ever)",
+        help="give up after this time, with exit code 3 (default: wait forever)",
     )
     # `--timeout` is the waiting time here: single calls keep the usual limit.
     wait.set_defaults(timeout=DEADLINE_SECONDS)

@@ -1,7 +1,7 @@
-"""Show which calls still work while a cluster's network is cut in two.
+"""Show which calls still work during a network partition.
 
-Runs three nodes in virtual time, cuts one of them off for twelve seconds, and lets a client on each
-side try every kind of call.
+Simulates three nodes, cuts one of them off for twelve seconds, and has a client on each side try
+every kind of call.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ GROUPS: Final = {
         "status": (LazyModule("quorate.cli.status"), "show each node's role and health"),
         "health": (
             LazyModule("quorate.cli.health_check"),
-            "ask one node whether it works, as a container does",
+            "check that one node is healthy, for container probes",
         ),
         "doctor": (
             LazyModule("quorate.cli.doctor"),
@@ -65,13 +65,13 @@ GROUPS: Final = {
         ),
         "member": (
             LazyModule("quorate.cli.member"),
-            "list, add, remove, promote, drain members; move the leader",
+            "add, remove, promote and drain members; transfer leadership",
         ),
         "gossip": (LazyModule("quorate.cli.gossip"), "list nodes as alive, suspect, dead or left"),
         "ring": (LazyModule("quorate.cli.ring"), "show how map data is spread over the nodes"),
         "copies": (
             LazyModule("quorate.cli.copies"),
-            "show or set how many copies of its data a cluster keeps",
+            "show or set the cluster's replication factor",
         ),
         "alarm": (LazyModule("quorate.cli.alarm"), "list and clear alarms"),
         "monitoring": (
@@ -83,7 +83,10 @@ GROUPS: Final = {
         "kv": (LazyModule("quorate.cli.kv"), "get, put, delete, list and watch keys"),
         "map": (LazyModule("quorate.cli.map"), "read, write, save, restore and repair maps"),
         "files": (LazyModule("quorate.cli.files"), "list, copy, move and remove files"),
-        "mount": (LazyModule("quorate.cli.mount"), "show the files as a directory of this machine"),
+        "mount": (
+            LazyModule("quorate.cli.mount"),
+            "mount the cluster's files as a local directory",
+        ),
         "sql": (LazyModule("quorate.cli.sql"), "run SQL on a database"),
         "database": (
             LazyModule("quorate.cli.database"),
@@ -91,7 +94,7 @@ GROUPS: Final = {
         ),
         "znode": (
             LazyModule("quorate.cli.znode"),
-            "list, get, put and delete ZooKeeper's znodes",
+            "list, get, put and delete ZooKeeper znodes",
         ),
     },
     "Coordinate programs": {
@@ -102,16 +105,16 @@ GROUPS: Final = {
         ),
         "semaphore": (
             LazyModule("quorate.cli.semaphore"),
-            "run a command, at most N at the same time",
+            "run a command, at most N at a time across all machines",
         ),
         "topic": (
             LazyModule("quorate.cli.topic"),
-            "send and read the messages of topics; the lag of groups",
+            "manage topics, send and read messages, show consumer lag",
         ),
         "queue": (LazyModule("quorate.cli.queue"), "put elements into a queue, or take them"),
         "transaction": (
             LazyModule("quorate.cli.transaction"),
-            "list transactions, and end those of dead processes",
+            "inspect transactions, and recover those of crashed processes",
         ),
         "barrier": (LazyModule("quorate.cli.barrier"), "close or open a barrier, or wait for it"),
         "registry": (
@@ -131,11 +134,11 @@ GROUPS: Final = {
         ),
         "snapshot": (
             LazyModule("quorate.cli.snapshot"),
-            "save, check and restore the key-value store alone",
+            "save, check and restore only the key-value store",
         ),
         "migrate": (
             LazyModule("quorate.cli.migrate"),
-            "move a store to or from etcd; copy a ZooKeeper",
+            "move data between engines, or import it from ZooKeeper",
         ),
         "recover": (
             LazyModule("quorate.cli.recover"),
@@ -151,10 +154,10 @@ GROUPS: Final = {
         ),
     },
     "Test": {
-        "cap": (LazyModule("quorate.cli.cap"), "show what works while the network is cut in two"),
+        "cap": (LazyModule("quorate.cli.cap"), "show what still works during a network partition"),
         "simulate": (
             LazyModule("quorate.cli.simulate"),
-            "test clusters in virtual time, with faults",
+            "test simulated clusters with randomized fault injection",
         ),
     },
 }

@@ -36,7 +36,7 @@ def credentials_of(arguments: argparse.Namespace) -> Credentials | None:
 def cluster_store(client: AsyncClient, what: str) -> ClusterStore:
     """Return the client's cluster. Raises UnsupportedByEngine if the engine has no `what`."""
     if not isinstance(client.store, ClusterStore):
-        raise UnsupportedByEngine(f"{client.url} is not a cluster: only quorate:// has {what}")
+        raise UnsupportedByEngine(f"{client.url} is not a cluster: only quorate:// supports {what}")
     return client.store
 
 

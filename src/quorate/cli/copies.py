@@ -1,7 +1,8 @@
-"""Show or set how many copies the cluster keeps of maps, databases, files and topics.
+"""Show or set how many copies the cluster keeps of maps, databases, files, topics and znodes.
 
-Three copies survive the failure of one node, five that of two. Existing data follows a change. A
-database or a top directory can have a number of its own.
+Three copies survive the failure of one node, and five survive the failure of two. A change also
+applies to existing data. A database or a top directory can override this number. The key-value
+store is always on every member.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from quorate.engines.cluster import ClusterStore
 def build_parser() -> argparse.ArgumentParser:
     """Return the parser of this command."""
     parser = new_parser("copies", __doc__ or "", example="quorate copies\nquorate copies 5")
-    parser.add_argument("number", nargs="?", type=int, metavar="N", help="the new number, 1 to 9")
+    parser.add_argument(
+        "number", nargs="?", type=int, metavar="N", help="the new number of copies, from 1 to 9"
+    )
     add_connection(parser)
     return parser
 

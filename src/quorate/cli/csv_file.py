@@ -133,8 +133,8 @@ class CsvFile:
             if len(fields) != width:
                 raise InvalidRequest(
                     f"{self.path}, line {line}: the row has {len(fields)} fields, but the first "
-                    f"one has {width}; if a text has a separator ({self.delimiter!r}) or a line "
-                    "break, it needs quotes"
+                    f"one has {width}; a field that contains the separator ({self.delimiter!r}) "
+                    "or a line break must be quoted"
                 )
             yield line, fields
 
@@ -212,8 +212,8 @@ class CsvFile:
                 raw.clear()
         except csv.Error as error:
             raise InvalidRequest(
-                f"{self.path}, line {begin}: the row can't be read ({error}); look for a quote "
-                "without its counterpart"
+                f"{self.path}, line {begin}: the row can't be read ({error}); look for an "
+                "unmatched quote"
             ) from error
 
     def _with_nulls(self, row: list[str], raw: Sequence[str]) -> Fields:
@@ -241,7 +241,7 @@ class CsvFile:
                             yield line.removeprefix("\ufeff")
                     except UnicodeDecodeError as error:
                         raise InvalidRequest(
-                            f"{self.path} is not in {self._encoding}: {error}"
+                            f"{self.path} is not valid {self._encoding}: {error}"
                         ) from error
                 return
             # This encoding keeps all bytes.
@@ -366,7 +366,7 @@ def _content_of(path: str) -> Content:
         content = content_of(path)
     except ImportError as error:
         raise ConfigurationError(
-            f"{path} is compressed: unpack it first, or pip install pyarrow"
+            f"{path} is compressed: decompress it first, or pip install pyarrow"
         ) from error
     if content.begin.startswith(b"SQLite format 3\0"):
         raise InvalidRequest(f"{path} is a database: load it with quorate database load")

@@ -24,15 +24,19 @@ def build_parser() -> argparse.ArgumentParser:
     commands = add_commands(parser)
     _add(commands, "list", "list the databases, with their leaders, sizes and nodes", "")
     _add(commands, "info", "show a database's leader, size and nodes", "shop")
-    _add(commands, "drop", "delete a database with all its rows, for good", "shop")
+    _add(commands, "drop", "permanently delete a database and all its rows", "shop")
     copies = _add(commands, "copies", "set how many copies of a database are kept", "shop 5")
-    copies.add_argument("copies", type=int, help="0: as many as quorate copies says")
+    copies.add_argument(
+        "copies", type=int, help="the number of copies; 0 uses the cluster's setting"
+    )
     _add_files(commands)
-    about = "compare all copies with the leader's, and replace those that differ"
+    about = "compare all replicas with the leader, and replace those that differ"
     _add(commands, "check", about, "shop", default="all")
-    about = "bring a database that has lost most of its copies back from the best one"
+    about = "recover a database that has lost its majority, from the best remaining replica"
     _add(commands, "recover", about, "shop --force").add_argument(
-        "--force", action="store_true", help="give up the writes that only the lost copies have"
+        "--force",
+        action="store_true",
+        help="recover, and discard any writes that only the lost replicas had",
     )
     for command in commands.choices.values():
         add_connection(command)
@@ -53,13 +57,13 @@ def _add(
 
 
 def _add_files(commands: Commands) -> None:
-    about = "copy a SQLite file into a new database, or all files of a directory"
+    about = "load a SQLite file into a new database, or load every file in a directory"
     loading = _add(commands, "load", about, "shop old.db", default="one for each file")
     loading.add_argument("load", metavar="file", help="a SQLite file, or a directory")
     loading.add_argument(
         "--replace",
         action="store_true",
-        help="replace a database that has tables, or is unavailable",
+        help="replace a database that already has tables or is unavailable",
     )
     about = "write a database to a SQLite file; for backups, see quorate backup"
     saving = _add(commands, "save", about, "shop shop.db", default="all, into a directory")
@@ -67,7 +71,7 @@ def _add_files(commands: Commands) -> None:
     saving.add_argument(
         "--stale",
         action="store_true",
-        help="if most copies are lost, take any, although it may lack the last writes",
+        help="if the majority is lost, read from any replica, which may miss recent writes",
     )
 
 
@@ -91,7 +95,7 @@ def run(arguments: list[str]) -> int:
 
 def _name(parsed: argparse.Namespace) -> str:
     if not parsed.database:
-        raise InvalidRequest("name the database: see quorate database list")
+        raise InvalidRequest("specify a database: see quorate database list")
     return str(parsed.database)
 
 
@@ -120,7 +124,7 @@ async def recover(client: AsyncClient, parsed: argparse.Namespace) -> int:
     """Bring a database back from its best copy, or say what that would do."""
     name = parsed.database
     if not name:
-        raise InvalidRequest("name the database: see quorate status")
+        raise InvalidRequest("specify a database: see quorate status")
     recovery = await client.database(name).recover(force=parsed.force)
     if not recovery.is_done:
         raise InvalidRequest(f"{recovery} If those nodes will not come back, add --force")

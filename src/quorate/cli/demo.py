@@ -1,7 +1,7 @@
 """Show a failover in about 20 seconds.
 
-Starts a temporary cluster, lets four processes count under a lock, kills the leader meanwhile, and
-checks the count.
+Starts a temporary cluster, has four processes increment a counter under a lock, kills the leader
+while they run, and checks the final count.
 """
 
 from __future__ import annotations

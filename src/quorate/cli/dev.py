@@ -86,7 +86,7 @@ def take_directory(directory: Path) -> Callable[[], None]:
         return RealFiles().lock(str(directory / LOCK))
     except BlockingIOError as error:
         raise ConfigurationError(
-            f"a dev cluster runs on {directory} already: use it, or choose another --data-dir"
+            f"a dev cluster is already running in {directory}: use it, or choose another --data-dir"
         ) from error
 
 
@@ -104,13 +104,13 @@ def ask(directory: Path, question: Ask) -> str:
             line = connection.makefile("rb").readline(LINE_BYTES)
     except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError) as error:
         raise ConfigurationError(
-            f"no dev cluster runs on {directory}: start one with quorate dev, or name its "
-            "directory with --data-dir"
+            f"no dev cluster is running in {directory}: start one with quorate dev, or pass its "
+            "directory as --data-dir"
         ) from error
     except OSError as error:
-        raise Unavailable(f"the dev cluster on {directory} did not answer: {error}") from error
+        raise Unavailable(f"the dev cluster in {directory} did not answer: {error}") from error
     if not line.endswith(b"\n"):
-        raise Unavailable(f"the dev cluster on {directory} ended before it answered")
+        raise Unavailable(f"the dev cluster in {directory} exited before it answered")
     reply = _decode_reply(line)
     if reply.error:
         raise InvalidRequest(reply.error)
@@ -125,7 +125,7 @@ def control(directory: Path, action: str, name: str) -> str:
     try:
         question = msgspec.convert({"action": action, "name": name}, Ask)
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"{action!r} can't be done to a node") from error
+        raise InvalidRequest(f"unknown node action {action!r}") from error
     return ask(directory, question)
 
 
@@ -179,7 +179,7 @@ class Control:
         try:
             question = _decode_ask(line)
         except msgspec.MsgspecError as error:
-            return Reply(error=f"this is not a request to a dev cluster: {error}")
+            return Reply(error=f"invalid request to the dev cluster: {error}")
         async with self._turn:
             try:
                 node = self._find(question.name)
@@ -195,7 +195,7 @@ class Control:
             if name in (node.name, node.address):
                 return node
         known = ", ".join(node.name for node in self._cluster.nodes)
-        raise InvalidRequest(f"no node is called {name!r}: there are {known}")
+        raise InvalidRequest(f"unknown node {name!r}: the nodes are {known}")
 
     def _signal(self, node: LocalNode, action: str) -> str:
         number, done = SIGNALS[action]
@@ -206,12 +206,12 @@ class Control:
 
     async def _start(self, node: LocalNode) -> str:
         if node.running:
-            raise InvalidRequest(f"{node.name} runs already, as process {node.pid}")
+            raise InvalidRequest(f"{node.name} is already running as process {node.pid}")
         # In the main thread: Linux ends the node when the thread that started it ends.
         node.start()
         if not await node.wait_until_up(DEV_START_SECONDS):
             reason = node.complaint() or f"see {node.directory / LOG}"
-            raise Unavailable(f"{node.name} was started, but stopped at once: {reason}")
+            raise Unavailable(f"{node.name} was started, but exited immediately: {reason}")
         return f"{node.name} runs as process {node.pid}"
 
     async def _stop(self, node: LocalNode) -> str:
@@ -247,33 +247,40 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser(
         "dev", __doc__ or "", example="quorate dev --nodes 5\nquorate dev stop node2"
     )
-    parser.add_argument("--nodes", type=int, metavar="N", help=f"1 to 7 nodes (default: {NODES})")
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        metavar="N",
+        help=f"the number of nodes, from 1 to 7 (default: {NODES})",
+    )
     parser.add_argument(
         "--data-dir",
         default=DIRECTORY,
         metavar="DIR",
-        help="where the data is kept, for one cluster at a time (default: %(default)s)",
+        help="the data directory; only one cluster can use it at a time (default: %(default)s)",
     )
     parser.add_argument(
         "--port",
         type=int,
         metavar="BASE",
-        help=f"the first node's port; 0: free ports (default: {PORT})",
+        help=f"the first node's port; 0 picks free ports (default: {PORT})",
     )
-    parser.add_argument("--open", action="store_true", help="show the cluster in a browser")
-    parser.add_argument("--json", action="store_true", help="print one line of JSON, and no table")
+    parser.add_argument("--open", action="store_true", help="open the console in a browser")
+    parser.add_argument(
+        "--json", action="store_true", help="print one line of JSON instead of the table"
+    )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND")
     for name, short in (
-        ("start", "start a node of the running dev cluster again"),
-        ("stop", "stop a node of the running dev cluster cleanly"),
-        ("kill", "kill a node of the running dev cluster, as a crash would"),
-        ("pause", "pause a node of the running dev cluster, as an overloaded machine would"),
-        ("resume", "let a paused node go on"),
+        ("start", "restart a stopped node"),
+        ("stop", "stop a node cleanly"),
+        ("kill", "kill a node, to simulate a crash"),
+        ("pause", "pause a node, to simulate an overloaded machine"),
+        ("resume", "resume a paused node"),
         (
             "cut",
-            "cut a node off from the others, as a broken network would; clients still reach it",
+            "cut a node off from the other nodes; clients can still reach it",
         ),
-        ("connect", "connect a node with the others again"),
+        ("connect", "reconnect a node to the other nodes"),
     ):
         command = add_command(commands, name, short, example=f"quorate dev {name} node2")
         command.add_argument("name", help="node1, node2, ..., or the address of a node")
@@ -331,7 +338,7 @@ def notes(
     if cluster.taken_by_others:
         titles = " or ".join(each.title for each in GATEWAYS if not each.has_any_dev_port)
         yield (
-            f"another program has {', '.join(cluster.taken_by_others)}, so clients of {titles} "
+            f"another program is using {', '.join(cluster.taken_by_others)}, so {titles} clients "
             "are not served there: stop that program, or use --port 0 with a new --data-dir"
         )
 

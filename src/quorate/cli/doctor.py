@@ -1,8 +1,9 @@
-"""Find what keeps a node or a cluster from working well, and say what to change.
+"""Check a node or a cluster for problems, and suggest how to fix them.
 
-With --config FILE, or the options of `quorate serve`, it checks a node on this machine, whether
-it runs or not: its disk, clock, certificates, ports and limits, and the other nodes. With --url, it
-checks a running cluster from outside. It changes nothing. Exits with 1 if there is a problem.
+With --config FILE or the options of `quorate serve`, it checks a node on this machine, running or
+not: its disk, clock, certificates, ports and limits, and its connections to the other nodes. With
+--url, it checks a running cluster from outside. It changes nothing, and exits with 1 if it finds a
+problem.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ async def _examine(parsed: argparse.Namespace) -> list[Finding]:
         url = resolve_url(parsed.url)
         if not url.startswith(SCHEME):
             raise ConfigurationError(
-                f"{without_password(url)} is not a cluster: write {SCHEME}host:port,..."
+                f"{without_password(url)} is not a cluster URL: expected {SCHEME}host:port,..."
             )
         default = credentials_of(parsed) or Credentials.of_environment()
         credentials, hosts = split_login(url.removeprefix(SCHEME), default)

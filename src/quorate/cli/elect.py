@@ -1,8 +1,8 @@
 """Run a command while this process is the leader.
 
-Waits to be elected, runs the command, and resigns when the command ends. The command finds the
-fencing token in QUORATE_FENCING_TOKEN and the election's name in QUORATE_ELECTION. If leadership
-is lost, the command is stopped, and the exit code is 75.
+Waits to be elected, runs the command, and resigns when the command ends. The command gets the
+fencing token in QUORATE_FENCING_TOKEN and the election's name in QUORATE_ELECTION. If leadership is
+lost, the command is stopped, and the exit code is 75.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--value",
         default=f"{platform.node()}:{os.getpid()}",
         metavar="TEXT",
-        help="published to others while this process leads (default: HOST:PROCESS-ID)",
+        help="the value to publish while this process is the leader (default: HOST:PROCESS-ID)",
     )
     return parser
 

@@ -205,12 +205,12 @@ async def copy(
     for source in sources:
         kind = await source.kind()
         if kind is None:
-            raise InvalidRequest(f"there is no {source}")
+            raise InvalidRequest(f"{source} does not exist")
         if kind is PathKind.DIRECTORY and not recursive:
             raise InvalidRequest(f"{source} is a directory: copy it with -r")
         place = target.inner(source.name) if into and source.name else target
         if kind is PathKind.DIRECTORY and await place.kind() is PathKind.FILE:
-            raise InvalidRequest(f"{source} is a directory, and {place} a file")
+            raise InvalidRequest(f"{source} is a directory, but {place} is a file")
         found.append((source, place, await source.items()))
     sizes = [item.size for _, _, items in found for item in items if item.size is not None]
     done, total = 0, sum(sizes)
@@ -309,7 +309,7 @@ def _content(directory: Path, above: str, outer: frozenset[Path]) -> Iterator[It
         if path.is_dir():
             real = path.resolve()
             if real in outer:
-                raise InvalidRequest(f"{path} is a link to a directory that it is in")
+                raise InvalidRequest(f"{path} is a link to one of its own parent directories")
             yield Item(name, None)
             yield from _content(path, f"{name}/", outer | {real})
         elif path.is_file():

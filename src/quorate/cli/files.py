@@ -1,7 +1,7 @@
-"""List, copy, move and remove files of the cluster.
+"""List, copy, move and remove files in the cluster.
 
-A path is `bucket/directory/name`. For cp, paths of the cluster begin with `quorate:`, and others
-are on this machine.
+A path looks like `bucket/directory/name`, where the bucket is also called the top directory. For
+cp, cluster paths begin with `quorate:`, and all others are local.
 """
 
 from __future__ import annotations
@@ -63,47 +63,53 @@ def build_parser() -> argparse.ArgumentParser:
     ls.add_argument("-l", "--long", action="store_true", help="show sizes and times")
     cp = add(
         "cp",
-        "copy files to the cluster, from it, or within it",
+        "copy files to, from or within the cluster",
         "report.csv quorate:reports/\nquorate files cp -r quorate:reports backup",
-        "A copy appears when it is complete. - is standard input or output.",
+        "A file appears only once it is complete. Use - for standard input or output.",
     )
     cp.add_argument("source", nargs="+", metavar="SOURCE")
     cp.add_argument("target", metavar="TARGET")
-    cp.add_argument("-r", "--recursive", action="store_true", help="copy directories, too")
-    mv = add("mv", "rename files and directories, or move them into another", "reports old/2025")
+    cp.add_argument("-r", "--recursive", action="store_true", help="copy directories recursively")
+    mv = add(
+        "mv", "rename files and directories, or move them into a directory", "reports old/2025"
+    )
     mv.add_argument("source", nargs="+", metavar="PATH")
     mv.add_argument("target", metavar="NEW-PATH")
     rm = add("rm", "remove files and empty directories", "-r reports/2024")
     rm.add_argument("path", nargs="+", metavar="PATH")
     rm.add_argument(
-        "-r", "--recursive", action="store_true", help="remove directories with all that is in them"
+        "-r", "--recursive", action="store_true", help="remove directories and their contents"
     )
     rm.add_argument(
-        "--for-good", action="store_true", help="remove what could otherwise be restored, too"
+        "--for-good", action="store_true", help="delete permanently, bypassing the trash"
     )
     cat = add("cat", "print files", "reports/today.csv")
     cat.add_argument("path", nargs="+", metavar="PATH")
-    du = add("du", "show how much is in directories", "reports")
+    du = add("du", "show the disk usage of directories", "reports")
     du.add_argument("path", nargs="*", default=[""], metavar="PATH")
-    mkdir = add("mkdir", "create directories, with those that lead to them", "reports/2026")
+    mkdir = add("mkdir", "create directories, including missing parents", "reports/2026")
     mkdir.add_argument("path", nargs="+", metavar="PATH")
     trash = add(
         "trash",
-        "list what was removed and can be restored, or let removed files be kept",
+        "list the files in the trash, or configure the trash",
         "reports --days 30",
-        "With --days, what is removed from a top directory can be restored for so long.",
+        "With --days, files removed from a top directory can be restored for that many days.",
     )
     trash.add_argument("path", nargs="?", default="", metavar="PATH")
-    trash.add_argument("--days", type=float, help="keep what is removed for so long; 0: not at all")
-    trash.add_argument("--empty", action="store_true", help="delete what could be restored")
-    restore = add("restore", "bring removed files and directories back", "reports/2025.csv")
+    trash.add_argument(
+        "--days", type=float, help="keep removed files for this many days; 0 turns the trash off"
+    )
+    trash.add_argument(
+        "--empty", action="store_true", help="permanently delete the files in the trash"
+    )
+    restore = add("restore", "restore files and directories from the trash", "reports/2025.csv")
     restore.add_argument("path", nargs="+", metavar="PATH")
     df = add("df", "show how much free space the nodes have for files", "")
     check = add(
         "check",
-        "find files that lack a good copy",
+        "find files with missing or damaged copies",
         "--read",
-        "Nodes make missing copies by themselves. The exit code is 1 if some are missing now.",
+        "Nodes replace missing copies automatically. Exits with 1 if any are missing now.",
     )
     check.add_argument("path", nargs="?", default="", metavar="PATH")
     check.add_argument("--read", action="store_true", help="also read all copies, to find damage")
@@ -118,14 +124,16 @@ def _add_objects(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.A
     """Add the commands about files in an object store."""
     work = add(
         "work",
-        "collect the garbage of files in an object store",
+        "run garbage collection for files in an object store",
         "--files-url s3://bucket/prefix",
-        "Programs that use the files do that too, if they run for some minutes. One is elected.",
+        "Long-running programs that use the files also collect garbage; one process is elected.",
     )
-    work.add_argument("--once", action="store_true", help="end after one round, of about a minute")
+    work.add_argument(
+        "--once", action="store_true", help="exit after one round, which takes about a minute"
+    )
     adopt = add(
         "adopt",
-        "let a store that was restored or moved collect its garbage again",
+        "re-enable garbage collection after a store was restored or moved",
         "--files-url s3://bucket/prefix",
         "Never run it on a copy of a store that is still in use: the copy would delete its files.",
     )
@@ -136,33 +144,37 @@ def _add_tops(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.Argu
     """Add the commands about top directories."""
     quota = add(
         "quota",
-        "limit how much a top directory may have, or show how much it has",
+        "set or show the quota of a top directory",
         "reports --bytes 500G --files 1000000",
-        "Directories and links count as files. What is removed counts until it can't be restored.",
+        "Directories and links count as files. Files in the trash count too.",
     )
-    quota.add_argument("path", nargs="?", default="", metavar="PATH", help="default: all")
-    quota.add_argument("--bytes", type=size, help="such as 500G")
+    quota.add_argument(
+        "path", nargs="?", default="", metavar="PATH", help="a top directory (default: all)"
+    )
+    quota.add_argument("--bytes", type=size, help="the size limit, such as 500G")
     quota.add_argument(
         "--files",
         type=int,
         metavar="COUNT",
-        help="such as 1000000; a limit that you leave out is removed",
+        help="the limit on the number of files; a limit that you leave out is removed",
     )
     quota.add_argument("--none", action="store_true", help="remove the quota")
     copies = add(
         "copies",
-        "give a top directory its own number of copies, or show the numbers",
+        "set or show the number of copies for a top directory",
         "scratch 1\nquorate files copies scratch --default",
-        "Other top directories follow the cluster: see quorate copies.",
+        "Other top directories use the cluster's setting: see quorate copies.",
     )
-    copies.add_argument("path", nargs="?", default="", metavar="PATH", help="default: all")
-    copies.add_argument("count", nargs="?", type=int, metavar="COUNT", help="1 to 9")
-    copies.add_argument("--default", action="store_true", help="follow the cluster again")
+    copies.add_argument(
+        "path", nargs="?", default="", metavar="PATH", help="a top directory (default: all)"
+    )
+    copies.add_argument("count", nargs="?", type=int, metavar="COUNT", help="from 1 to 9")
+    copies.add_argument("--default", action="store_true", help="go back to the cluster's setting")
     drop = add(
         "drop",
-        "delete a top directory for good",
+        "permanently delete a top directory",
         "reports",
-        "Its settings go with it, and so does all that could be restored. ls lists them.",
+        "Its settings and its trash are deleted too. Use ls to list the top directories.",
     )
     drop.add_argument("path", metavar="PATH")
     return [quota, copies, drop]
@@ -207,16 +219,16 @@ async def _cp(files: Files, arguments: argparse.Namespace) -> None:
     sources, target = arguments.source, arguments.target
     if not any(path.startswith(PREFIX) for path in (*sources, target)):
         shown = without_password(target)
-        raise InvalidRequest(f"one of the paths must be of the cluster, such as {PREFIX}{shown}")
+        raise InvalidRequest(f"one of the paths must be in the cluster, such as {PREFIX}{shown}")
     if target == STANDARD:
         if not all(source.startswith(PREFIX) for source in sources):
-            raise InvalidRequest("only files of the cluster can be copied to standard output")
+            raise InvalidRequest("only files in the cluster can be copied to standard output")
         await _write_out(files, sources)
         return
     place = _place(files, target)
     if STANDARD in sources:
         if len(sources) > 1 or not isinstance(place, ClusterPath) or target.endswith("/"):
-            raise InvalidRequest(f"standard input needs a file to copy it to: - {PREFIX}PATH")
+            raise InvalidRequest(f"copying from standard input needs a target file: - {PREFIX}PATH")
         async with files.writer(place.path) as writer:
             await send(parts_of_input(), writer, lambda _: None)
         return
@@ -238,7 +250,9 @@ async def _mv(files: Files, arguments: argparse.Namespace) -> None:
         into = (await files.info(target)).kind is PathKind.DIRECTORY
     names = [source.rpartition("/")[2] for source in sources]
     if twice := [name for name, count in Counter(names).items() if count > 1]:
-        raise InvalidRequest(f"nothing was moved: two would have the path {target}/{twice[0]}")
+        raise InvalidRequest(
+            f"nothing was moved: two files would have the path {target}/{twice[0]}"
+        )
     for source, name in zip(sources, names, strict=True):
         await files.rename(source, f"{target}/{name}" if into else target)
 
@@ -331,7 +345,7 @@ async def _copies(files: Files, arguments: argparse.Namespace) -> None:
 
 async def _drop(files: Files, arguments: argparse.Namespace) -> None:
     if not await files.drop(_path(arguments.path)):
-        raise InvalidRequest(f"there is no top directory {arguments.path}: see quorate files ls")
+        raise InvalidRequest(f"top directory {arguments.path} does not exist: see quorate files ls")
 
 
 async def _work(files: Files, arguments: argparse.Namespace) -> None:

@@ -16,7 +16,7 @@ def add_force(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--force",
         action="store_true",
-        help="do it, and give up the writes that only the lost copies have",
+        help="recover, and discard any writes that only the lost replicas had",
     )
 
 

@@ -60,8 +60,8 @@ def _describe_node(node: NodeHealth) -> Iterator[str]:
             yield f"{node.name}: the disk {disk.use} ({disk.path}) is unusable: {disk.fault}"
     if node.healed:
         yield (
-            f"note: {node.name} has healed damage since its start ({node.healed} in all): "
-            "read its log, and check its disks"
+            f"note: {node.name} has repaired damaged data since it started ({node.healed} in "
+            "total): read its log, and check its disks"
         )
     if node.drained:
         yield f"{node.name} is drained, and can be removed"

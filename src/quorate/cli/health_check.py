@@ -1,7 +1,7 @@
-"""Ask a node on this machine whether it works. Exits with 1 if it does not.
+"""Check that a node on this machine is healthy. Exits with 1 if it is not.
 
-Docker and others that start nodes use it. The node needs an address for HTTP (serve --http).
-If that has TLS, the node's certificate is checked only with --tls-authority, and not for its names.
+Use it for container health checks. The node needs an HTTP address (serve --http). Over TLS, the
+node's certificate is verified only if you pass --tls-authority, and its host name is not checked.
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ def build_parser() -> argparse.ArgumentParser:
         "--http",
         default=ADDRESS,
         metavar="HOST:PORT",
-        help="the node's address for HTTP (default: %(default)s)",
+        help="the node's HTTP address (default: %(default)s)",
     )
     parser.add_argument(
-        "--ready", action="store_true", help="ask whether it also knows a leader, for writes"
+        "--ready",
+        action="store_true",
+        help="also require that the node knows a leader, so that writes can succeed",
     )
     parser.add_argument(
         "--timeout",
@@ -63,7 +65,7 @@ def run(arguments: list[str]) -> int:
     except (OSError, HTTPException) as error:
         raise QuorateError(f"the node does not answer at {parsed.http}: {error}") from error
     if status != OK:
-        wrong = "knows no leader, or does not work" if parsed.ready else "does not work"
+        wrong = "has no leader, or is not healthy" if parsed.ready else "is not healthy"
         raise QuorateError(f"the node {wrong}: see its log")
     return 0
 

@@ -21,8 +21,18 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser("kv", __doc__ or "")
     commands = add_commands(parser)
     for name, positionals, short, example in (
-        ("get", ("key",), "print a key's value; exit with 1 if there is none", "stock/apples"),
-        ("put", ("key", "value"), "write a key (value -: standard input)", "stock/apples 10"),
+        (
+            "get",
+            ("key",),
+            "print a key's value; exit with 1 if the key does not exist",
+            "stock/apples",
+        ),
+        (
+            "put",
+            ("key", "value"),
+            "write a key; a VALUE of - reads standard input",
+            "stock/apples 10",
+        ),
         ("delete", ("key",), "delete a key", "stock/apples"),
         (
             "range",
@@ -33,7 +43,7 @@ def build_parser() -> argparse.ArgumentParser:
         (
             "watch",
             ("prefix",),
-            "print each change of keys with a prefix, until interrupted",
+            "print every change to keys with a prefix, until interrupted",
             "stock/ --json",
         ),
     ):
@@ -44,7 +54,7 @@ def build_parser() -> argparse.ArgumentParser:
     compact = add_command(
         commands,
         "compact",
-        "free the space of replaced and deleted versions",
+        "free the space used by old and deleted versions",
         example="quorate kv compact",
     )
     compact.add_argument(

@@ -244,8 +244,8 @@ class LocalCluster:
         if not self._is_new:
             others += f" and a new --data-dir: the cluster in {self._directory} keeps its ports"
         raise ConfigurationError(
-            f"127.0.0.1:{taken} is taken by another program, perhaps another dev cluster: stop it "
-            f"(ss -tanp shows it), or {others}"
+            f"127.0.0.1:{taken} is in use by another program, perhaps another dev cluster: stop "
+            f"it (ss -tanp shows it), or {others}"
         )
 
     def _taken(self) -> int | None:
@@ -286,7 +286,7 @@ class LocalCluster:
             ended = [node for node in self.nodes if not node.running]
             if 2 * len(ended) >= len(self.nodes):
                 logs = ended[0].directory / LOG
-                raise Unavailable(ended[0].complaint() or f"{ended[0].name} ended: see {logs}")
+                raise Unavailable(ended[0].complaint() or f"{ended[0].name} exited: see {logs}")
             await asyncio.sleep(0.05)
         raise Unavailable(f"no leader was elected: see {self.nodes[0].directory / LOG}")
 
@@ -328,7 +328,7 @@ def _choose_ports(nodes: int, base_port: int, first: Mapping[str, int | None]) -
     """Choose the ports of a new cluster."""
     highest = LAST_PORT_OF_ALL - HTTP_OFFSET - nodes
     if not 0 <= base_port <= highest:
-        raise ConfigurationError(f"--port is 0 to {highest}, not {base_port}")
+        raise ConfigurationError(f"--port must be between 0 and {highest}, not {base_port}")
     free = iter(free_ports((2 + len(GATEWAYS)) * nodes))
     ports = []
     for place in range(nodes):

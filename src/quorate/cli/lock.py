@@ -1,8 +1,8 @@
 """Run a command while holding a distributed lock, or list who holds locks.
 
-The command finds the fencing token in QUORATE_FENCING_TOKEN and the lock's name in
-QUORATE_LOCK. The exit code is the command's. If the lock is lost, the command gets SIGTERM,
-then SIGKILL, and the exit code is 75.
+The command gets the fencing token in QUORATE_FENCING_TOKEN and the lock's name in QUORATE_LOCK. The
+exit code is the command's. If the lock is lost, the command gets SIGTERM, then SIGKILL, and the
+exit code is 75.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--list",
         action="store_true",
-        help="run nothing, but list the locks whose names begin with NAME: who holds each, and "
-        "how many wait",
+        help="instead of running a command, list the locks whose names begin with NAME, with "
+        "their holders and the number of waiters",
     )
     add_json(parser)
     return parser

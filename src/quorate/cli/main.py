@@ -122,7 +122,7 @@ def _run_command(module: LazyModule, arguments: list[str]) -> int:
     except BrokenPipeError:
         code = _stop_writing()
     except UnicodeEncodeError as error:
-        code = _fail(f"a text is not valid in {error.encoding}: {error.reason}", EXIT_MISUSE)
+        code = _fail(f"the text is not valid {error.encoding}: {error.reason}", EXIT_MISUSE)
     except OSError as error:
         about = f"{error.filename}: {error.strerror}" if error.filename else error
         code = _fail(about, EXIT_FAILED)
@@ -186,7 +186,7 @@ def _overview() -> str:
         lines += [f"  {name:<13} {about}" for name, (_, about) in group.items()]
     lines += [
         "",
-        "quorate COMMAND --help explains a command. Commands find the cluster by --url or",
+        "Run quorate COMMAND --help for details. Commands connect to the cluster at --url or",
     ]
     lines += ["QUORATE_URL. The default is the cluster of `quorate dev`."]
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""Read, write, list and drop maps, save and restore them, and repair their copies."""
+"""Read, write, list and drop maps, save and restore them, and repair their replicas."""
 
 from __future__ import annotations
 
@@ -47,8 +47,18 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser("map", __doc__ or "")
     commands = add_commands(parser)
     for name, positionals, short, example in (
-        ("get", ("map", "key"), "print a key's value; exit with 1 if there is none", "ann"),
-        ("put", ("map", "key", "value"), "write a key (value -: standard input)", "ann 10"),
+        (
+            "get",
+            ("map", "key"),
+            "print a key's value; exit with 1 if the key does not exist",
+            "ann",
+        ),
+        (
+            "put",
+            ("map", "key", "value"),
+            "write a key; a VALUE of - reads standard input",
+            "ann 10",
+        ),
         ("delete", ("map", "key"), "delete a key", "ann"),
         ("scan", ("map",), "print all keys of a map, and their values", "--json"),
     ):
@@ -58,21 +68,25 @@ def build_parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--consistency",
             choices=LEVELS,
-            help="how many copies must answer (default: quorum; with --serial: serial)",
+            help="how many replicas must answer (default: quorum, or serial with --serial)",
         )
         command.add_argument(
-            "--serial", action="store_true", help="for linearizable maps, which have serial writes"
+            "--serial", action="store_true", help="use the serial (linearizable) map of this name"
         )
         if name != "delete":
             command.add_argument(
                 "--values",
                 choices=(BYTES, TYPED),
-                help="typed: those of client.map(..., values=TYPE), as JSON; bytes: as they are. "
-                "Without it, put refuses text for a map with typed values",
+                help="with typed, values are JSON and match client.map(..., values=TYPE); with "
+                "bytes, they are raw. Without this option, put refuses to write to a typed map",
             )
         if name == "put":
             command.add_argument(
-                "--ttl", type=float, default=0.0, metavar="SECONDS", help="delete the key then"
+                "--ttl",
+                type=float,
+                default=0.0,
+                metavar="SECONDS",
+                help="expire the key after this time",
             )
         _add_places(command)
     _add_whole_maps(commands)
@@ -80,16 +94,17 @@ def build_parser() -> argparse.ArgumentParser:
     stats = add_command(
         commands,
         "stats",
-        "show each node's map data and repairs",
+        "show how much map data each node stores and has repaired",
         example="quorate map stats --json",
     )
     _add_places(stats)
     repair = add_command(
         commands,
         "repair",
-        "compare all copies of map data, and repair differences",
-        about="Nodes do this by themselves every ten minutes. Exits with 1 if some copies could\n"
-        "not be reached, or still differ because somebody writes.",
+        "compare all replicas of map data, and repair differences",
+        about="Nodes do this automatically every ten minutes. Exits with 1 if some replicas "
+        "could\n"
+        "not be reached, or still differ because of concurrent writes.",
         example="quorate map repair",
     )
     _add_places(repair)
@@ -105,14 +120,14 @@ def _add_whole_maps(commands: Any) -> None:
     listing = add_command(
         commands,
         "list",
-        "show the maps that have entries, with their kinds",
+        "list the maps that have entries, with their kinds",
         example="quorate map list --json",
     )
     _add_places(listing)
     info = add_command(
         commands,
         "info",
-        "show a map's kind and its number of entries; exit with 1 if it has none",
+        "show a map's kind and number of entries; exit with 1 if it is empty",
         about="This reads the whole map.",
         example="quorate map info sessions",
     )
@@ -121,13 +136,15 @@ def _add_whole_maps(commands: Any) -> None:
     drop = add_command(
         commands,
         "drop",
-        "delete a map with all its entries, for good",
+        "permanently delete a map and all its entries",
         about="Deletes the plain, the serial and the merging map of this name. Exits with 1 if\n"
         "there was none.",
         example="quorate map drop sessions",
     )
     drop.add_argument("map")
-    drop.add_argument("--kind", choices=tuple(KINDS.values()), help="only the map of this kind")
+    drop.add_argument(
+        "--kind", choices=tuple(KINDS.values()), help="drop only the map of this kind"
+    )
     _add_places(drop)
 
 
@@ -136,23 +153,26 @@ def _add_backups(commands: Any) -> None:
         commands,
         "save",
         "write a map to a file",
-        about="Entries that others change meanwhile may be saved with the old or the new value.",
+        about="This is not a snapshot: concurrent writes may or may not be included.",
         example="quorate map save users users.map",
     )
     save.add_argument("map")
     save.add_argument("file")
     kinds = save.add_mutually_exclusive_group()
     kinds.add_argument(
-        "--serial", action="store_true", help="for linearizable maps, which have serial writes"
+        "--serial", action="store_true", help="use the serial (linearizable) map of this name"
     )
-    kinds.add_argument("--merging", action="store_true", help="for merging maps (CRDT maps)")
+    kinds.add_argument(
+        "--merging", action="store_true", help="use the merging (CRDT) map of this name"
+    )
     _add_places(save)
     restore = add_command(
         commands,
         "restore",
         "restore a map from a file",
-        about="The file replaces entries that it has, or merges them into a merging map. Other\n"
-        "entries stay. If it fails, run it again.",
+        about="Entries in the file replace existing ones, or are merged into a merging map. "
+        "Other\n"
+        "entries are kept. If the restore fails, run it again.",
         example="quorate map restore users.map --map users-of-june",
     )
     restore.add_argument("file")
@@ -192,8 +212,8 @@ async def _put(client: AsyncClient, arguments: argparse.Namespace) -> int:
         value = _packed(value)
     elif arguments.values is None and await _has_types(users):
         raise InvalidRequest(
-            f"the values of {arguments.map} have a type, and who reads them can't read this one: "
-            "give it as JSON with --values typed, or write it with --values bytes"
+            f"{arguments.map} has typed values, and its readers could not decode this one: pass "
+            "it as JSON with --values typed, or force it with --values bytes"
         )
     version = await users.put(
         arguments.key, value, ttl=arguments.ttl, consistency=_level(arguments)
@@ -352,7 +372,7 @@ async def _save(client: AsyncClient, arguments: argparse.Namespace) -> int:
     with suppress(InvalidRequest):  # older nodes can't list maps
         for each in await client.list_maps():
             if each.name == arguments.map and each.kind != KINDS[kind]:
-                print(f"note: the {each.kind} map {each.name!r} is not in it", file=sys.stderr)
+                print(f"note: the {each.kind} map {each.name!r} is not included", file=sys.stderr)
     return code
 
 

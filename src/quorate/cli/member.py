@@ -1,4 +1,4 @@
-"""List, add, promote, drain, move and remove the cluster's members, and choose the leader."""
+"""List, add, promote, drain, move and remove cluster members, and transfer leadership."""
 
 from __future__ import annotations
 
@@ -43,21 +43,28 @@ def build_parser() -> argparse.ArgumentParser:
         (
             "add",
             ("name", "address"),
-            "add a member without a vote; then: quorate serve --join, quorate member promote",
+            "add a non-voting member; then run quorate serve --join and quorate member promote",
             " d 10.0.0.4:7400",
         ),
-        ("remove", ("name",), "remove a member for good, unless data would be lost", " d"),
-        ("promote", ("name",), "give an added member a vote, once it has caught up", " d"),
+        ("remove", ("name",), "permanently remove a member, unless that would lose data", " d"),
+        ("promote", ("name",), "make a new member a voter, once it has caught up", " d"),
         ("update", ("name", "address"), "change a member's address", " d 10.0.0.5:7400"),
-        ("drain", ("name",), "move a member's data to others, before you remove it", " d"),
-        ("transfer", ("name",), "make a member the leader", " b"),
+        (
+            "drain",
+            ("name",),
+            "move a member's data to the other members, before you remove it",
+            " d",
+        ),
+        ("transfer", ("name",), "transfer leadership to a member", " b"),
     ):
         command = add_command(commands, name, short, example=f"quorate member {name}{example}")
         for positional in positionals:
             command.add_argument(positional, metavar={"address": "HOST:PORT"}.get(positional))
         if name == "remove":
             command.add_argument(
-                "--force", action="store_true", help="if it is down: even if data is lost with it"
+                "--force",
+                action="store_true",
+                help="remove a member that is down, even if that loses data",
             )
         add_connection(command)
     _add_place(commands)
@@ -68,14 +75,16 @@ def _add_place(commands: Commands) -> None:
     place = add_command(
         commands,
         "place",
-        "set how much data a member holds, and its zone",
+        "set a member's share of the data, and its zone",
         example="quorate member place d --weight 2 --zone rack-7",
     )
     place.add_argument("name")
     place.add_argument(
-        "--weight", type=float, help="its share compared with others; usually 1; 0: drain it"
+        "--weight", type=float, help="its share relative to other members, usually 1; 0 drains it"
     )
-    place.add_argument("--zone", help="such as a rack: the copies of data go to different zones")
+    place.add_argument(
+        "--zone", help="its failure domain, such as a rack; replicas are spread across zones"
+    )
     add_connection(place)
 
 
@@ -153,15 +162,17 @@ async def _transfer(store: ClusterStore, arguments: argparse.Namespace) -> int:
     member = await _find(store, arguments.name)
     if member.part != "voter":
         raise InvalidRequest(
-            f"{member.name} is a {member.part} and can't lead: run quorate member promote "
-            f"{member.name} first"
+            f"{member.name} is a {member.part} and can't become the leader: run quorate member "
+            f"promote {member.name} first"
         )
     try:
         status = await probe(member.address, 0, tls=tls_of(arguments))
     except (QuorateError, OSError) as error:
-        raise Unavailable(f"{member.name} can't lead now: {error}") from error
+        raise Unavailable(f"{member.name} can't become the leader now: {error}") from error
     if not status.healthy:
-        raise Unavailable(f"{member.name} can't lead now: {status.fault or 'its disk is full'}")
+        raise Unavailable(
+            f"{member.name} can't become the leader now: {status.fault or 'its disk is full'}"
+        )
     await store.transfer_leadership(member.id)
     try:
         async with asyncio.timeout(min(arguments.timeout, TRANSFER_SECONDS)):
@@ -181,7 +192,7 @@ async def _find(store: ClusterStore, name: str) -> MemberStatus:
         if name in (member.name, f"{member.id:x}", f"{member.id:016x}"):
             return member
     known = ", ".join(member.name for member in members)
-    raise InvalidRequest(f"no member is called {name!r}: there are {known}")
+    raise InvalidRequest(f"unknown member {name!r}: the members are {known}")
 
 
 async def _caught_up(

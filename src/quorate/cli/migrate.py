@@ -1,21 +1,21 @@
-"""Move a store from any engine to any other, while it is in use.
+"""Move a store from one engine to another while it is in use.
 
-Copies keys, leases, users and roles into an empty store, and then each change. To finish, stop
-the programs that write, and press Ctrl-C (or send SIGTERM): the rest is copied, and both stores
-are compared. Then start your programs with the new URL. If the command was killed, start it
-again: it continues.
+Copies keys, leases, users and roles into an empty store, and then follows changes. To finish, stop
+your writers and press Ctrl-C (or send SIGTERM): the command copies the rest and compares both
+stores. Then start your programs with the new URL. If the command was killed, run it again to
+resume.
 
-With --target-files, the files are copied too after the writers have stopped, and compared. If
-both stores name the same place for their files, the bytes stay there, and the target takes them
-over.
+With --target-files, the files are also copied and compared after the writers have stopped. If both
+stores use the same location for their files, the contents stay there and the target takes
+ownership.
 
-With --target-maps, the maps are copied and compared in the same way. To move only the maps of a
-store to another engine, stop the programs that write to them, and leave out the target.
-A run locks the maps. If it was killed, free them with --unlock-maps before you start it again.
-Write env:NAME for a URL of maps in a variable, so that its password does not show in `ps`.
+With --target-maps, the maps are copied and compared in the same way. To move only the maps to
+another engine, stop their writers and leave out the target. The maps are locked during the move; if
+it was killed, run --unlock-maps before you try again. To keep a password out of `ps`, put the maps
+URL in an environment variable and pass env:NAME.
 
-With --znodes, it copies the persistent znodes of a ZooKeeper into a cluster, once. A path in the
-source's URL selects a subtree. The exit code is 1 if the copy is not of one moment.
+With --znodes, it makes a one-time copy of the persistent znodes from ZooKeeper into a cluster. A
+path in the source URL selects a subtree. Exits with 1 if the copy is not a consistent snapshot.
 """
 
 from __future__ import annotations
@@ -81,23 +81,29 @@ def build_parser() -> argparse.ArgumentParser:
         "source",
         help="the URL of a store; with --znodes, zookeeper://HOST:PORT,...[/PATH]",
     )
-    parser.add_argument("target", nargs="?", help="the URL of a store; for keys, it must be empty")
     parser.add_argument(
-        "--once", action="store_true", help="copy once and finish: nobody writes any more"
+        "target",
+        nargs="?",
+        help="the URL of the target store, which must be empty when keys are copied",
+    )
+    parser.add_argument(
+        "--once",
+        action="store_true",
+        help="copy once and exit; use this if the writers have already stopped",
     )
     parser.add_argument(
         "--source-files",
         default=NODES,
         metavar="URL",
-        help="where the source has its files, such as s3://bucket/prefix (default: %(default)s)",
+        help="where the source keeps its files, such as s3://bucket/prefix (default: %(default)s)",
     )
     parser.add_argument(
         "--target-files",
         metavar="URL",
-        help=f"move the files too: to such a URL, or with `{NODES}` to the target's own nodes",
+        help=f"also move the files, to this URL or, with `{NODES}`, to the target's own nodes",
     )
     _add_maps(parser)
-    parser.add_argument("--znodes", action="store_true", help="copy znodes, and no keys")
+    parser.add_argument("--znodes", action="store_true", help="copy znodes instead of keys")
     parser.add_argument(
         "--replace", action="store_true", help="with --znodes: replace the cluster's subtree"
     )
@@ -106,8 +112,7 @@ def build_parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="NAME[:PASSWORD]",
-        help="with --znodes: a digest login; repeat it for more (you are asked for a missing "
-        "password)",
+        help="with --znodes: a digest login; can be repeated (prompts for a missing password)",
     )
     parser.add_argument(
         "--timeout",
@@ -128,26 +133,26 @@ def _add_maps(parser: argparse.ArgumentParser) -> None:
         type=migrate_maps.place_of,
         default=NODES,
         metavar="URL",
-        help="where the source has its maps, such as mongodb://host/app (default: %(default)s)",
+        help="where the source keeps its maps, such as mongodb://host/app (default: %(default)s)",
     )
     parser.add_argument(
         "--target-maps",
         type=migrate_maps.place_of,
         metavar="URL",
-        help=f"move the maps: to such a URL, or with `{NODES}` to the target's own nodes",
+        help=f"move the maps, to this URL or, with `{NODES}`, to the target's own nodes",
     )
     parser.add_argument(
         "--unlock-maps",
         action="store_true",
-        help="only free the lock that a killed move has left on this store's maps. Its process "
-        "must be dead: a suspended one could still write to Cassandra or MongoDB",
+        help="only release the lock that a killed migration left on this store's maps. Make sure "
+        "that its process is dead: a suspended one could still write to Cassandra or MongoDB",
     )
     parser.add_argument(
         "--adopt-maps",
         type=migrate_maps.place_of,
         metavar="URL",
-        help=f"only record that this store's maps are at this URL, or on its `{NODES}`, with "
-        "whatever is there now. Stop the programs first",
+        help=f"only record that this store's maps are now at this URL, or on its `{NODES}`, "
+        "without copying anything. Stop your programs first",
     )
 
 
@@ -180,7 +185,7 @@ def _check_options(parsed: argparse.Namespace) -> None:
         if not is_moved and getattr(parsed, f"source_{part}") != NODES:
             raise InvalidRequest(f"--source-{part} needs --target-{part}")
         if is_moved and parsed.znodes:
-            raise InvalidRequest(f"--znodes moves no {part}: leave out --target-{part}")
+            raise InvalidRequest(f"--znodes does not move {part}: leave out --target-{part}")
     if not parsed.znodes and (parsed.replace or parsed.source_user):
         raise InvalidRequest("--replace and --source-user need --znodes")
 
@@ -417,8 +422,8 @@ def _shown(arguments: argparse.Namespace) -> Progress:
 
 def _print_report(report: Report, target: str) -> None:
     if not report.equal:
-        print("the stores differ, because somebody wrote to one of them: run the command again")
-        print("if that was the target, save what it has got, empty it, and begin again")
+        print("the stores differ, because one of them was written to: run the command again")
+        print("if it was the target, save its new data, empty it, and start over")
         return
     print(f"moved {report.keys} keys and {report.leases} leases: both stores are equal")
     if not report.tokens_rise:

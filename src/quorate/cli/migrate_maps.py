@@ -36,7 +36,9 @@ def place_of(text: str) -> str:
     if not text.startswith(VARIABLE):
         return text
     if not (place := os.environ.get(text.removeprefix(VARIABLE))):
-        raise argparse.ArgumentTypeError(f"{text} names no variable that is set")
+        raise argparse.ArgumentTypeError(
+            f"{text} refers to an environment variable that is not set"
+        )
     return place
 
 
@@ -78,7 +80,7 @@ async def _stay(one: Side, other: Side) -> bool:
     if one.home.id != other.home.id:
         return False
     if one.store is other.store:
-        raise InvalidRequest("--source-maps and --target-maps name the same place")
+        raise InvalidRequest("--source-maps and --target-maps point to the same place")
     if one.home.id == NODES:
         return False
     await check_source(one)
@@ -118,8 +120,8 @@ async def _side(client: AsyncClient, place: str, seconds: float) -> AsyncIterato
             maps = client.maps
         except UnsupportedByEngine:
             raise UnsupportedByEngine(
-                f"{client.url} has no nodes for maps: name Cassandra or MongoDB in the options "
-                f"for maps, in place of `{NODES}`, which is the default of --source-maps"
+                f"{client.url} has no nodes to store maps: pass a Cassandra or MongoDB URL "
+                f"instead of `{NODES}`, which is the default of --source-maps"
             ) from None
         yield Side(maps, client.store, Home(FORMAT, NODES), client.url)
         return

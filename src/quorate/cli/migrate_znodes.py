@@ -28,7 +28,7 @@ NAMED_MAX: Final = 5
 def run(arguments: argparse.Namespace) -> int:
     """Copy the znodes; return 1 if the copy is not of one moment."""
     if not arguments.source.startswith(SCHEME):
-        raise InvalidRequest(f"with --znodes, the source is {SCHEME}HOST:PORT,...[/PATH]")
+        raise InvalidRequest(f"with --znodes, the source must be {SCHEME}HOST:PORT,...[/PATH]")
     logins = [_login(each) for each in arguments.source_user]
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         report = runner.run(_copy(arguments, logins))
@@ -73,11 +73,12 @@ def _print_report(report: ZnodesCopied) -> None:
     )
     if report.changing:
         print(
-            f"the copy is NOT of one moment, since these kept changing: {_named(report.changing)}\n"
+            "the copy is NOT a consistent snapshot, because these kept changing: "
+            f"{_named(report.changing)}\n"
             "stop the programs that write, and run the command again with --replace"
         )
     else:
-        print("the copy is of one moment; what is written to ZooKeeper after it is not copied")
+        print("the copy is a consistent snapshot; later writes to ZooKeeper are not copied")
     notes = [
         f"no client here can match the ACL entries of the scheme {scheme} on {_named(paths)}"
         for scheme, paths in report.unknown_schemes.items()

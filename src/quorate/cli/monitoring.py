@@ -1,10 +1,10 @@
-"""Write the alerts and the dashboard for monitoring a cluster with Prometheus and Grafana.
+"""Write alert rules and a dashboard for monitoring a cluster with Prometheus and Grafana.
 
-prometheus.yml   where Prometheus finds the nodes: set their addresses
-alerts.yml       alerts that say what to do
-grafana.json     a dashboard: import it into Grafana
+prometheus.yml   the scrape configuration: fill in your nodes' addresses
+alerts.yml       alert rules, each with advice on what to do
+grafana.json     a dashboard to import into Grafana
 
-Run it again after an upgrade. Files that you have changed stay as they are.
+Run it again after an upgrade. Files that you have changed are not overwritten.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser(
         "monitoring", __doc__ or "", example="quorate monitoring /etc/prometheus/quorate"
     )
-    parser.add_argument("directory", metavar="DIR", help="where to write them")
-    parser.add_argument("--force", action="store_true", help="replace files that were changed, too")
+    parser.add_argument("directory", metavar="DIR", help="the directory to write the files to")
+    parser.add_argument(
+        "--force", action="store_true", help="also overwrite files that you have changed"
+    )
     add_json(parser)
     return parser
 

@@ -1,4 +1,4 @@
-"""Show the files of the cluster as a directory, until you end it or unmount the directory.
+"""Mount the cluster's files as a local directory, until you stop the command or unmount it.
 
 It needs Linux with fuse3 (Debian: apt install fuse3).
 """
@@ -36,31 +36,31 @@ Result = TypeVar("Result")
 def build_parser() -> argparse.ArgumentParser:
     """Return the parser of this command."""
     parser = new_parser("mount", __doc__ or "", example="quorate mount /mnt/reports reports/2026")
-    parser.add_argument("directory", metavar="DIR", help="an empty directory of this machine")
+    parser.add_argument("directory", metavar="DIR", help="an empty local directory")
     parser.add_argument(
         "path",
         nargs="?",
         default="",
         metavar="PATH",
-        help="show only this directory of the cluster",
+        help="mount only this directory of the cluster",
     )
     parser.add_argument(
         "--allow-other",
         action="store_true",
-        help="let other users of this machine in, as far as the permissions of the files allow",
+        help="allow access by other local users, subject to file permissions",
     )
     parser.add_argument(
         "--publish-delay",
         type=_delay,
         default=DELAY_SECONDS,
         metavar="SECONDS",
-        help="publish an open file after this time without writes; 0 turns that off "
-        "(default: %(default)s)",
+        help="publish changes to an open file after it has been idle for this long; 0 disables "
+        "this (default: %(default)s)",
     )
     parser.add_argument(
         "--hard",
         action="store_true",
-        help="let calls wait until the cluster is back, instead of failing after the timeout",
+        help="block until the cluster is reachable again, instead of failing after the timeout",
     )
     add_cluster(parser)
     add_files(parser)
@@ -69,7 +69,7 @@ def build_parser() -> argparse.ArgumentParser:
         type=float,
         default=DEADLINE_SECONDS,
         metavar="SECONDS",
-        help="let calls fail if no node answers in this time (default: %(default)s)",
+        help="fail a call if no node answers in this time (default: %(default)s)",
     )
     return parser
 
@@ -78,7 +78,7 @@ def _delay(text: str) -> float:
     with suppress(ValueError):
         if 0 <= float(text) < math.inf:
             return float(text)
-    raise argparse.ArgumentTypeError(f"{text!r} is not 0 or more seconds")
+    raise argparse.ArgumentTypeError(f"invalid duration {text!r}: expected 0 or more seconds")
 
 
 def run(arguments: list[str]) -> int:
@@ -88,9 +88,9 @@ def run(arguments: list[str]) -> int:
     _release(directory)
     directory = directory.resolve()
     if not directory.is_dir():
-        raise ConfigurationError(f"{directory} is no directory: create it first")
+        raise ConfigurationError(f"{directory} is not a directory: create it first")
     if not Path("/dev/fuse").exists():
-        raise ConfigurationError("this system has no /dev/fuse: load the kernel's module fuse")
+        raise ConfigurationError("this system has no /dev/fuse: load the fuse kernel module")
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s", stream=sys.stderr)
     credentials = credentials_of(parsed)
     thread = LoopThread()
@@ -160,7 +160,7 @@ async def _connect(arguments: argparse.Namespace, credentials: Credentials | Non
         raise
     if found.kind is not PathKind.DIRECTORY:
         await client.close()
-        raise PathNotDirectory(f"/{found.path} is no directory")
+        raise PathNotDirectory(f"/{found.path} is not a directory")
     return client
 
 

@@ -112,7 +112,7 @@ def add_files(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--files-url",
         metavar="URL",
-        help="where the bytes of files are: s3://bucket/prefix, hdfs://host/path or file:PATH "
+        help="where file contents are stored: s3://bucket/prefix, hdfs://host/path or file:PATH "
         "(default: $QUORATE_FILES, or the store's own nodes)",
     )
 
@@ -122,7 +122,7 @@ def add_maps(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--maps-url",
         metavar="URL",
-        help="where the maps are: cassandra://host/keyspace or mongodb://host/database "
+        help="where maps are stored: cassandra://host/keyspace or mongodb://host/database "
         "(default: $QUORATE_MAPS, or the store's own nodes)",
     )
 
@@ -133,7 +133,7 @@ def add_user(parser: argparse.ArgumentParser) -> None:
         "--user",
         metavar="NAME[:PASSWORD]",
         help="log in as this user, if accounts are enabled (default: $QUORATE_USER and "
-        "$QUORATE_PASSWORD; you are asked for a missing password)",
+        "$QUORATE_PASSWORD; prompts for a missing password)",
     )
 
 
@@ -145,7 +145,7 @@ def add_json(parser: argparse.ArgumentParser) -> None:
 TLS_FILES: Final = {
     "certificate": "your certificate (PEM), for mutual TLS",
     "key": "the certificate's private key (PEM)",
-    "authority": "the authority that signs the other side's certificate (PEM)",
+    "authority": "the certificate authority (CA) that signs the other side's certificate (PEM)",
 }
 
 
@@ -176,7 +176,9 @@ def size(text: str) -> int:
     """Return a size in bytes from text such as 512MiB, 2G or 1073741824."""
     found = re.fullmatch(r"(\d+)\s*([KMGT]?)(?:i?B)?", text, re.IGNORECASE)
     if found is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a size: write 512MiB or 2GiB")
+        raise argparse.ArgumentTypeError(
+            f"invalid size {text!r}: expected a size such as 512MiB or 2GiB"
+        )
     return int(found[1]) << UNITS[found[2].upper()]
 
 

@@ -30,15 +30,15 @@ def build_parser() -> argparse.ArgumentParser:
         type=int,
         default=128,
         metavar="N",
-        help="0 to 255; lower numbers are taken first (default: %(default)s)",
+        help="from 0 to 255; lower numbers are taken first (default: %(default)s)",
     )
     add_connection(put)
     take = add_command(
         commands,
         "take",
-        "wait for an element, take it and print it, or give it to a command's standard input",
+        "wait for an element and print it, or pass it to a command on standard input",
         about="If the command exits with 0, the element is done. Otherwise it goes back into the\n"
-        "queue. The command finds the fencing token in QUORATE_FENCING_TOKEN.",
+        "queue. The fencing token is passed in QUORATE_FENCING_TOKEN.",
         example="quorate queue take jobs -- ./work.sh",
     )
     take.usage = f"{take.prog} NAME [OPTION...] [-- COMMAND...]"
@@ -47,24 +47,23 @@ def build_parser() -> argparse.ArgumentParser:
         "--wait",
         type=float,
         metavar="SECONDS",
-        help="stop waiting for an element after this time, with exit code 3; 0: try once "
-        "(default: wait for ever)",
+        help="give up after this time, with exit code 3; 0 tries once (default: wait forever)",
     )
     add_connection(take)
     size = add_command(
-        commands, "size", "print how many elements there are", example="quorate queue size jobs"
+        commands, "size", "print the number of elements", example="quorate queue size jobs"
     )
     size.add_argument("name")
     add_connection(size)
     failed = add_command(
         commands,
         "failed",
-        "list the elements that were set aside, because too many workers failed on them",
+        "list the elements that were set aside after too many failures (dead letters)",
         example="quorate queue failed jobs --retry 80/0000000000000007",
     )
     failed.add_argument("name")
-    failed.add_argument("--retry", metavar="ID", help="put this one back into the queue")
-    failed.add_argument("--delete", dest="drop", metavar="ID", help="delete this one")
+    failed.add_argument("--retry", metavar="ID", help="put this element back into the queue")
+    failed.add_argument("--delete", dest="drop", metavar="ID", help="delete this element")
     failed.add_argument("--drop", help=argparse.SUPPRESS)  # its former name
     add_connection(failed)
     return parser
@@ -135,7 +134,10 @@ async def _take(client: AsyncClient, arguments: argparse.Namespace, command: lis
             return 0
     except (_CommandFailed, _CommandStopped) as failed:
         what = "failed" if isinstance(failed, _CommandFailed) else "was stopped"
-        print(f"quorate: the command {what}, so the element is in the queue again", file=sys.stderr)
+        print(
+            f"quorate: the command {what}, so the element was put back into the queue",
+            file=sys.stderr,
+        )
         return int(failed.args[0])
 
 

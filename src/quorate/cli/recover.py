@@ -1,11 +1,12 @@
-"""Start a new cluster from one node's data, when most nodes are lost for good.
+"""Start a new cluster from one node's data, after most nodes are permanently lost.
 
-Stop all nodes that are left. Without --force-new-cluster the command changes nothing: it names the
-databases, maps and files that the node lacks, and the former members that had them. Give the data
-directories of all other survivors, or copies of them, with --also-from: they are only read. With
---force-new-cluster this node becomes the only member of a new cluster. Its revisions are
-1,000,000,000 higher, so that fencing tokens keep rising. The old log is kept in
-DIR/before-recovery-N.
+First stop all remaining nodes. Pass the data directories of the other survivors, or copies of them,
+with --also-from; they are only read.
+
+Without --force-new-cluster, this is a dry run: it lists the databases, maps and files that are
+missing, and the former members that had them. With it, this node becomes the only member of a new
+cluster. Revisions jump by 1,000,000,000, so that fencing tokens keep increasing. The old log is
+kept in DIR/before-recovery-N.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ SHOWN_MAX: Final = 10
 """How many losses of one service and one kind of damage the text names."""
 JSON_MAX: Final = 1_000
 ADVICE: Final = """\
-Keep the data directories and file disks of all former members: they may have the last copy of
-something. Writes that only they have are lost to the new cluster. It can't take their data once it
-is made, so give every directory that is left with --also-from.
-To use their machines again, add them as new members with empty directories
+Keep the data directories and file disks of all former members: they may hold the last copy of
+some data. Writes that only they have are missing from the new cluster. It can't import their data
+once it has been created, so pass every remaining directory with --also-from.
+To reuse their machines, add them as new members with empty directories
 (quorate member add, quorate serve --join, quorate member promote)."""
 
 
@@ -56,12 +57,18 @@ def build_parser() -> argparse.ArgumentParser:
         "--address", required=True, metavar="HOST:PORT", help="the address that others will use"
     )
     for option, about in (
-        ("--also-from", "the data directory of another survivor, or a copy; repeat it for more"),
-        ("--files-disk", "a file disk of any of these nodes, or a copy; repeat it for more"),
+        (
+            "--also-from",
+            "the data directory of another surviving node, or a copy of it; can be repeated",
+        ),
+        ("--files-disk", "a file disk of any of these nodes, or a copy of it; can be repeated"),
     ):
         parser.add_argument(option, action="append", default=[], metavar="DIR", help=about)
     parser.add_argument(
-        "--losses", default="", metavar="FILE", help="write all that is missing, as lines of JSON"
+        "--losses",
+        default="",
+        metavar="FILE",
+        help="write a list of all missing data to this file, as JSON lines",
     )
     parser.add_argument(
         "--force-new-cluster",
@@ -100,7 +107,7 @@ def run(arguments: list[str]) -> int:
                     listing.truncate(0)
                 listing.writelines(msgspec.json.encode(each) + b"\n" for each in result.losses)
         except OSError as error:
-            raise StorageError(f"{error}: remove the cause, and run the command again") from error
+            raise StorageError(f"{error}: fix the cause, and run the command again") from error
     print(_json(result) if parsed.json else _text(result, parsed))
     return 0
 

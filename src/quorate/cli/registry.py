@@ -29,19 +29,20 @@ def build_parser() -> argparse.ArgumentParser:
         ("watch", "print the instances, then each one that joins, changes or leaves"),
     ):
         command = add_command(commands, name, short, example=f"quorate registry {name} api --json")
-        command.add_argument("name", help="the service; its keys begin with NAME/members/")
+        command.add_argument("name", help="the service's name; its keys begin with NAME/members/")
         add_connection(command)
     register = add_command(
         commands,
         "register",
         "register an instance of a service while a command runs",
-        about="If the lease is lost, the instance is registered again. The exit code is the\n"
-        "command's, and signals are passed on to it. The command finds the service's name in\n"
+        about="If the lease is lost, the instance is registered again. Signals are forwarded to "
+        "the\n"
+        "command, and its exit code is returned. The command gets the service's name in\n"
         "QUORATE_SERVICE and the instance's id in QUORATE_INSTANCE.",
         example="quorate registry register api 10.0.0.7:8080 --metadata zone=a -- ./serve.sh",
     )
     register.usage = f"{register.prog} NAME ADDRESS [OPTION...] -- COMMAND..."
-    register.add_argument("name", help="the service; its keys begin with NAME/members/")
+    register.add_argument("name", help="the service's name; its keys begin with NAME/members/")
     register.add_argument(
         "address", help="the instance's address: host:port, or [host]:port (IPv6)"
     )
@@ -50,21 +51,22 @@ def build_parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help="published with the address; repeat it for more",
+        help="metadata to publish with the address; can be repeated",
     )
     register.add_argument(
         "--weight",
         type=int,
         default=1,
         metavar="N",
-        help="how often clients pick it, compared with others; 0: never (default: %(default)s)",
+        help="its relative share of requests; 0 means that clients never pick it (default: "
+        "%(default)s)",
     )
     register.add_argument(
         "--ttl",
         type=float,
         default=10.0,
         metavar="SECONDS",
-        help="if it dies, it is removed after this time (default: %(default)s)",
+        help="remove the instance this long after its process dies (default: %(default)s)",
     )
     register.set_defaults(timeout=DEADLINE_SECONDS)
     add_cluster(register)
@@ -83,7 +85,9 @@ def run(arguments: list[str]) -> int:
             )
         for pair in parsed.metadata:
             if not pair.partition("=")[0] or "=" not in pair:
-                parser.error(f"{pair!r} is not KEY=VALUE: write --metadata zone=a")
+                parser.error(
+                    f"invalid metadata {pair!r}: expected KEY=VALUE, such as --metadata zone=a"
+                )
 
     async def body(client: AsyncClient) -> int:
         if parsed.command == "register":

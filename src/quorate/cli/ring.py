@@ -1,6 +1,6 @@
 """Show how map data is spread over the nodes.
 
-With `plan` it shows what would move if you added or removed nodes; it changes nothing.
+With `plan`, it shows what would move if you added or removed nodes, without changing anything.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def build_parser() -> argparse.ArgumentParser:
         "plan",
         nargs="?",
         choices=("plan",),
-        help="show what a change would move",
+        help="show which data would move after a change",
     )
     for option, what in (("--add", "joined"), ("--remove", "left")):
         parser.add_argument(
@@ -52,7 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
             action="append",
             default=[],
             metavar="NAME",
-            help=f"with plan: as if this node had {what}; repeat it for more",
+            help=f"with plan: as if this node had {what}; can be repeated",
         )
     add_connection(parser)
     return parser
@@ -125,10 +125,10 @@ def _plan(view: View, names: Mapping[int, str], arguments: argparse.Namespace) -
     known = {**names, **dict(enumerate(arguments.add, max(names) + 1))}
     for name in arguments.remove:
         if name not in names.values():
-            raise InvalidRequest(f"no member is called {name!r}: there are {_listed(names)}")
+            raise InvalidRequest(f"unknown member {name!r}: the members are {_listed(names)}")
     for name in arguments.add:
         if name in names.values():
-            raise InvalidRequest(f"{name} is a member already: there are {_listed(names)}")
+            raise InvalidRequest(f"{name} is already a member: the members are {_listed(names)}")
     staying = [node for node in view.wanted if known.get(node.identifier) not in arguments.remove]
     newcomers = [PlacedNode(each) for each in known if each not in names]
     after = next_placement(before, [*staying, *newcomers])

@@ -14,7 +14,7 @@ from quorate.store.accounts import Access, Permission, Role
 
 ACCESS: Final = {"read": Access.READ, "write": Access.WRITE, "readwrite": Access.READ_WRITE}
 KINDS: Final = {
-    "--prefix": "all keys that begin with KEY; '': all keys",
+    "--prefix": "all keys that begin with KEY; '' means all keys",
     "--directory": "the top directory (bucket) KEY, with all files in it",
     "--transactions": "the transactions whose names begin with KEY",
 }
@@ -22,7 +22,7 @@ COMMANDS = {
     "list": ("list the roles", "quorate role list"),
     "get": ("show what a role allows", "quorate role get reader"),
     "add": ("add a role without permissions", "quorate role add reader"),
-    "delete": ("delete a role, also from its users", "quorate role delete reader"),
+    "delete": ("delete a role, and revoke it from all users", "quorate role delete reader"),
     "grant": (
         "let a role read or write keys, a top directory, or transactions",
         (
@@ -32,7 +32,7 @@ COMMANDS = {
         ),
     ),
     "revoke": (
-        "remove a permission, with the key or prefix that was granted",
+        "revoke a permission; use the same key or prefix as in the grant",
         "quorate role revoke reader orders/ --prefix",
     ),
 }
@@ -97,7 +97,8 @@ def _permission(arguments: argparse.Namespace) -> Permission:
 def _show(roles: list[Role], name: str, arguments: argparse.Namespace) -> None:
     if name and not roles:
         raise AccountRefused(
-            f"there is no role {name!r}, or you may not see it", AccountFault.ROLE_NOT_FOUND
+            f"role {name!r} does not exist, or you don't have permission to see it",
+            AccountFault.ROLE_NOT_FOUND,
         )
     if arguments.json:
         rows = [

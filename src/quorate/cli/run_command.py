@@ -187,14 +187,14 @@ def held_command_parser(
         type=float,
         default=10.0,
         metavar="SECONDS",
-        help="if this process dies, others can go on after this time (default: %(default)s)",
+        help="if this process dies, others can take over after this time (default: %(default)s)",
     )
     parser.add_argument(
         "--timeout",
         dest="wait_timeout",
         type=float,
         metavar="SECONDS",
-        help="stop waiting after this time, with exit code 3; 0: try once (default: wait for ever)",
+        help="give up after this time, with exit code 3; 0 tries once (default: wait forever)",
     )
     # `--timeout` is the waiting time here: single calls keep the usual limit.
     parser.set_defaults(timeout=DEADLINE_SECONDS)

@@ -1,6 +1,6 @@
-"""Run a command, at most N at the same time on all machines together.
+"""Run a command, at most N at a time across all machines.
 
-The command finds the fencing token in QUORATE_FENCING_TOKEN and the semaphore's name in
+The command gets the fencing token in QUORATE_FENCING_TOKEN and the semaphore's name in
 QUORATE_SEMAPHORE. If its permit is lost, the command is stopped, and the exit code is 75.
 """
 
@@ -24,7 +24,7 @@ def build_parser() -> argparse.ArgumentParser:
         type=int,
         required=True,
         metavar="N",
-        help="how many may run at the same time",
+        help="how many commands may run at the same time",
     )
     return parser
 

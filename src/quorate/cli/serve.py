@@ -1,7 +1,7 @@
 """Run one node until SIGINT or SIGTERM.
 
-Settings are options, or names in a TOML file (--config FILE); options win. Without mutual TLS a
-node accepts clients from this machine only, unless you give --insecure.
+Settings come from options or from a TOML file (--config FILE); options take precedence. Without
+mutual TLS, a node accepts only local clients, unless you pass --insecure.
 """
 
 from __future__ import annotations
@@ -59,45 +59,57 @@ TEXTS: Final = {
     "name": (None, "the node's name, unique in its cluster"),
     "data-dir": ("DIR", "the node's data directory"),
     "listen": (ADDRESS, "address for clients and other nodes"),
-    "advertise": (ADDRESS, "the address that others use, if it differs from --listen"),
-    "http": (ADDRESS, "address for metrics, health checks and browsers"),
+    "advertise": (ADDRESS, "the address that others connect to, if it differs from --listen"),
+    "http": (ADDRESS, "address for metrics, health checks and the console"),
     "console": (
         "WHO",
-        "what browsers see: off, login (data only after a login; default), or open (everything)",
+        "access to the console: off, login (default; data is shown after a login), or open",
     ),
     "http-tls": (
         "MODE",
-        "TLS at --http: off (default), server (clients need no certificate), or mutual",
+        "TLS for --http: off (default), server (no client certificate), or mutual",
     ),
-    "http-url": ("URL", "how clients of libSQL reach --http of this very node, if not directly"),
-    "kafka-advertise": (ADDRESS, "how clients of Kafka reach this very node, if not at --kafka"),
+    "http-url": (
+        "URL",
+        "the URL at which libSQL clients reach this node, if it differs from --http",
+    ),
+    "kafka-advertise": (
+        ADDRESS,
+        "the address at which Kafka clients reach this node, if it differs from --kafka",
+    ),
     "peers": (None, "the members of a new cluster, or their new addresses: NAME=HOST:PORT,..."),
     "join": (None, "join the cluster of these nodes: HOST:PORT,..."),
-    "token": (None, "must differ between clusters with the same members"),
-    "jwt-key": ("FILE", "also accept login tokens signed with this key (PEM, public key)"),
+    "token": (None, "a name that tells apart clusters with the same members"),
+    "jwt-key": ("FILE", "also accept login tokens (JWT) that this public key verifies (PEM)"),
 }
 """The options that are text, with their placeholders and help."""
 NUMBERS: Final = {
-    "gateway-workers": "additional processes for clients of etcd",
-    "etcd-progress-seconds": "quiet watches of etcd report their progress every N s (default: 60)",
-    "copies": "a new cluster keeps N copies of its data (default: 3, and 5 from five nodes on)",
-    "snapshot-entries": "take a snapshot after N log entries",
-    "quota-bytes": "refuse new data when the store has N bytes (2 GiB if no member sets it)",
-    "kafka-partitions": "topics that clients of Kafka create by using them get N partitions (1)",
-    "zookeeper-tick-ms": "sessions of ZooKeeper's clients last 2 to 20 times N ms (default: 2000)",
-    "s3-day-seconds": "for tests: a day of S3's lifecycle rules has N seconds",
+    "gateway-workers": "the number of extra processes that serve etcd clients",
+    "etcd-progress-seconds": "report progress on idle etcd watches every N seconds (default: 60)",
+    "copies": "the replication factor of a new cluster (default: 3, or 5 with five or more nodes)",
+    "snapshot-entries": "take a snapshot every N log entries",
+    "quota-bytes": "reject new data once the store reaches N bytes (2 GiB if no member sets it)",
+    "kafka-partitions": "partitions for topics that Kafka clients auto-create (default: 1)",
+    "zookeeper-tick-ms": "the ZooKeeper tick; session timeouts are 2 to 20 ticks (default: 2000)",
+    "s3-day-seconds": "for tests: the length of a day in S3 lifecycle rules, in seconds",
 }
 LISTS: Final = {
-    "sort-root": ("DIR", "take part in sorts, with files in DIR; repeat it for more disks"),
-    "files-disk": ("DIR", "keep the bytes of files in DIR; repeat it for more disks"),
-    "s3-domain": ("NAME", "a host name of --s3, so that BUCKET.NAME works; repeat it for more"),
+    "sort-root": (
+        "DIR",
+        "take part in distributed sorts, with working files in DIR; can be repeated",
+    ),
+    "files-disk": ("DIR", "store file contents in DIR; can be repeated"),
+    "s3-domain": (
+        "NAME",
+        "a host name for --s3 that enables BUCKET.NAME addressing; can be repeated",
+    ),
     "map-function": (
         "MODULE:FUNCTION",
-        "let clients run this function on map entries; repeat it for more",
+        "let clients run this function on map entries; can be repeated",
     ),
     "sql-function": (
         "MODULE:FUNCTION",
-        "let statements on databases call this function; repeat it for more",
+        "let SQL statements call this function; can be repeated",
     ),
 }
 """The options that may be given several times."""
@@ -109,7 +121,9 @@ each of its system calls. With Python's 5 ms, a write would take several times a
 def run(arguments: list[str]) -> int:
     """Run one node; return 0 after a clean stop. Raises QuorateError if an error stopped it."""
     if sys.flags.optimize:
-        raise ConfigurationError("a node refuses to run under python -O: its checks must stay on")
+        raise ConfigurationError(
+            "a node can't run under python -O, because it relies on assertions"
+        )
     parsed = build_parser().parse_args(arguments)
     config = config_of(parsed)
     refuse_root(config.data_dir)
@@ -152,27 +166,30 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
     for name, (metavar, about) in TEXTS.items():
         parser.add_argument(f"--{name}", default="", metavar=metavar, help=about)
     for gateway in GATEWAYS:
-        about = f"address for clients of {gateway.title}"
+        about = f"address for {gateway.title} clients"
         parser.add_argument(
             gateway.option, dest=gateway.name, default="", metavar=ADDRESS, help=about
         )
         if gateway.has_server_tls:
-            about = f"TLS at {gateway.option}: mutual (default), or server (no client certificate)"
+            about = f"TLS for {gateway.option}: mutual (default), or server (no client certificate)"
             parser.add_argument(f"--{gateway.name}-tls", default="", metavar="MODE", help=about)
     for name, about in NUMBERS.items():
         parser.add_argument(f"--{name}", type=int, default=0, metavar="N", help=about)
     for name, (metavar, about) in LISTS.items():
         parser.add_argument(f"--{name}", action="append", default=[], metavar=metavar, help=about)
-    parser.add_argument("--insecure", action="store_true", help="accept other machines without TLS")
+    parser.add_argument(
+        "--insecure", action="store_true", help="accept connections from other machines without TLS"
+    )
     parser.add_argument(
         "--keep-formats",
         action="store_true",
-        help="don't upgrade the format of stored data, so that an earlier release can read it",
+        help="don't upgrade the on-disk format, so that an earlier release can still read the data",
     )
     parser.add_argument(
         "--zookeeper-open",
         action="store_true",
-        help="let clients of ZooKeeper in while accounts are on: only ACLs protect the znodes",
+        help="accept ZooKeeper clients even when accounts are enabled; only ACLs then protect "
+        "znodes",
     )
     add_tls(parser, is_client=False)
 
@@ -259,7 +276,11 @@ def _allow_open_files() -> None:
 
 def _status_of(node: Node) -> str:
     status = node.status(0)
-    role = status.role if status.leader else "waiting for a leader: a majority of nodes must run"
+    role = (
+        status.role
+        if status.leader
+        else "waiting for a leader: a majority of nodes must be running"
+    )
     return f"{role}; {status.fault}" if status.fault else role
 
 

@@ -1,8 +1,8 @@
-"""Run whole clusters in virtual time, inject faults, and check the guarantees.
+"""Simulate whole clusters with randomized fault injection, and check the guarantees.
 
-A seed decides everything in a run: the cluster, its clients and its faults. The same seed on the
-same release gives exactly the same run. If a guarantee was broken, the command prints what
-happened and the command that reproduces it, and exits with 1.
+The seed determines the cluster, its clients and its faults, so the same seed on the same release
+gives exactly the same run. If a guarantee is violated, the command prints what happened and how to
+reproduce it, and exits with 1.
 """
 
 from __future__ import annotations
@@ -57,28 +57,30 @@ def build_parser() -> argparse.ArgumentParser:
         "--workload",
         choices=list(OFFERED),
         default="store",
-        help="what the clients use (default: %(default)s)",
+        help="the part of Quorate to test (default: %(default)s)",
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run this seed only")
     parser.add_argument(
         "--seeds", default="0-99", metavar="A-B", help="run these seeds (default: %(default)s)"
     )
     parser.add_argument(
-        "--minutes", type=float, metavar="M", help="run seeds from A on for M minutes"
+        "--minutes",
+        type=float,
+        metavar="M",
+        help="keep running seeds, starting at A, for M minutes",
     )
     parser.add_argument(
         "--seconds",
         type=float,
         default=30.0,
-        help="virtual duration of a run; the last 8 seconds are without faults "
-        "(default: %(default)s)",
+        help="simulated time per run; the last 8 seconds have no faults (default: %(default)s)",
     )
     parser.add_argument(
         "--nodes",
         type=int,
         default=0,
         metavar="N",
-        help="size of the cluster; 0: the seed decides between 3 and 5 (default: %(default)s)",
+        help="the number of nodes; with 0, the seed picks 3 or 5 (default: %(default)s)",
     )
     parser.add_argument(
         "--faults",
@@ -91,14 +93,14 @@ def build_parser() -> argparse.ArgumentParser:
         type=int,
         default=os.cpu_count() or 1,
         metavar="N",
-        help="processes (default: one per CPU)",
+        help="the number of processes (default: one per CPU)",
     )
     parser.add_argument("--trace", metavar="FILE", help="write the events of one run as text")
     parser.add_argument("--html", metavar="FILE", help="write the events of one run as a web page")
     parser.add_argument(
         "--shrink",
         action="store_true",
-        help="remove the faults and operations that the failure does not need",
+        help="minimize a failure by removing faults and operations that don't contribute to it",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     return parser
@@ -135,7 +137,7 @@ def _kinds(text: str) -> tuple[FaultKind, ...]:
 def _seeds(text: str, minutes: float | None) -> Iterator[int] | range:
     first, _, last = text.partition("-")
     if not first.isdigit() or not (last or first).isdigit():
-        raise InvalidRequest(f"seeds are written A-B, not {text!r}")
+        raise InvalidRequest(f"invalid seed range {text!r}: expected A-B")
     if minutes is not None:
         return _until(int(first), time.monotonic() + 60 * minutes)
     return range(int(first), int(last or first) + 1)

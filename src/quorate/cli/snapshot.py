@@ -1,7 +1,8 @@
 """Save the key-value store of a running cluster, check the file, or start a new cluster from it.
 
-A snapshot holds all keys, leases, users and the history since the last compaction, as of one
-moment. It has no maps, databases, topics or bytes of files: `quorate backup` saves everything.
+A snapshot is a point-in-time copy of all keys, leases, users and the history since the last
+compaction. It does not include maps, databases, topics, znodes or file contents: use
+`quorate backup` to save everything.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ from quorate.runtime.real_ports import RealRandomness
 from quorate.runtime.snapshots import SnapshotMeta
 
 LEFT_OUT = (
-    "note: a snapshot leaves out maps, databases, topics and the bytes of files: quorate backup "
-    "save saves everything"
+    "note: a snapshot leaves out maps, databases, topics and file contents: quorate backup save "
+    "saves everything"
 )
 RESTORE_ABOUT = """\
-Creates the data directory for one member of a new cluster. Run it on each member's machine,
+This creates the member's data directory. Run it on each member's machine,
 with the same FILE and the same --peers. Then start each member with `quorate serve`. The new
 cluster has a new id, and its revisions are 1,000,000,000 higher, so that fencing tokens keep
-rising. A watch from an older revision gets the error Compacted."""
+increasing. A watch from an older revision fails with Compacted."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -48,7 +49,7 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "save",
         "save the whole store to a file",
-        about="A failed save leaves an older file unchanged. Only you can read the file.",
+        about="If the save fails, an existing file is left unchanged. Only you can read the file.",
         example="quorate snapshot save /backups/monday.snap",
     )
     save.add_argument("file")
@@ -57,7 +58,7 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "status",
         "check a snapshot, and show what it holds",
-        about="Checks all checksums and loads the data: if this succeeds, a restore does, too.",
+        about="Verifies all checksums and loads the data. If this succeeds, so will a restore.",
         example="quorate snapshot status /backups/monday.snap",
     )
     status.add_argument("file")
@@ -76,7 +77,7 @@ def build_parser() -> argparse.ArgumentParser:
     again.add_argument("--data-dir", required=True, metavar="DIR", help="a new or empty directory")
     again.add_argument("--peers", required=True, help="all members: NAME=HOST:PORT,...")
     again.add_argument(
-        "--token", default="quorate", help="must differ between clusters with the same members"
+        "--token", default="quorate", help="a name that tells apart clusters with the same members"
     )
     add_json(again)
     return parser

@@ -1,13 +1,12 @@
 """Sort files of any size into one, with a fixed amount of memory.
 
 The format is detected from the names and first bytes of the files. Files with columns need a --key,
-such as --key amount:desc. Lines are sorted by their bytes, or with the options of coreutils' sort.
+such as --key amount:desc. Lines are sorted bytewise, or according to the options of GNU sort.
 
-Equal rows keep their order, also over several files. OUT appears only when it is complete, on disk,
-and checked against the inputs. OUT.manifest.json beside it describes it. While the sort runs it
-needs twice the inputs' size on the disk of OUT. Compressed files are unpacked first, which needs
-their plain size in addition. An interrupted sort leaves nothing behind; with --resume it keeps its
-work, and the same command continues.
+Equal rows keep their order, even across files. OUT appears only once it is complete, synced to disk
+and verified against the inputs, and OUT.manifest.json describes it. The sort needs twice the input
+size in free space on the output disk, plus the uncompressed size of any compressed inputs. An
+interrupted sort leaves nothing behind, unless you pass --resume.
 """
 
 from __future__ import annotations
@@ -56,11 +55,15 @@ BY_COLUMNS: Final[dict[str, type[JsonLines | Parquet | Arrow]]] = {
     "arrow": Arrow,
 }
 LINE_OPTIONS: Final = (
-    ("n", "numeric-sort", "compare the numbers at the beginning"),
+    ("n", "numeric-sort", "compare by the leading number"),
     ("r", "reverse", "reverse the order"),
-    ("f", "ignore-case", "treat lower case as upper case"),
-    ("V", "version-sort", "compare numbers inside the text by value: file9 before file10"),
-    ("b", "ignore-leading-blanks", "ignore blanks at the beginning"),
+    ("f", "ignore-case", "ignore case"),
+    (
+        "V",
+        "version-sort",
+        "compare numbers within the text by value, so that file9 sorts before file10",
+    ),
+    ("b", "ignore-leading-blanks", "ignore leading blanks"),
     ("s", "stable", "keep the order of lines whose fields are equal"),
 )
 STDIN: Final = "/dev/stdin"
@@ -78,7 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
         "inputs",
         nargs="*",
         metavar="FILE",
-        help="the files to sort; - or none: standard input",
+        help="the files to sort; with - or no file, read standard input",
     )
     parser.add_argument(
         "-o",
@@ -100,28 +103,30 @@ def build_parser() -> argparse.ArgumentParser:
         "-m",
         dest="merge",
         action="store_true",
-        help="merge sorted files; the result is the same without it",
+        help="merge sorted files; accepted for compatibility, and has no effect on the result",
     )
     parser.add_argument(
         "--files",
         type=int,
         default=1,
         metavar="N",
-        help="make OUT a directory of N files, which are sorted one after the other",
+        help="split the sorted output into N consecutive files in the directory OUT",
     )
     parser.add_argument(
         "--resume",
         action="store_true",
-        help="if interrupted, keep the work; continue with work that was kept",
+        help="keep partial work if interrupted, and resume from it on the next run",
     )
     parser.add_argument(
         "--memory",
         type=size,
         default=MEMORY_BYTES,
         metavar="SIZE",
-        help="limit for all processes together, such as 512MiB or 2GiB (default: 1GiB)",
+        help="memory limit for all processes together, such as 512MiB or 2GiB (default: 1GiB)",
     )
-    parser.add_argument("--workers", type=int, metavar="N", help="processes (default: one per CPU)")
+    parser.add_argument(
+        "--workers", type=int, metavar="N", help="the number of processes (default: one per CPU)"
+    )
     parser.add_argument(
         "--engine",
         default=LOCAL,
@@ -141,7 +146,7 @@ def run(arguments: list[str]) -> int:
     parser = build_parser()
     parsed = parser.parse_intermixed_args(arguments)
     if not parsed.inputs and sys.stdin.isatty():
-        parser.error("name a FILE, or - to type lines")
+        parser.error("specify a FILE, or - to read standard input")
     inputs = [STDIN if name == "-" else name for name in parsed.inputs or ["-"]]
     # So that SIGTERM cleans up as Ctrl-C does.
     signal.signal(signal.SIGTERM, _interrupt)
@@ -221,61 +226,62 @@ def _engine(parsed: argparse.Namespace) -> Engine:
 
 def add_format(parser: argparse.ArgumentParser) -> None:
     """Add the options that describe the files' format."""
-    group = parser.add_argument_group("format, and order of rows with columns")
+    group = parser.add_argument_group("input format and sort columns")
     group.add_argument(
         "--format",
         choices=FORMATS,
-        help="lines: whole lines by their bytes; records: binary records of one size; others: "
-        "rows by columns (default: detected from the names and first bytes of the files)",
+        help="lines compares whole lines bytewise, records sorts fixed-size binary records, and "
+        "the others sort rows by columns (default: detected from file names and contents)",
     )
     group.add_argument(
         "--key",
         action="append",
         default=[],
         metavar="KEY",
-        help="sort by COLUMN[:TYPE][:desc][:nulls-first]; repeat it for more columns. TYPE, for "
-        f"text that can be read in several ways: {', '.join(Kind)}. For records: OFFSET:LENGTH "
-        "(default: 0:10 for records)",
+        help="sort by COLUMN[:TYPE][:desc][:nulls-first]; can be repeated. TYPE says how to parse "
+        f"ambiguous text: {', '.join(Kind)}. For records, use OFFSET:LENGTH (default: 0:10 "
+        "for records)",
     )
     group.add_argument(
         "-t",
         "--delimiter",
         type=_byte,
         metavar="BYTE",
-        help="the separator of fields, for csv and for -k "
-        "(default: a comma or the one that fits the keys; blanks for -k)",
+        help="the field separator, for csv and -k (default: a comma, or detected from the keys; "
+        "blanks for -k)",
     )
     group.add_argument(
         "--no-header",
         dest="header",
         action="store_false",
-        help="for csv: the first line is a row; the columns are 1, 2 and so on",
+        help="for csv: there is no header line, so columns are numbered from 1",
     )
     group.add_argument(
         "--quotes",
         action=argparse.BooleanOptionalAction,
         help="for csv: whether quotes enclose fields, or are part of the text (default: they "
-        "enclose fields, unless that does not fit a file with tabs)",
+        "enclose fields, unless a tab-separated file does not parse that way)",
     )
     group.add_argument(
         "--record-size",
         type=int,
         default=Records().size,
         metavar="N",
-        help="for records: the size of each, in bytes (default: %(default)s)",
+        help="for records: the record size in bytes (default: %(default)s)",
     )
 
 
 def add_line_order(parser: argparse.ArgumentParser) -> None:
     """Add the options for lines that coreutils' `sort` has."""
-    group = parser.add_argument_group("order of lines, as in coreutils' sort")
+    group = parser.add_argument_group("ordering of lines, as in GNU sort")
     group.add_argument(
         "-k",
         action="append",
         default=[],
         dest="fields",
         metavar="FIELD[,FIELD]",
-        help="sort by these fields of a line, with the letters below: 2,2n; repeat it for more",
+        help="sort by these fields, optionally followed by the letters below, as in 2,2n; can be "
+        "repeated",
     )
     for letter, name, about in LINE_OPTIONS:
         group.add_argument(f"-{letter}", f"--{name}", action="store_true", help=about)
@@ -368,7 +374,7 @@ def _place(keys: list[str]) -> tuple[int, int]:
     offset, _, length = keys[0].partition(":")
     if len(keys) > 1 or not (offset.isdecimal() and length.isdecimal()):
         raise ConfigurationError(
-            f"{' '.join(keys)!r} is not a key for records: write one OFFSET:LENGTH, such as 0:10"
+            f"invalid key {' '.join(keys)!r} for records: expected one OFFSET:LENGTH, such as 0:10"
         )
     return int(offset), int(length)
 

@@ -1,8 +1,8 @@
-"""Write test records to sort: the same as the sort benchmark's gensort, or with harder keys.
+"""Generate test records to sort, like the sort benchmark's gensort or with harder keys.
 
-Each record has 100 bytes, and the first 10 are its key. With --keys uniform the file is exactly
-what gensort writes. zipf: a few keys are very frequent. two, equal: only two keys, or one.
-ascending, descending: the file is sorted already.
+Each record is 100 bytes long, and the first 10 are its key. With --keys uniform, the file is
+exactly what gensort writes. With zipf, a few keys are very frequent. With two or equal, there are
+only two keys or one. With ascending or descending, the file is already sorted.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--first", type=int, default=0, metavar="N", help="number of the first record (default: 0)"
     )
     parser.add_argument(
-        "--keys", choices=KEYS, default=KEYS[0], help="kind of keys (default: %(default)s)"
+        "--keys", choices=KEYS, default=KEYS[0], help="the key distribution (default: %(default)s)"
     )
     add_json(parser)
     return parser

@@ -1,9 +1,8 @@
-"""Run SQL on a database: one statement, a script from standard input, or a shell on a terminal.
+"""Run SQL on a database: one statement, a script from standard input, or an interactive shell.
 
-Without DATABASE, it is the only one that there is. A new database is created by its first write.
-Where nobody reads along, rows are printed with tabs between their values; programs should use
---json (an object for each row) or --csv. To list, load, save and drop databases, see
-quorate database.
+You can leave out DATABASE if there is only one. A new database is created by its first write. When
+the output is not a terminal, rows are printed as tab-separated values; programs should use --json
+(one object per row) or --csv. To list, load, save and drop databases, see quorate database.
 """
 
 from __future__ import annotations
@@ -46,8 +45,8 @@ def build_parser() -> argparse.ArgumentParser:
         "--timeout",
         type=float,
         metavar="SECONDS",
-        help="give up if no node answers in this time, and stop a query whose next rows take "
-        f"longer (default: {DEADLINE_SECONDS:g}, and no limit for queries)",
+        help="give up if no node answers in this time, and cancel a query that takes longer to "
+        f"return its next rows (default: {DEADLINE_SECONDS:g}, and no limit for queries)",
     )
     add_json(parser)
     return parser
@@ -69,7 +68,7 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     query_timeout, parsed.timeout = parsed.timeout, parsed.timeout or DEADLINE_SECONDS
     if parsed.json and parsed.csv:
-        raise InvalidRequest("--json and --csv exclude each other")
+        raise InvalidRequest("--json and --csv can't be used together")
     for option, needed in (("stale", "save"), ("replace", "load"), ("force", "recover")):
         if getattr(parsed, option) and not getattr(parsed, needed):
             raise InvalidRequest(f"--{option} needs --{needed}")
@@ -86,7 +85,7 @@ def run(arguments: list[str]) -> int:
         if parsed.statement or wanted[1:]:
             raise InvalidRequest(
                 "--list, --load, --save, --recover, --check, --drop and --copies take no "
-                "statement, and exclude each other"
+                "statement, and can't be combined"
             )
         if not parsed.load:
             need_store(parsed.url)
@@ -160,7 +159,7 @@ def _decoded(lines: Iterable[str]) -> Iterator[str]:
     try:
         yield from lines
     except UnicodeDecodeError as error:
-        raise InvalidRequest(f"the script is not in UTF-8: {error}") from error
+        raise InvalidRequest(f"the script is not valid UTF-8: {error}") from error
 
 
 def _only_reads(text: str) -> bool:

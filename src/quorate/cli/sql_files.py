@@ -24,7 +24,7 @@ def only(known: Sequence[str]) -> str:
     if len(known) == 1:
         return known[0]
     shown = f"there are {', '.join(known)}" if known else "there are none yet"
-    raise InvalidRequest(f"name a database: {shown}")
+    raise InvalidRequest(f"specify a database: {shown}")
 
 
 def unknown(name: str) -> InvalidRequest:
@@ -83,7 +83,7 @@ def _sources(place: Path, database: str, known: Sequence[str]) -> dict[str, Path
         return {database or only(known): place}
     found = {unquote(file.stem): file for file in sorted(place.glob(f"*{SUFFIX}"))}
     if not found:
-        raise InvalidRequest(f"no file in {place} ends with {SUFFIX}")
+        raise InvalidRequest(f"no file in {place} ends in {SUFFIX}")
     return found
 
 

@@ -128,7 +128,7 @@ def _fit(file: CsvFile, table: str, known: dict[str, str]) -> _Plan:
             repr(field) for field, name in zip(heading, names, strict=True) if not name
         )
         raise InvalidRequest(
-            f"{file.path} has columns that {table} has not ({missing}): {table} has {wanted}"
+            f"{file.path} has columns that {table} lacks ({missing}): {table} has {wanted}"
         )
     if len(heading) != len(known):
         raise InvalidRequest(
@@ -139,8 +139,8 @@ def _fit(file: CsvFile, table: str, known: dict[str, str]) -> _Plan:
     below, rows = file.columns(names, has_header=True)
     if not file.has_values() and any(column.type != "TEXT" for column in below):
         raise InvalidRequest(
-            f"the first row of {file.path} has other names than {table}: change {shown} to "
-            f"{wanted}, or delete the row to insert by the order of the columns"
+            f"the header of {file.path} does not match the columns of {table}: change {shown} to "
+            f"{wanted}, or delete the header to insert by column position"
         )
     columns, rows = file.columns(names, has_header=False)
     note = "the first row names no columns, so it was inserted, too"
@@ -183,7 +183,7 @@ def _check_digits(file: CsvFile, plan: _Plan) -> _Plan:
         if loss is Loss.WHOLE:
             raise InvalidRequest(
                 f"{file.path}: the column {name} can't keep all digits of {at}: import into a "
-                "column of the type TEXT"
+                "column of type TEXT"
             )
         notes.append(f"{name} keeps about 16 digits, so numbers such as {at} are rounded")
     return plan._replace(note="; ".join(filter(None, notes)))

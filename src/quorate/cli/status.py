@@ -1,6 +1,7 @@
-"""Show the nodes, what data is unavailable or lacks copies, and how many nodes may still fail.
+"""Show the nodes, any unavailable or under-replicated data, and how many nodes may still fail.
 
-Exits with 1 if a node is not healthy or a move blocks the maps, and with 3 if data is unavailable.
+Exits with 1 if a node is unhealthy or rebalancing blocks the maps, and with 3 if data is
+unavailable.
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
     if not has_leader:
         print(
             "quorate: there is no leader, so nothing can be written: start more of the nodes, "
-            "until a majority runs. If they run at new addresses, start each with all new "
-            "addresses in --peers",
+            "until a majority is running. If their addresses have changed, start each with all "
+            "new addresses in --peers",
             file=sys.stderr,
         )
         return EXIT_UNAVAILABLE
@@ -86,7 +87,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
         print(f"quorate: {unknown or 'some data is unavailable'}", file=sys.stderr)
         return EXIT_UNAVAILABLE
     if move:
-        print(f"quorate: the maps take no writes: {move}", file=sys.stderr)
+        print(f"quorate: the maps are not accepting writes: {move}", file=sys.stderr)
         return 1
     return 0 if all(node["healthy"] for node in nodes) else 1
 

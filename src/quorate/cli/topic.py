@@ -1,4 +1,4 @@
-"""Create and list topics, send and read their messages, and see how far groups have come."""
+"""Create and list topics, send and read messages, and show the lag of consumer groups."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def build_parser() -> argparse.ArgumentParser:
     configure = add_command(
         commands,
         "configure",
-        "change the settings that are given",
-        about="More partitions move keys, and so break their order.",
+        "change a topic's settings",
+        about="Adding partitions moves keys to other partitions, which breaks their ordering.",
         example="quorate topic configure orders --keep forever",
     )
     info = add_command(
@@ -65,15 +65,15 @@ def build_parser() -> argparse.ArgumentParser:
     drop = add_command(
         commands,
         "drop",
-        "delete a topic with its messages and its groups' offsets",
+        "delete a topic, including its messages and consumer group offsets",
         example="quorate topic drop orders",
     )
     add_former_name(commands, "delete", "drop")
     recover = add_command(
         commands,
         "recover",
-        "bring a topic that has lost most of its copies back from the best ones",
-        about="Without --force, it only says which copies it would take.",
+        "recover a topic that has lost its majority, from the best remaining replicas",
+        about="Without --force, it only reports which replicas it would use.",
         example="quorate topic recover orders --force",
     )
     add_force(recover)
@@ -88,15 +88,20 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _add_settings(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--partitions", type=int, metavar="N", help="at first 1")
     command.add_argument(
-        "--keep", type=_age, metavar="AGE", help="such as 90s, 30m, 12h or 7d; at first forever"
+        "--partitions", type=int, metavar="N", help="the number of partitions; 1 for a new topic"
+    )
+    command.add_argument(
+        "--keep",
+        type=_age,
+        metavar="AGE",
+        help="the retention time, such as 90s, 30m, 12h or 7d; forever for a new topic",
     )
     command.add_argument(
         "--keep-bytes",
         type=lambda text: text if text == "forever" else size(text),
         metavar="SIZE",
-        help="of each partition, such as 10GiB; at first forever",
+        help="the retention size per partition, such as 10GiB; forever for a new topic",
     )
     command.add_argument(
         "--compact",
@@ -104,7 +109,10 @@ def _add_settings(command: argparse.ArgumentParser) -> None:
         help="keep only the last message of each key",
     )
     command.add_argument(
-        "--message-bytes", type=size, metavar="SIZE", help="the limit of a message; at first 1MiB"
+        "--message-bytes",
+        type=size,
+        metavar="SIZE",
+        help="the maximum message size; 1MiB for a new topic",
     )
 
 
@@ -118,44 +126,60 @@ def _messages(commands: Commands) -> Sequence[argparse.ArgumentParser]:
         "quorate topic send orders --key-separator : < orders.txt",
     )
     send.add_argument("name")
-    send.add_argument("value", nargs="?", help="the message, or - for all of standard input as one")
-    keys = send.add_mutually_exclusive_group()
-    keys.add_argument("--key", help="messages with the same key keep their order")
-    keys.add_argument("--key-separator", metavar="TEXT", help="each line has its key before this")
     send.add_argument(
-        "--header", action="append", default=[], metavar="NAME=VALUE", help="may be repeated"
+        "value", nargs="?", help="the message, or - to send all of standard input as one message"
+    )
+    keys = send.add_mutually_exclusive_group()
+    keys.add_argument("--key", help="the message key; messages with the same key stay in order")
+    keys.add_argument(
+        "--key-separator",
+        metavar="TEXT",
+        help="split each line into key and value at this separator",
+    )
+    send.add_argument(
+        "--header",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="add a header; can be repeated",
     )
     send.add_argument(
         "--encoding",
         type=_encoding,
         default="",
-        help="convert the lines from this to UTF-8, such as cp1252 (default: what a byte order "
-        "mark says; without one, the bytes stay as they are)",
+        help="convert the lines from this encoding, such as cp1252, to UTF-8 (default: follow the "
+        "byte order mark; without one, send the bytes unchanged)",
     )
     read = add_command(
         commands,
         "read",
-        "print the messages, each on a line",
-        about="A terminal gets codes in the place of control characters, and a pipe the bytes.\n"
-        "With --json a line also has the offset, time, key and headers.",
+        "print the messages, one per line",
+        about="Control characters are escaped on a terminal, and passed through to a pipe.\n"
+        "With --json, each line also has the offset, time, key and headers.",
         example="quorate topic read orders --keys\n"
         "quorate topic read orders --group audit --follow",
     )
     read.add_argument("name")
-    read.add_argument("--group", help="go on where this group has stopped, and move it on")
+    read.add_argument("--group", help="resume from this consumer group's offsets, and advance them")
     read.add_argument(
         "--from",
         dest="start",
         type=_position,
         default="earliest",
         metavar="POSITION",
-        help=f"{POSITION}; a group uses it only at first (default: %(default)s)",
+        help=f"{POSITION}; a group uses this only if it has no offsets yet (default: %(default)s)",
     )
-    read.add_argument("--partition", type=int, action="append", metavar="N", help="only this one")
+    read.add_argument(
+        "--partition", type=int, action="append", metavar="N", help="read only this partition"
+    )
     read.add_argument("--follow", "-f", action="store_true", help="wait for new messages")
-    read.add_argument("--limit", type=_count, metavar="N", help="stop after so many")
-    read.add_argument("--keys", action="store_true", help="print the key and a tab first")
-    read.add_argument("--skip-lost", action="store_true", help="skip what is deleted or unreadable")
+    read.add_argument("--limit", type=_count, metavar="N", help="stop after N messages")
+    read.add_argument(
+        "--keys", action="store_true", help="print the key and a tab before each message"
+    )
+    read.add_argument(
+        "--skip-lost", action="store_true", help="skip messages that were deleted or are unreadable"
+    )
     return send, read
 
 
@@ -163,8 +187,8 @@ def _groups(commands: Commands) -> Sequence[argparse.ArgumentParser]:
     groups = add_command(
         commands,
         "groups",
-        "list the consumer groups with their lag, or the partitions of one",
-        about="The lag is how many messages a group has still to consume.",
+        "list the consumer groups with their lag, or show one group's partitions",
+        about="The lag is the number of messages that a group has not consumed yet.",
         example="quorate topic groups\nquorate topic groups billing",
     )
     groups.add_argument("group", nargs="?")
@@ -175,7 +199,7 @@ def _groups(commands: Commands) -> Sequence[argparse.ArgumentParser]:
     seek = add_command(
         commands,
         "seek",
-        "set where a group goes on; stop its consumers first",
+        "set a consumer group's position; stop its consumers first",
         example="quorate topic seek orders billing earliest",
     )
     seek.add_argument("name")
@@ -188,7 +212,7 @@ def _age(text: str) -> timedelta | str:
     if found := re.fullmatch(r"(\d{1,8}(?:\.\d+)?)\s*([dhms])", text):
         return timedelta(seconds=float(found[1]) * SECONDS[found[2]])
     if text != "forever":
-        raise argparse.ArgumentTypeError(f"{text!r} is not an age: write 90s, 12h, 7d or forever")
+        raise argparse.ArgumentTypeError(f"invalid age {text!r}: expected 90s, 12h, 7d or forever")
     return text
 
 
@@ -198,12 +222,12 @@ def _position(text: str) -> Start:
     try:
         return int(text) if text.isdecimal() else datetime.fromisoformat(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"write {POSITION}, not {text!r}") from None
+        raise argparse.ArgumentTypeError(f"expected {POSITION}, not {text!r}") from None
 
 
 def _count(text: str) -> int:
     if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"write a number from 1 on, not {text!r}")
+        raise argparse.ArgumentTypeError(f"expected a number of at least 1, not {text!r}")
     return int(text)
 
 
@@ -211,7 +235,7 @@ def _encoding(text: str) -> str:
     try:
         return text and "".encode(text).decode(text) + codecs.lookup(text).name
     except LookupError:
-        raise argparse.ArgumentTypeError(f"{text!r} is no encoding of text") from None
+        raise argparse.ArgumentTypeError(f"{text!r} is not a text encoding") from None
 
 
 def run(arguments: list[str]) -> int:
@@ -293,14 +317,15 @@ def _settings(arguments: argparse.Namespace) -> dict[str, Any]:
 async def _create(client: AsyncClient, arguments: argparse.Namespace) -> None:
     if not await client.topic(arguments.name, **_settings(arguments)).create():
         raise InvalidRequest(
-            f"the topic {arguments.name!r} exists: quorate topic configure changes its settings"
+            f"the topic {arguments.name!r} already exists: use quorate topic configure to change "
+            "its settings"
         )
     _report(arguments, "created")
 
 
 async def _configure(client: AsyncClient, arguments: argparse.Namespace) -> None:
     if not _settings(arguments):
-        raise InvalidRequest("name a setting to change, such as --keep 7d")
+        raise InvalidRequest("specify a setting to change, such as --keep 7d")
     await client.topic(arguments.name).configure(**_settings(arguments))
     _report(arguments, "configured")
 
@@ -327,7 +352,7 @@ async def _seek(client: AsyncClient, arguments: argparse.Namespace) -> None:
 async def _list_groups(client: AsyncClient, arguments: argparse.Namespace) -> None:
     name = arguments.group
     if arguments.delete and name is None:
-        raise InvalidRequest("name the group to delete")
+        raise InvalidRequest("specify the group to delete")
     if arguments.delete and await client.drop_consumer_group(name):
         _report(argparse.Namespace(name=name, json=arguments.json), "deleted")
         return

@@ -36,9 +36,11 @@ MARKS: Final = {
 async def send(client: AsyncClient, arguments: argparse.Namespace) -> None:
     """Send the value, or the lines of standard input."""
     if bad := [each for each in arguments.header if "=" not in each]:
-        raise InvalidRequest(f"a header is NAME=VALUE, not {bad[0]!r}")
+        raise InvalidRequest(f"invalid header {bad[0]!r}: expected NAME=VALUE")
     if arguments.value is not None and (arguments.key_separator or arguments.encoding):
-        raise InvalidRequest("--key-separator and --encoding are for lines of standard input")
+        raise InvalidRequest(
+            "--key-separator and --encoding apply only to lines from standard input"
+        )
     pairs = (each.partition("=") for each in arguments.header)
     headers = [(name, os.fsencode(value)) for name, _, value in pairs]
     key = None if arguments.key is None else os.fsencode(arguments.key)
@@ -101,7 +103,7 @@ async def _all_input() -> bytes:
 
 def _check_size(size: int) -> None:
     if size > BATCH_BYTES_MAX:
-        raise LimitExceeded(f"a message has at most {BATCH_BYTES_MAX} bytes")
+        raise LimitExceeded(f"a message can be at most {BATCH_BYTES_MAX} bytes")
 
 
 async def _lines(encoding: str) -> AsyncIterator[bytes]:
@@ -116,7 +118,9 @@ async def _lines(encoding: str) -> AsyncIterator[bytes]:
         try:
             data = decoder.decode(chunk, not chunk).encode() if decoder else chunk
         except UnicodeError as error:
-            raise InvalidRequest(f"it or a later one is not in {encoding} ({error})") from error
+            raise InvalidRequest(
+                f"this line or a later one is not valid {encoding} ({error})"
+            ) from error
         if data:  # CR and LF may come in two chunks
             data, after_cr = data.removeprefix(b"\n") if after_cr else data, data.endswith(b"\r")
         *ends, beginning = LINE_END.split(data)

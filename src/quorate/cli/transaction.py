@@ -1,4 +1,4 @@
-"""List transactions, end those of dead processes, and resolve parked ones."""
+"""List transactions, finish those of crashed processes, and resolve parked ones."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def build_parser() -> argparse.ArgumentParser:
     listing = add_command(
         commands,
         "list",
-        "list the transactions that have not ended",
+        "list unfinished transactions",
         example="quorate transaction list --parked",
     )
     which = listing.add_mutually_exclusive_group()
     which.add_argument(
-        "--parked", action="store_true", help="only those that need manual resolution"
+        "--parked", action="store_true", help="list only those that need manual resolution"
     )
     which.add_argument(
         "--finished",
@@ -52,43 +52,49 @@ def build_parser() -> argparse.ArgumentParser:
         type=int,
         const=100,
         metavar="N",
-        help="instead, the N finished ones that began last (100)",
+        help="list the N most recently started finished transactions instead (default: 100)",
     )
     add_connection(listing)
     work = add_command(
         commands,
         "work",
-        "run queued plans, and end what dead processes have left, until it is stopped",
-        about="The functions of the transactions are imported from the modules of the program.\n"
-        "SQLAlchemy engines that are variables of these modules reach the databases.",
+        "run a worker that executes queued plans and finishes the transactions of crashed "
+        "processes",
+        about="The worker imports the transactions' functions from your modules, and connects to\n"
+        "databases through the SQLAlchemy engines that these modules define. It runs until "
+        "stopped.",
         example="quorate transaction work shop.orders",
     )
-    work.add_argument("module", nargs="*", help="a module that makes engines, to import first")
+    work.add_argument(
+        "module", nargs="*", help="a module to import first, which creates your engines"
+    )
     work.add_argument(
         "--at-once",
         type=int,
         metavar="N",
-        help=f"run up to N plans at a time, and end up to N other transactions "
-        f"({AT_ONCE}; {AT_ONCE_IN_DJANGO} with Django, where each step has a database connection)",
+        help=f"run up to N plans and finish up to N other transactions concurrently ({AT_ONCE}, "
+        f"or {AT_ONCE_IN_DJANGO} with Django, where each step needs a database connection)",
     )
     add_connection(work)
     check = add_command(
         commands,
         "check",
         "list the unfinished transactions that a worker with these modules could not finish",
-        about="Run it with the code of a new release, before the deploy. It changes nothing.\n"
+        about="Run it with the code of a new release before you deploy. It changes nothing.\n"
         "Exits with 1 if there are any.",
         example="quorate transaction check shop.orders",
     )
-    check.add_argument("module", nargs="*", help="a module that the worker would be given")
+    check.add_argument("module", nargs="*", help="a module that you would pass to the worker")
     add_connection(check)
     undo_triggers.add_to(commands)
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
-        command.add_argument("id", help="the transaction's name, its id, or the id's beginning")
+        command.add_argument("id", help="the transaction's name, its id, or a prefix of its id")
         if name == "info":
             command.add_argument(
-                "--values", action="store_true", help="also the arguments and results of open steps"
+                "--values",
+                action="store_true",
+                help="also show the arguments and results of open steps",
             )
         if name == "skip":
             command.add_argument("part", type=int, help="the part's number")
@@ -99,8 +105,8 @@ def build_parser() -> argparse.ArgumentParser:
 
 _DECISIONS = {
     "info": "show the parts of a transaction",
-    "retry": "try again to end a transaction that needs manual resolution",
-    "skip": "treat a part as ended, after you have committed or undone it manually",
+    "retry": "retry a transaction that needs manual resolution",
+    "skip": "mark a part as finished, after you have committed or undone it manually",
     "commit": "commit an open plan whose steps are all done",
     "rollback": "undo an open transaction or cancel a plan, even if its process is alive",
     "forget": "delete the records of a transaction that needs manual resolution",

@@ -19,12 +19,12 @@ def add_to(commands: Any) -> None:
     command = add_command(
         commands,
         "triggers",
-        "install the row triggers by which undo=True accepts further statements",
-        about="It changes all tables of the databases that `work` would find in the modules.\n"
+        "install row triggers, so that undo=True supports more kinds of statements",
+        about="This affects all tables of the databases that `work` would find in the modules.\n"
         "Run it again after each migration.",
         example="quorate transaction triggers shop.orders",
     )
-    command.add_argument("module", nargs="*", help="a module that makes engines")
+    command.add_argument("module", nargs="*", help="a module that creates your engines")
     command.add_argument("--remove", action="store_true", help="remove the triggers")
     command.add_argument("--json", action="store_true", help="print a line of JSON for each table")
 
@@ -37,7 +37,9 @@ def run(arguments: argparse.Namespace) -> int:
         if isinstance(each, str) or hasattr(each, "dialect")
     ]
     if not engines:
-        raise InvalidRequest("name a module that has an engine, or set DJANGO_SETTINGS_MODULE")
+        raise InvalidRequest(
+            "specify a module that defines an engine, or set DJANGO_SETTINGS_MODULE"
+        )
     for engine in dict.fromkeys(engines):
         reasons = asyncio.run(_change(engine, remove=arguments.remove))
         for table, reason in reasons.items():

@@ -1,4 +1,4 @@
-"""Add and delete users, set their passwords, roles and access keys. See docs/how-to/users.md."""
+"""Manage users and their passwords, roles and access keys. See docs/how-to/users.md."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from quorate.errors import AccountFault, AccountRefused
 from quorate.gateways.s3.access_keys import add_key, delete_key, list_keys
 from quorate.store.accounts import User
 
-PASSWORD = "You are asked for the password; without a terminal it is read from standard input."  # noqa: S105  no password
-KEY = "It prints the secret key, which no other command shows."
+PASSWORD = "Prompts for the password, or reads it from standard input if there is no terminal."  # noqa: S105  no password
+KEY = "Prints the secret key, which you can't retrieve later."
 COMMANDS = {
     "list": (
-        "list the users and their roles; without the role root, only yourself",
+        "list the users and their roles; without the root role, you see only yourself",
         "",
         "quorate user list",
     ),
@@ -27,8 +27,8 @@ COMMANDS = {
     "add": ("add a user", PASSWORD, "quorate user add alice"),
     "delete": ("delete a user", "", "quorate user delete alice"),
     "passwd": ("change a user's password", PASSWORD, "quorate user passwd alice"),
-    "grant-role": ("give a user a role", "", "quorate user grant-role alice reader"),
-    "revoke-role": ("take a role from a user", "", "quorate user revoke-role alice reader"),
+    "grant-role": ("grant a role to a user", "", "quorate user grant-role alice reader"),
+    "revoke-role": ("revoke a role from a user", "", "quorate user revoke-role alice reader"),
     "add-key": (
         "create an access key for S3 and libSQL",
         KEY,
@@ -53,7 +53,7 @@ def build_parser() -> argparse.ArgumentParser:
             command.add_argument(
                 "--no-password",
                 action="store_true",
-                help="the user logs in with a certificate or a token",
+                help="create a user who logs in with a certificate or a token instead",
             )
         if name.endswith("-role"):
             command.add_argument("role", help="the role")
@@ -127,7 +127,8 @@ async def _do_with_keys(client: AsyncClient, arguments: argparse.Namespace, name
 def _show(users: list[User], name: str, arguments: argparse.Namespace) -> None:
     if name and not users:
         raise AccountRefused(
-            f"there is no user {name!r}, or you may not see it", AccountFault.USER_NOT_FOUND
+            f"user {name!r} does not exist, or you don't have permission to see it",
+            AccountFault.USER_NOT_FOUND,
         )
     rows: list[dict[str, Any]] = [
         {"name": user.name, "roles": user.roles, "password": user.has_password} for user in users

@@ -1,6 +1,6 @@
-"""List, get, put and delete the znodes that ZooKeeper's clients use.
+"""List, get, put and delete the znodes that ZooKeeper clients use.
 
-Your roles decide here, not the znodes' ACLs.
+Access is controlled by your roles, not by the znodes' ACLs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def build_parser() -> argparse.ArgumentParser:
     get = add_command(
         commands,
         "get",
-        "print a znode's data; exit with 1 if there is none",
+        "print a znode's data; exit with 1 if the znode does not exist",
         about="With --json, it also prints its ACL, versions and times.",
         example="quorate znode get /app/config",
     )
@@ -35,7 +35,7 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "put",
         "set a znode's data",
-        about="It and its ancestors are created if needed, open to everybody.",
+        about="Creates the znode and its ancestors if needed, with an open ACL.",
         example="quorate znode put /app/config blue",
     )
     delete = add_command(
@@ -44,16 +44,21 @@ def build_parser() -> argparse.ArgumentParser:
     recover = add_command(
         commands,
         "recover",
-        "bring the znodes back from their best copy, after most copies were lost",
-        about="Without --force, it only says which copy it would take. All sessions end.",
+        "recover the znodes after losing their majority, from the best remaining replica",
+        about="Without --force, it only reports which replica it would use. Recovery ends all "
+        "sessions.",
         example="quorate znode recover --force",
     )
     add_force(recover)
     for command in (get, put, delete):
         command.add_argument("path", help="the znode")
-    put.add_argument("data", help="its data; -: standard input")
-    put.add_argument("--version", type=int, metavar="N", help="only if it has this version")
-    delete.add_argument("-r", "--recursive", action="store_true", help="with all znodes below it")
+    put.add_argument("data", help="the data, or - to read standard input")
+    put.add_argument(
+        "--version", type=int, metavar="N", help="write only if the znode has this version"
+    )
+    delete.add_argument(
+        "-r", "--recursive", action="store_true", help="also delete its descendants"
+    )
     for command in (ls, get, put, delete, recover):
         add_connection(command)
     return parser

@@ -54,7 +54,7 @@ def cluster_of(
     """Return what saves and restores a client's cluster. Raises UnsupportedByEngine."""
     store = client.store
     if not isinstance(store, ClusterStore):
-        raise UnsupportedByEngine(f"{client.url} has no backups: use quorate:// or file:")
+        raise UnsupportedByEngine(f"{client.url} does not support backups: use quorate:// or file:")
 
     def parts() -> list[Part]:
         # Databases are first: their nodes keep old pages until they are saved. Transactions are

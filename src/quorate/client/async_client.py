@@ -105,7 +105,7 @@ class AsyncClient:
         ports: Ports | None = None,
     ) -> None:
         if timeout <= 0:
-            raise InvalidRequest(f"a timeout is a positive number of seconds, not {timeout}")
+            raise InvalidRequest(f"the timeout must be a positive number of seconds, not {timeout}")
         self._kafka: KafkaAddress | None = None
         environment = os.environ if ports is None else {}
         if streams := environment.get("QUORATE_STREAMS") if streams is None else streams:
@@ -167,7 +167,9 @@ class AsyncClient:
     def accounts(self) -> Accounts:
         """Manages users and roles. Raises `UnsupportedByEngine` if the engine has none."""
         if not isinstance(self._store, HasAccounts):
-            raise UnsupportedByEngine(f"{self.url} has no users: use quorate:// or etcd://")
+            raise UnsupportedByEngine(
+                f"{self.url} does not support users: use quorate:// or etcd://"
+            )
         return self._store.accounts
 
     def follow_connection(self, listener: Callable[[bool], None]) -> None:
@@ -507,7 +509,9 @@ class AsyncClient:
         if self._znodes is None:
             self._check_open()
             if self._scheme not in ("quorate", "file"):
-                raise UnsupportedByEngine(f"{self.url} has no znodes: use quorate:// or file:")
+                raise UnsupportedByEngine(
+                    f"{self.url} does not support znodes: use quorate:// or file:"
+                )
             from quorate.tree.client.router import TreeRouter
             from quorate.tree.client.znodes import Znodes
 
@@ -522,13 +526,13 @@ class AsyncClient:
 
         if self._objects is not None:
             raise UnsupportedByEngine(
-                f"backups don't have the files in {self._objects.url}: copy them with the tools of "
-                "that place, and save the rest without files= and QUORATE_FILES"
+                f"backups don't include the files in {self._objects.url}: copy them with that "
+                "system's own tools, and back up the rest without files= and QUORATE_FILES"
             )
         if self._maps_address is not None:
             raise UnsupportedByEngine(
-                f"backups don't have the maps in {self._maps_address.url}: save them with the "
-                "tools of that engine, and the rest without maps= and QUORATE_MAPS"
+                f"backups don't include the maps in {self._maps_address.url}: save them with that "
+                "engine's own tools, and back up the rest without maps= and QUORATE_MAPS"
             )
 
         cluster = partial(
@@ -545,8 +549,8 @@ class AsyncClient:
             return LocalRouter(cast("MemoryStore", self._store))
         if self._scheme not in ("quorate", "file"):
             raise UnsupportedByEngine(
-                f"{self.url} has no files by itself: name a place for their bytes in files= or "
-                "QUORATE_FILES, such as s3://bucket/prefix"
+                f"{self.url} can't store files by itself: set files= or QUORATE_FILES to a "
+                "location for their contents, such as s3://bucket/prefix"
             )
         from quorate.files.client.chunk_router import NodeRouter
 
@@ -622,8 +626,8 @@ class AsyncClient:
             return LocalRouter(store, self._ports, timeout=self._timeout)
         if self._scheme not in ("quorate", "file"):
             raise UnsupportedByEngine(
-                f"{self.url} has no maps by itself: name an engine for them in maps= or "
-                "QUORATE_MAPS, such as cassandra://host/keyspace or mongodb://host/database"
+                f"{self.url} can't store maps by itself: set maps= or QUORATE_MAPS to an engine "
+                "for them, such as cassandra://host/keyspace or mongodb://host/database"
             )
         from quorate.dht.client.router import NodeRouter
 
@@ -638,7 +642,9 @@ class AsyncClient:
     def _router_to_nodes(self, what: str, router: Any, *more: object) -> Any:
         """Make a router that sends requests to the nodes. Raises UnsupportedByEngine."""
         if self._scheme not in ("quorate", "file"):
-            raise UnsupportedByEngine(f"{self.url} has no {what}: use quorate://, file: or memory:")
+            raise UnsupportedByEngine(
+                f"{self.url} does not support {what}: use quorate://, file: or memory:"
+            )
         store = cast("ClusterStore", self._store)
         return router(store.node_pool(router.ANSWERS, timeout=self._timeout), *more)
 

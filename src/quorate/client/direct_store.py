@@ -164,7 +164,7 @@ class DirectStore:
         except InvalidRequest as error:
             if began:
                 raise
-            message = "the client was closed, while a write waited for its answer"
+            message = "the client was closed while a write was waiting for its response"
             raise OutcomeUnknown(message) from error
 
 

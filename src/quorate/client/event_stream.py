@@ -58,7 +58,7 @@ class EventStream:
                 await started()
         except TimeoutError as error:
             raise Unavailable(
-                f"the watch could not begin within {self._patience:g} s: no node answered"
+                f"the watch could not start within {self._patience:g} s: no node answered"
             ) from error
 
     def __aiter__(self) -> Self:

@@ -83,7 +83,9 @@ class FilesBody:
         """
         kind = "".join(sorted(mode.replace("b", "").replace("t", "")))
         if kind not in ("r", "w", "x", "a", "+r", "+w", "+x", "+a") or len(mode) > len(kind) + 1:
-            raise InvalidRequest(f"there is no mode {mode!r}: use one of Python's own `open`")
+            raise InvalidRequest(
+                f"invalid mode {mode!r}: use one that Python's built-in `open` accepts"
+            )
         if "+" in mode or "a" in mode:
             editor = self._portal.call(lambda: editor_for(self._wrapped, path, mode))
             return _with_text(buffered_editor(self._portal, editor, mode), mode, encoding, newline)

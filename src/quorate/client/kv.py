@@ -63,8 +63,8 @@ def _range(start: Text, end: Text, prefix: Text | None) -> Range:
     begin = to_bytes(prefix)
     if last or (first and not first.startswith(begin)):
         raise InvalidRequest(
-            f"the keys with the prefix {prefix!r} can begin at a key with this prefix only, not at "
-            f"{start!r}, and have no other end"
+            f"with the prefix {prefix!r}, start must be a key with this prefix, not {start!r}, "
+            "and end can't be given"
         )
     return Range(first or begin, prefix_end(begin))
 
@@ -161,8 +161,9 @@ class AsyncKV:
         """
         if prefix is None and end is None:
             warnings.warn(
-                f"delete_range({start!r}) deletes every key from there on: write prefix={start!r} "
-                'for the keys that begin with it, or end="" if you want them all',
+                f"delete_range({start!r}) would delete every key from there on: pass "
+                f'prefix={start!r} for the keys that begin with it, or end="" if you really want '
+                "them all",
                 stacklevel=2,
             )
         doomed = _range(start, end or b"", prefix)

@@ -164,13 +164,13 @@ class Portal:
     def _check_caller(self) -> None:
         if self.is_own_thread:
             raise InvalidRequest(
-                "a function that the client calls can't call the same client, because both would "
-                "wait for each other: use another client there"
+                "a callback can't call the client that invoked it, because that would deadlock: "
+                "use another client in the callback"
             )
         if self._process != os.getpid():
             raise ForkedError(
-                "the client was made before this process was forked, and its thread stayed in the "
-                "parent: make a new client in each process"
+                "the client was created before this process was forked, and its thread stayed in "
+                "the parent: create a new client in each process"
             )
 
     def _wait(self, call: _Call[Result]) -> Result:
@@ -230,7 +230,9 @@ class Portal:
                 self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
         for call in waiting:
-            call.fail(Unavailable("the client was closed, while this call waited for an answer"))
+            call.fail(
+                Unavailable("the client was closed while this call was waiting for a response")
+            )
 
 
 class _Call(Generic[Result]):
@@ -306,7 +308,9 @@ class _Call(Generic[Result]):
                 _undoing.add(made := asyncio.get_running_loop().create_task(undoing))
                 made.add_done_callback(_undoing.discard)
         elif task.cancelled():
-            self.fail(Unavailable("the client was closed, while this call waited for an answer"))
+            self.fail(
+                Unavailable("the client was closed while this call was waiting for a response")
+            )
         elif error is not None:
             self._end(None, error)
         else:
@@ -371,7 +375,9 @@ def _end_unclosed(
 
     with suppress(RuntimeError):  # the process ends
         loop.call_soon_threadsafe(begin)
-    warnings.warn("a client was never closed: use it in a `with`", ResourceWarning, stacklevel=2)
+    warnings.warn(
+        "a client was never closed: use it in a `with` block", ResourceWarning, stacklevel=2
+    )
 
 
 _ending: Final[set[asyncio.Task[None]]] = set()

@@ -98,8 +98,8 @@ class ClaimBody:
                 raise
         if held is not None and held.lost and error is None:
             raise LockLost(
-                f"the lock {held.name!r} (token {held.token}) was lost before the body ended: "
-                "another client may have held it meanwhile"
+                f"the lock {held.name!r} (token {held.token}) was lost before the block finished: "
+                "another client may have held it in the meantime"
             )
 
 

@@ -138,7 +138,7 @@ class TopicBody(Generic[Value]):
     ) -> Iterator[list[Message[Value]]]:
         """Iterate like `consume`, over lists of the messages that are there: at most `size`."""
         if type(size) is not int or size < 1:
-            raise InvalidRequest(f"a batch has at least one message, not {size!r}")
+            raise InvalidRequest(f"the batch size must be at least 1, not {size!r}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
         with self._consumer(wanted) as consumer:
             while self._portal.call(lambda: consumer.advance(size)):

@@ -28,12 +28,12 @@ def grpc_target(service: Provider) -> str:
     """
     willing = [instance for instance in service.instances if instance.weight]
     if not willing:
-        raise NoInstance("the service has no instance: wait for one with view.wait()")
+        raise NoInstance("the service has no instances: wait for one with view.wait()")
     try:
         versions = {ipaddress.ip_address(instance.host).version for instance in willing}
     except ValueError as error:
         raise InvalidRequest(
-            f"a gRPC target needs IP addresses ({error}): register the instances with theirs"
+            f"a gRPC target needs IP addresses ({error}): register the instances by IP address"
         ) from error
     if len(versions) > 1:
         raise InvalidRequest(

@@ -55,7 +55,7 @@ def examine_certificates(tls: TlsConfig, name: str, address: str) -> list[Findin
         if not names_member(_names_in(certificate), Member(0, name, address)):
             findings.append(_unnamed(tls.certificate, host))
     if Path(tls.key).stat().st_mode & stat.S_IROTH:
-        meaning = f"every user of this machine can read {tls.key}, and pass for the node"
+        meaning = f"every user on this machine can read {tls.key}, and so impersonate the node"
         findings.append(warning(ABOUT, meaning, f"chmod 600 {tls.key}"))
     return findings
 
@@ -71,8 +71,8 @@ def check_end(certificate: Certificate, where: str) -> list[Finding]:
         return [_expired(where, f"expired on {date}")]
     if days < SOON_DAYS:
         meaning = f"{where} expires in {int(days)} days, on {date}"
-        return [warning(ABOUT, meaning, "replace the file: the node needs no restart")]
-    return [fine(ABOUT, f"{where} is good until {date}")]
+        return [warning(ABOUT, meaning, "replace the file; the node reloads it without a restart")]
+    return [fine(ABOUT, f"{where} is valid until {date}")]
 
 
 def explain(error: ssl.SSLCertVerificationError, where: str, host: str) -> Finding:
@@ -81,42 +81,45 @@ def explain(error: ssl.SSLCertVerificationError, where: str, host: str) -> Findi
         case code if code == EXPIRED:
             return _expired(where, "has expired")
         case code if code == NOT_YET_VALID:
-            advice = "set the clock of this machine, or make a new certificate"
+            advice = "set the clock of this machine, or issue a new certificate"
             return problem(ABOUT, f"{where} is not valid yet", advice)
         case code if code in UNKNOWN_AUTHORITY:
             return problem(
                 ABOUT,
-                f"{where} was not signed by the authority in the settings, so others refuse it",
-                "use a certificate of the cluster's authority, or add that authority to the file",
+                f"{where} was not signed by the configured certificate authority (CA), so other "
+                "nodes reject it",
+                "use a certificate from the cluster's CA, or add its issuer to the CA file",
             )
         case code if code in WRONG_NAME:
             return _unnamed(where, host)
         case code if code == WRONG_PURPOSE:
             return problem(
                 ABOUT,
-                f"{where} may not be used on both sides of a connection, as nodes do",
-                "make one for servers and clients (extended key usage serverAuth and clientAuth)",
+                f"{where} is not valid for both server and client authentication, and nodes need "
+                "both",
+                "issue one with the extended key usages serverAuth and clientAuth",
             )
-    return problem(ABOUT, f"{where} is refused: {error.verify_message}", "make a new one")
+    return problem(ABOUT, f"{where} is refused: {error.verify_message}", "issue a new one")
 
 
 def _unusable(tls: TlsConfig, error: ConfigurationError) -> Finding:
     cause = error.__cause__
     if isinstance(cause, ssl.SSLError) and cause.reason == "KEY_VALUES_MISMATCH":
-        meaning = f"the key {tls.key} does not fit the certificate {tls.certificate}"
+        meaning = f"the key {tls.key} does not match the certificate {tls.certificate}"
         return problem(ABOUT, meaning, "copy both files again, from the same place")
     return problem(ABOUT, str(error), "correct the settings or the files")
 
 
 def _expired(where: str, how: str) -> Finding:
-    return problem(ABOUT, f"{where} {how}, so others refuse it", "make a new one")
+    return problem(ABOUT, f"{where} {how}, so other nodes reject it", "issue a new one")
 
 
 def _unnamed(where: str, host: str) -> Finding:
     return problem(
         ABOUT,
-        f"{where} does not name {host}, at which others reach the node, so they refuse it",
-        f"make one with {host} among its alternative names, without wildcards",
+        f"{where} is not valid for {host}, the address at which others reach the node, so they "
+        "reject it",
+        f"issue one that lists {host} as a subject alternative name, without wildcards",
     )
 
 

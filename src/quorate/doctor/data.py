@@ -18,10 +18,10 @@ TIMEOUT_SECONDS: Final = 10.0
 SHOWN_MAX: Final = 10
 SCRUB_DAYS_MAX: Final = 14
 BACKUP_HOURS: Final = 30
-RESTORE: Final = "start the nodes that are down; what is lost for good must be deleted or restored"
-REPAIR: Final = (
-    "start or replace the nodes that are down; copies that are being made need only time"
+RESTORE: Final = (
+    "start the nodes that are down; data that is permanently lost must be deleted or restored"
 )
+REPAIR: Final = "start or replace the nodes that are down; if replicas are being rebuilt, just wait"
 
 
 async def examine_data(
@@ -59,7 +59,7 @@ def _by_health(health: ClusterHealth) -> Iterator[Finding]:
             f"raise the number of copies, as with quorate copies {2 * of_store + 1}",
         )
     elif health.available:
-        yield fine(ABOUT, f"all is available; nodes that may fail now: {tolerated}")
+        yield fine(ABOUT, f"all data is available; nodes that may fail now: {tolerated}")
 
 
 def _disks(health: ClusterHealth) -> Iterator[Finding]:
@@ -69,7 +69,9 @@ def _disks(health: ClusterHealth) -> Iterator[Finding]:
                 meaning = f"{disk.path} of {node.name} is unusable: {disk.fault}"
                 yield problem("disk", meaning, "free space on that disk, mount it, or replace it")
         if node.healed:
-            meaning = f"{node.name} has healed damage since its start ({node.healed} in all)"
+            meaning = (
+                f"{node.name} has repaired damaged data since it started ({node.healed} in total)"
+            )
             yield warning("disk", meaning, "read its log, and check its disks")
         if node.last_scrub_ms:
             days = int((time.time() - node.last_scrub_ms / 1000) // 86_400)
@@ -91,12 +93,12 @@ def _by_metrics(metrics: Mapping[str, float]) -> Iterator[Finding]:
     def total(name: str) -> float:
         return sum(value for key, value in metrics.items() if key.startswith(f"{name}{{"))
 
-    advice = "run quorate status with a login, which names it"
+    advice = "run quorate status with a login to see which"
     if total("quorate_data_unavailable"):
         yield problem(ABOUT, "some data is unavailable", advice)
     elif total("quorate_data_under_replicated"):
         yield warning(ABOUT, "some data is under-replicated", advice)
     elif (tolerated := metrics.get("quorate_failures_tolerated")) is not None:
-        yield fine(ABOUT, f"all is available; nodes that may fail now: {tolerated:g}")
+        yield fine(ABOUT, f"all data is available; nodes that may fail now: {tolerated:g}")
     else:
         yield warning(ABOUT, "its health is unknown without a login", advice)

@@ -61,7 +61,7 @@ def _check_rights(directory: Path) -> Iterator[Finding]:
         meaning = f"{foreign[0]} does not belong to {name}, so the node may be unable to open it"
         yield problem(ABOUT, meaning, f"chown -R {name} {directory}")
     if owner.st_mode & (stat.S_IROTH | stat.S_IXOTH):
-        meaning = f"every user of this machine can look into {directory}"
+        meaning = f"every user on this machine can read {directory}"
         yield warning(ABOUT, meaning, f"chmod 700 {directory}")
 
 
@@ -88,22 +88,23 @@ def _check_kind(directory: str, place: Path) -> Finding:
     if kind in IN_MEMORY:
         return problem(
             ABOUT,
-            f"{directory} is in memory ({kind}), and lost when the machine restarts",
+            f"{directory} is in memory ({kind}), and is lost when the machine restarts",
             "put it on a disk",
         )
     if kind in REMOTE or kind.startswith("fuse"):
         return problem(
             ABOUT,
-            f"{directory} is on another machine ({kind}), which may lose what it has confirmed",
-            "put it on a disk of this machine",
+            f"{directory} is on a network file system ({kind}), which may lose acknowledged writes",
+            "put it on a local disk",
         )
     if kind in CONTAINERS_OWN:
         return warning(
             ABOUT,
-            f"{directory} is in the container's own files ({kind}), and lost with the container",
+            f"{directory} is in the container's own file system ({kind}), and is lost with the "
+            "container",
             "mount a volume there",
         )
-    return fine(ABOUT, f"{directory} is on a file system of this machine ({kind or 'unknown'})")
+    return fine(ABOUT, f"{directory} is on a local file system ({kind or 'unknown'})")
 
 
 def file_system_of(path: Path) -> str:
@@ -128,7 +129,7 @@ def _check_space(directory: str, place: Path) -> Finding:
     found = os.statvfs(place)
     free = found.f_bavail * found.f_frsize
     snapshot = max((path.stat().st_size for path in _snapshots_in(place)), default=0)
-    advice = "make room, or move it to a larger disk"
+    advice = "free some space, or move it to a larger disk"
     if free < FREE_MIN_BYTES:
         meaning = f"{directory} has only {readable(free)} left: a node with a full disk takes no"
         return problem(ABOUT, f"{meaning} writes", advice)
@@ -156,10 +157,10 @@ def _check_speed(place: Path) -> Finding:
     text = f"a sync takes {1000 * usual:.2g} ms"
     if usual < SLOW_SECONDS:
         return fine(ABOUT, text)
-    advice = "use an SSD, and let no other program write much to it"
+    advice = "use an SSD, and keep other write-heavy programs off it"
     if usual < TOO_SLOW_SECONDS:
         return warning(ABOUT, f"{text}, and every write waits for one", advice)
-    return problem(ABOUT, f"{text}, so the cluster loses its leader again and again", advice)
+    return problem(ABOUT, f"{text}, so the cluster will keep losing its leader", advice)
 
 
 def _check_snapshots(place: Path) -> Iterator[Finding]:

@@ -48,9 +48,9 @@ def examine_limits(process: int, quota_bytes: int) -> list[Finding]:
         findings.append(
             warning(
                 ABOUT,
-                f"the node gets {cores:.2g} of a CPU core, and has to pause when it has used that, "
-                "so others may take it for dead",
-                "give it one core or more",
+                f"the node is limited to {cores:.2g} of a CPU core, and is throttled beyond that, "
+                "so other nodes may consider it dead",
+                "give it at least one core",
             )
         )
     return findings
@@ -67,7 +67,7 @@ def _check_open_files(who: str) -> Finding:
     whose = "a node that is started from here" if who == "self" else "the node"
     advice = "LimitNOFILE=65536 in its systemd unit, or ulimit -n 65536"
     if allowed < OPEN_FILES_MIN:
-        meaning = f"{whose} may open only {allowed} files, and soon refuses clients"
+        meaning = f"{whose} may open only {allowed} files, and will soon refuse clients"
         return problem(ABOUT, meaning, advice)
     if allowed < OPEN_FILES_USUAL:
         meaning = f"{whose} may open {allowed} files, and each client takes one"
@@ -77,16 +77,16 @@ def _check_open_files(who: str) -> Finding:
 
 def _check_memory(memory: int, quota: int) -> Finding:
     if memory < MEMORY_MIN_BYTES:
-        meaning = f"the node gets only {readable(memory)} of memory, and may be killed at any time"
+        meaning = f"the node has only {readable(memory)} of memory, and may be killed at any time"
         return problem(ABOUT, meaning, f"give it {readable(MEMORY_MIN_BYTES)} or more")
     if memory < COPIES * quota:
         return warning(
             ABOUT,
             f"the store may grow to {readable(quota)}, for which a node needs "
-            f"{readable(COPIES * quota)} of memory, and it gets {readable(memory)}",
+            f"{readable(COPIES * quota)} of memory, but it has {readable(memory)}",
             f"give it more, or set quota_bytes to {memory // COPIES}",
         )
-    return fine(ABOUT, f"{readable(memory)} of memory are enough for the store")
+    return fine(ABOUT, f"{readable(memory)} of memory is enough for the store")
 
 
 def machine_memory() -> int:

@@ -100,7 +100,7 @@ def _check_empty(name: str, node: int, statuses: Sequence[Status]) -> list[Findi
         return []
     meaning = f"{name} has lost its data, and the others will refuse it: they relied on its votes"
     advice = (
-        f"mount its disk, or quorate member remove {name}, add it anew and start it with --join"
+        f"mount its disk, or quorate member remove {name}, add it again and start it with --join"
     )
     return [problem("disk", meaning, advice)]
 
@@ -143,17 +143,17 @@ def _unreachable(where: str, address: str, error: QuorateError | OSError) -> Fin
     if isinstance(error, ssl.SSLCertVerificationError):
         return explain(error, f"that of {where}", host)
     if isinstance(error, ssl.SSLError | ConnectionResetError):
-        meaning = f"{where} does not speak TLS as this side does"
+        meaning = f"{where} and this side disagree about using TLS"
         return problem(ABOUT, meaning, "give all nodes and clients certificates, or none of them")
     if isinstance(error, socket.gaierror):
-        meaning = f"the host name of {where} is unknown here"
+        meaning = f"the host name of {where} can't be resolved here"
         return problem(ABOUT, meaning, "correct the address or the name server")
     if isinstance(error, ConnectionRefusedError):
-        meaning = f"nothing listens for {where}"
-        return warning(ABOUT, meaning, "start that node, and let it listen at this address")
+        meaning = f"nothing is listening for {where}"
+        return warning(ABOUT, meaning, "start that node, and make it listen at this address")
     if isinstance(error, TimeoutError):
         advice = f"start that machine, and open port {port} (TCP) in the firewalls"
-        return problem(ABOUT, f"nothing comes back from {where}", advice)
+        return problem(ABOUT, f"there is no response from {where}", advice)
     # Our own errors end with what to do.
     meaning, _, advice = str(error).rpartition(": ")
     return problem(ABOUT, meaning or str(error), advice if meaning else "look at that node's log")
@@ -178,8 +178,8 @@ def _check_leader(statuses: Sequence[Status]) -> list[Finding]:
     if any(status.leader for status in statuses):
         return []
     advice = (
-        "start more of the nodes, until a majority runs. If they run at new addresses, start each "
-        "with all new addresses in --peers"
+        "start more of the nodes, until a majority is running. If their addresses have changed, "
+        "start each with all new addresses in --peers"
     )
     return [problem(ABOUT, "there is no leader, so nothing can be written", advice)]
 
@@ -187,21 +187,21 @@ def _check_leader(statuses: Sequence[Status]) -> list[Finding]:
 def _check_versions(statuses: Sequence[Status]) -> list[Finding]:
     versions = {status.name: status.version for status in statuses}
     if len(set(versions.values())) == 1:
-        return [fine("version", f"all nodes that answered have {statuses[0].version}")]
+        return [fine("version", f"all nodes that answered run {statuses[0].version}")]
     listed = ", ".join(f"{name} has {version}" for name, version in sorted(versions.items()))
-    return [warning("version", listed, "upgrade all nodes to the latest of them")]
+    return [warning("version", listed, "upgrade all nodes to the newest of these versions")]
 
 
 def _check_clock(name: str, answer: Answer) -> Finding:
     seconds = abs(answer.ahead_seconds) - answer.within_seconds
     side = "ahead of" if answer.ahead_seconds > 0 else "behind"
-    meaning = f"that of {name} is {abs(answer.ahead_seconds):.3g} s {side} this machine's"
+    meaning = f"the clock of {name} is {abs(answer.ahead_seconds):.3g} s {side} this machine's"
     advice = "synchronise both, for example with chrony"
     if seconds >= CLOCK_MAX_SECONDS:
         return problem("clock", meaning, advice)
     if seconds >= CLOCK_SECONDS:
         return warning("clock", meaning, advice)
-    return fine("clock", f"that of {name} agrees with this machine's")
+    return fine("clock", f"the clock of {name} agrees with this machine's")
 
 
 async def _ask_about(own: str, others: Sequence[str], tls: TlsConfig | None) -> list[Finding]:

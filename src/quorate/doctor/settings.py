@@ -20,13 +20,13 @@ def examine_settings(config: NodeConfig) -> list[Finding]:
     findings = []
     members = len(config.members)
     if members and members % 2 == 0:
-        meaning = f"{members} nodes survive no more losses than {members - 1}"
-        findings.append(warning(ABOUT, meaning, "take an odd number"))
+        meaning = f"{members} nodes tolerate no more failures than {members - 1}"
+        findings.append(warning(ABOUT, meaning, "use an odd number of nodes"))
     if config.tls is None and not is_loopback(config.listen):
         findings.append(
             warning(
                 ABOUT,
-                f"everybody who reaches {config.listen} can read and change everything",
+                f"anyone who can reach {config.listen} can read and change everything",
                 "use certificates (tls) instead of insecure",
             )
         )
@@ -43,10 +43,10 @@ def _examine_http(config: NodeConfig) -> list[Finding]:
     if config.tls is None or not config.http or is_loopback(config.http):
         return []
     if config.has_exposed_console:
-        meaning = f"without accounts, everybody who reaches {config.http} can change everything"
+        meaning = f"without accounts, anyone who can reach {config.http} can change everything"
         return [warning(ABOUT, meaning, 'set console = "login" or http_tls = "mutual"')]
     if config.http_tls == "off" and config.console != "off":
-        meaning = f"the console at {config.http} gets passwords and sends data without TLS"
+        meaning = f"the console at {config.http} receives passwords and sends data without TLS"
         return [warning(ABOUT, meaning, 'set http_tls = "server" or console = "off"')]
     return []
 
@@ -56,8 +56,14 @@ def examine_program() -> list[Finding]:
     about, python = "version", platform.python_version()
     if sys.flags.optimize:
         advice = "start it without -O and PYTHONOPTIMIZE"
-        return [problem(about, "Python leaves out checks, and no node starts so", advice)]
+        return [
+            problem(
+                about,
+                "Python is running with assertions disabled, so a node will refuse to start",
+                advice,
+            )
+        ]
     if sys.version_info.releaselevel != "final":
-        meaning = f"Python {python} is not finished"
+        meaning = f"Python {python} is a pre-release"
         return [warning(about, meaning, "install a released version")]
     return [fine(about, f"Quorate {VERSION} on Python {python}")]

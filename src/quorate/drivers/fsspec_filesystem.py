@@ -128,7 +128,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         if unknown := options.keys() - OF_FSSPEC:
             raise TypeError(f"quorate:// has no option {', '.join(sorted(unknown))}")
         if cluster and url and cluster != url:
-            raise InvalidRequest("`cluster` and `url` mean the same: give one of them")
+            raise InvalidRequest("`cluster` and `url` are the same option: pass only one of them")
         super().__init__(batch_size=batch_size, **options)
         self._url = resolve_url(cluster or url)
         if isinstance(credentials, Mapping):
@@ -171,7 +171,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
     def _strip_protocol(cls, path: Any) -> Any:
         if isinstance(path, str) and WITH_LOGIN.match(path):
             raise InvalidRequest(
-                f"{without_password(path)!r} is no path: write quorate://BUCKET/NAME, and give "
+                f"invalid path {without_password(path)!r}: expected quorate://BUCKET/NAME. Pass "
                 "the cluster's URL as the option `cluster`, or in QUORATE_URL"
             )
         path = super()._strip_protocol(path)
@@ -326,7 +326,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         path1, path2 = stringify_path(path1), stringify_path(path2)
         if isinstance(path2, list):
             if not isinstance(path1, list) or len(path1) != len(path2):
-                raise InvalidRequest("a list of targets needs a list with as many sources")
+                raise InvalidRequest("a list of targets needs a list of sources of the same length")
             sources, targets = ([*map(self._strip_protocol, each)] for each in (path1, path2))
         else:
             target = self._strip_protocol(path2)
@@ -383,7 +383,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             else:
                 found.append(self._strip_protocol(each))
         if path and not found:
-            raise PathMissing(f"there is no {path}")
+            raise PathMissing(f"{path} does not exist")
         return sorted(set(found))
 
     mv = sync_wrapper(_mv)
@@ -467,7 +467,9 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             raise InvalidRequest("use `with fs.transaction` to publish files later, and together")
         if mode in CHANGES:
             if self._intrans:
-                raise InvalidRequest("files in a transaction are written whole, with wb or xb")
+                raise InvalidRequest(
+                    "files in a transaction must be written whole, with mode wb or xb"
+                )
             return buffered_editor(caller, caller.call(lambda: self._editor(path, mode)), mode)
         writer, finish = caller.call(lambda: self._writer(path, new=mode == "xb"))
         return buffered_writer(caller, writer, finish)
@@ -517,7 +519,7 @@ def _usual(mode: str) -> str:
 
 def _check_mode(mode: str, more: tuple[str, ...] = ()) -> None:
     if mode not in (possible := ("rb", "wb", "xb", *more)):
-        raise InvalidRequest(f"files are opened with {', '.join(possible)}, not {mode}")
+        raise InvalidRequest(f"the mode must be one of {', '.join(possible)}, not {mode}")
 
 
 def _size_of(path: str) -> int | None:

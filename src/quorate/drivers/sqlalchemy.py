@@ -127,11 +127,13 @@ class QuorateDialect(SQLiteDialect_pysqlite):
         for name, value in url.query.items():
             if name not in OPTIONS:
                 known = ", ".join(sorted(OPTIONS))
-                raise ArgumentError(f"the URL has an unknown option {name!r}: there are {known}")
+                raise ArgumentError(
+                    f"the URL has an unknown option {name!r}: the options are {known}"
+                )
             if name != "host" and not isinstance(value, str):
                 raise ArgumentError(f"the URL has the option {name!r} twice: leave one out")
             if name == "mode" and value not in ("ro", "rwc"):
-                raise ArgumentError(f"the URL has mode={value}: there are ro and rwc")
+                raise ArgumentError(f"the URL has mode={value}: expected ro or rwc")
             if name in ARGUMENTS:
                 try:
                     arguments[name] = ARGUMENTS[name](str(value))
@@ -376,7 +378,9 @@ def database_url(url: URL) -> str:
     database = url.database or ""
     hosts = url.query.get("host", ())
     if url.host and hosts:
-        raise ArgumentError("the URL has a host and the option 'host': write all nodes as options")
+        raise ArgumentError(
+            "the URL has both a host and the option 'host': list all nodes as options"
+        )
     if (url.port and not url.host) or (url.username and not (url.host or hosts)):
         raise ArgumentError("the URL has a port or a user, but no host: add the host")
     if "database" in url.query and (url.host or hosts or (database and ":" not in database)):

@@ -321,7 +321,7 @@ class MemoryStore:
         """Renew a lease and return its ttl in seconds."""
         ttl_ms = self._space().renew(lease)
         if not ttl_ms:
-            raise LeaseNotFound(f"lease {lease:x} ended: grant a new one")
+            raise LeaseNotFound(f"lease {lease:x} has expired or was revoked: grant a new one")
         return ttl_ms / 1000
 
     async def revoke(self, lease: int) -> None:

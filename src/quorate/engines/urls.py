@@ -27,7 +27,7 @@ def user_of(credentials: Credentials | None) -> tuple[str, str] | None:
     if credentials is None:
         return None
     if credentials.token:
-        raise ConfigurationError("only quorate:// accepts tokens: give a user and its password")
+        raise ConfigurationError("only quorate:// accepts tokens: use a user name and password")
     return credentials.user, credentials.password
 
 
@@ -41,6 +41,6 @@ def parse_addresses(text: str, default_port: int = DEFAULT_PORT) -> list[str]:
         if not host or not port.isdigit() or not 0 < int(port) < 65536:
             # In a URL that was cut before its "@", a password stands where the port would.
             shown = without_password(f"any://{part}").removeprefix("any://")
-            raise InvalidRequest(f"{shown!r} is not an address: write host:port")
+            raise InvalidRequest(f"invalid address {shown!r}: expected host:port")
         addresses.append(f"{host}:{port}")
     return addresses

@@ -55,8 +55,8 @@ def _highest(fence: Path) -> int:
         return 0
     if not text.strip().isdigit():
         raise ConfigurationError(
-            f"the fence {fence} must have a token, not {text[:40]!r}: write the highest token "
-            "into it that the file was written with"
+            f"the fence file {fence} must contain a token, not {text[:40]!r}: write into it the "
+            "highest token that the file was written with"
         )
     return int(text)
 

@@ -237,7 +237,7 @@ def _problem(error: StaleToken | InvalidRequest | Unavailable | OutcomeUnknown) 
         "urn:quorate:fencing:unavailable",
         "The fence is not available",
         503,
-        f"{error}; the request was not processed: repeat it while the lock is held",
+        f"{error}; the request was not processed: retry it while the lock is held",
     )
 
 

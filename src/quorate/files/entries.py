@@ -235,7 +235,9 @@ def decode_entry(encoded: bytes) -> Entry:
     try:
         return _decoder.decode(encoded)
     except msgspec.DecodeError as error:
-        raise InvalidRequest(f"a key below {ENTRIES!r} is no entry of a file: {error}") from error
+        raise InvalidRequest(
+            f"a key below {ENTRIES!r} is not a valid file entry: {error}"
+        ) from error
 
 
 def key_of(directory: bytes, name: str) -> bytes:
@@ -288,15 +290,17 @@ def parse_path(path: str) -> tuple[str, ...]:
     for name in names:
         if name in ("", ".", ".."):
             shown = "an empty name" if not name else f"the name {name!r}"
-            raise InvalidRequest(f"{path!r} has {shown}, which no file can have")
+            raise InvalidRequest(f"invalid path {path!r}: it contains {shown}")
         if "\0" in name:
-            raise InvalidRequest(f"{path!r} has a zero byte, which no name can have")
+            raise InvalidRequest(f"invalid path {path!r}: a name can't contain a null byte")
         try:
             size = len(encode_name(name))
         except UnicodeEncodeError as error:
             raise InvalidRequest(f"{path!r} can't be encoded as UTF-8") from error
         if size > NAME_BYTES_MAX:
-            raise NameTooLong(f"a name has {size} bytes, the limit is {NAME_BYTES_MAX}")
+            raise NameTooLong(f"a name is {size} bytes long, but the limit is {NAME_BYTES_MAX}")
     if len(path) > PATH_BYTES_MAX:
-        raise NameTooLong(f"a path has {len(path)} characters, the limit is {PATH_BYTES_MAX}")
+        raise NameTooLong(
+            f"a path is {len(path)} characters long, but the limit is {PATH_BYTES_MAX}"
+        )
     return names

@@ -77,7 +77,7 @@ async def editor_for(files: Files, path: str, mode: str) -> FileEditor:
     editor = await files.editor(path, create="r" not in mode)
     editor.appends, editor.overwrites = "a" in mode, "w" in mode
     if "x" in mode and editor.found.revision:
-        raise PathExists(f"{path} exists already")
+        raise PathExists(f"{path} already exists")
     if "w" in mode:
         await editor.truncate(0)  # also if it is empty now: others may fill it before this closes
     return editor
@@ -89,7 +89,7 @@ async def check_target(files: Files, path: str, *, new: bool) -> str:
     if found is not None and found.entry.kind is Kind.DIRECTORY:
         raise PathIsDirectory(f"{shown(names)} is a directory")
     if found is not None and new:
-        raise PathExists(f"{shown(names)} exists already")
+        raise PathExists(f"{shown(names)} already exists")
     return "/".join(names)
 
 
@@ -130,9 +130,7 @@ class _Input(io.RawIOBase):
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         starts = {os.SEEK_SET: 0, os.SEEK_CUR: self._place, os.SEEK_END: self._reader.size}
         if whence not in starts or starts[whence] + offset < 0:
-            raise _NoSuchPlaceError(
-                errno.EINVAL, f"there is no place {offset} from {whence} in a file"
-            )
+            raise _NoSuchPlaceError(errno.EINVAL, f"invalid seek: offset {offset}, whence {whence}")
         self._place = starts[whence] + offset
         return self._place
 
@@ -213,7 +211,9 @@ class _Output(io.RawIOBase):
                     raise Unavailable(f"{self.name} was not written: {self._failure}")
                 if isinstance(ending := sys.exception(), SystemExit | GeneratorExit):
                     # No traceback will tell of it.
-                    logger.warning("%s was not written: %r has ended its `with`", self.name, ending)
+                    logger.warning(
+                        "%s was not written, because its `with` block raised %r", self.name, ending
+                    )
             else:
                 self._caller.call(self._finish)
         finally:
@@ -224,7 +224,7 @@ class _Output(io.RawIOBase):
         self._forgotten = True
 
     def _forget(self) -> None:
-        logger.warning("%s was not written, since nobody closed it", self.name)
+        logger.warning("%s was not written, because it was never closed", self.name)
 
         def drop() -> None:
             _dropping.add(task := asyncio.get_running_loop().create_task(self._writer.give_up()))

@@ -27,7 +27,10 @@ def refusal_of_page(request: web.Request, node: Node) -> str:
     except ValueError:
         return "the request's Origin or Host is malformed"
     if not node.machine.accounts.enabled and not _is_own_name(name, node):
-        return "while accounts are off, use the address of the node or localhost, not another name"
+        return (
+            "while accounts are off, use the address of the node or localhost, not another host "
+            "name"
+        )
     return ""
 
 

@@ -126,7 +126,7 @@ class UserClients:
         accounts = self.node.machine.accounts
         account = accounts.user(name)
         if name and account is None:
-            raise Unauthenticated(f"the user {name!r} does not exist any more")
+            raise Unauthenticated(f"the user {name!r} no longer exists")
         login = name, account.since if account else 0, accounts.secret
         pooled = self._pool.acquire(login)
         try:

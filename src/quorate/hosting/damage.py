@@ -56,7 +56,7 @@ class DamageLog:
         self.healed_total[service] += 1
         if not items:
             del self._open[service, name]
-            logger.warning("the damage in %s is healed: %s", service, text)
+            logger.warning("the damage in %s was repaired: %s", service, text)
 
     def note(self, service: str, name: str, item: Hashable, text: str) -> None:
         """Note that an item is damaged, or with the text "" that it is healed."""

@@ -306,7 +306,7 @@ def _with_request(request: PlaceNode, nodes: Sequence[PlacedNode]) -> tuple[Plac
     zone = before.zone if request.zone is None else request.zone
     if weight and not WEIGHT_MIN <= weight <= WEIGHT_MAX:
         raise InvalidRequest(
-            f"the weight {weight} is neither 0 nor between {WEIGHT_MIN} and {WEIGHT_MAX}"
+            f"the weight must be 0 or between {WEIGHT_MIN} and {WEIGHT_MAX}, not {weight}"
         )
     if len(zone) > ZONE_CHARACTERS:
         raise InvalidRequest(f"the zone's name is longer than {ZONE_CHARACTERS} characters")

@@ -91,7 +91,9 @@ class Replication:
     def check(self, copies: int) -> None:
         """Raise InvalidRequest if the members can't keep so many copies of something now."""
         if not 1 <= copies <= COPIES_MAX:
-            raise InvalidRequest(f"the number of copies must be 1 to {COPIES_MAX}, not {copies}")
+            raise InvalidRequest(
+                f"the number of copies must be between 1 and {COPIES_MAX}, not {copies}"
+            )
         self.require_upgraded("changing the number of copies")
 
     def require_upgraded(self, what: str) -> None:
@@ -100,7 +102,8 @@ class Replication:
         older = self._peers.older(configuration.identifiers, HOSTING, MANAGED_VERSION)
         if names := [each.name for each in configuration.members if each.id in older]:
             raise InvalidRequest(
-                f"{what} needs the new release on all nodes: upgrade {', '.join(names)} first"
+                f"{what} requires all nodes to run the new release: upgrade {', '.join(names)} "
+                "first"
             )
 
     def _is_new(self) -> bool:

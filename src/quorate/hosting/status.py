@@ -9,7 +9,7 @@ import msgspec
 
 ALL: Final = ""
 """In the place of a name: all data of a service."""
-LACKS_ENTRIES: Final = "it has yet to fetch what its damaged log has lost"
+LACKS_ENTRIES: Final = "it is still fetching the entries that its damaged log lost"
 
 
 class ServiceStatus(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -48,8 +48,8 @@ def keep_ms(seconds: float, *, may_be_zero: bool) -> int:
     """Return for how long to remember a transaction. Raises InvalidRequest."""
     if not 0 <= seconds <= KEEP_SECONDS_MAX or not (seconds or may_be_zero):
         raise InvalidRequest(
-            f"a transaction is kept for a positive number of seconds, up to 100 years, not "
-            f"{seconds}: only one without a name may have 0"
+            "the time to keep a transaction must be a positive number of seconds up to 100 years, "
+            f"not {seconds}: only an unnamed transaction may use 0"
         )
     return max(int(seconds * 1000), 1) if seconds else 0
 

@@ -161,8 +161,8 @@ class Ledger:
         size, limit = len(part.arguments) + len(part.result), self._store.limits_value_bytes
         if size > limit - PART_RESERVE_BYTES:
             raise LimitExceeded(
-                f"the arguments and the result of a step have {size:,} bytes, and the store takes "
-                f"{limit - PART_RESERVE_BYTES:,}: pass the name of a file"
+                f"the arguments and result of a step take {size:,} bytes, but the limit is "
+                f"{limit - PART_RESERVE_BYTES:,}: pass a file name instead"
             )
         return part
 
@@ -377,7 +377,7 @@ class Ledger:
             self.was_lost_open = self._recorded is Phase.OPEN
             self.leave()
             raise TransactionLost(
-                f"another process has taken over the transaction {self.shown}: it ends it"
+                f"another process has taken over the transaction {self.shown}, and will finish it"
             )
 
     async def _attempt(

@@ -263,7 +263,7 @@ def part_key(identifier: str, number: int) -> bytes:
 def name_key(name: str) -> bytes:
     """Return the key of a name. Raises InvalidRequest if it is too long."""
     if len(name.encode()) > NAME_BYTES_MAX:
-        raise InvalidRequest(f"a transaction's name has at most {NAME_BYTES_MAX} bytes")
+        raise InvalidRequest(f"a transaction's name can be at most {NAME_BYTES_MAX} bytes")
     return NAMES + quote(name, safe=" ").encode()
 
 

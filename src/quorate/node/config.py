@@ -113,10 +113,14 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         for address in filter(None, (self.advertise, self.kafka_advertise, *self.join)):
             split_address(address)
         if self.http_url and not _URL.fullmatch(self.http_url):
-            raise ConfigurationError(f"http_url is like https://HOST:PORT, not {self.http_url!r}")
+            raise ConfigurationError(
+                f"invalid http_url {self.http_url!r}: expected https://HOST:PORT"
+            )
         for domain in self.s3_domains:
             if not re.fullmatch(r"[\w-]+(\.[\w-]+)*", domain):
-                raise ConfigurationError(f"a domain is like s3.example.com, not {domain!r}")
+                raise ConfigurationError(
+                    f"invalid domain {domain!r}: expected a host name such as s3.example.com"
+                )
         if self.peers and self.join:
             raise ConfigurationError(
                 "--peers creates a cluster, --join joins an existing one: give one of them"
@@ -134,19 +138,19 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         if self.kafka_partitions < 1:
             raise ConfigurationError("kafka_partitions must be at least 1")
         if not TICK_MS_MIN <= self.zookeeper_tick_ms <= TICK_MS_MAX:
-            raise ConfigurationError(f"zookeeper_tick_ms must be {TICK_MS_MIN} to {TICK_MS_MAX}")
+            raise ConfigurationError(
+                f"zookeeper_tick_ms must be from {TICK_MS_MIN} to {TICK_MS_MAX}"
+            )
         if not 0 <= self.copies <= COPIES_MAX:
-            raise ConfigurationError(f"copies must be 1 to {COPIES_MAX}, not {self.copies}")
+            raise ConfigurationError(f"copies must be from 1 to {COPIES_MAX}, not {self.copies}")
         if self.quota_bytes and self.quota_bytes < QUOTA_BYTES_MIN:
             raise ConfigurationError(
                 f"quota_bytes must be at least {QUOTA_BYTES_MIN} bytes, not {self.quota_bytes}"
             )
         if not 0 <= self.gateway_workers <= GATEWAY_WORKERS_MAX:
-            raise ConfigurationError(f"gateway_workers must be 0 to {GATEWAY_WORKERS_MAX}")
+            raise ConfigurationError(f"gateway_workers must be from 0 to {GATEWAY_WORKERS_MAX}")
         if self.gateway_workers and not self.etcd:
-            raise ConfigurationError(
-                "gateway_workers needs an address for etcd's clients: set etcd"
-            )
+            raise ConfigurationError("gateway_workers needs an address for etcd clients: set etcd")
 
     @property
     def address(self) -> str:
@@ -186,21 +190,21 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         places: dict[tuple[str, int], str] = {}
         for name, _, address in pairs:
             if not name or not address:
-                raise ConfigurationError(f"a peer is written NAME=HOST:PORT, not {name!r}")
+                raise ConfigurationError(f"invalid peer {name!r}: expected NAME=HOST:PORT")
             if name in names:
                 raise ConfigurationError(
                     f"--peers names {name!r} twice, at {names[name]} and {address}: give each "
-                    "member a name of its own"
+                    "member a unique name"
                 )
             names[name] = address
             other = places.setdefault(split_address(address), name)
             if other != name:
                 raise ConfigurationError(
-                    f"--peers has {address} for {other!r} and {name!r}: give each member an "
-                    "address of its own"
+                    f"--peers has {address} for {other!r} and {name!r}: give each member a unique "
+                    "address"
                 )
         if pairs and self.name not in [name for name, _, _ in pairs]:
-            raise ConfigurationError(f"--peers does not name this node, {self.name!r}")
+            raise ConfigurationError(f"--peers does not include this node, {self.name!r}")
         return tuple(Member(self._identifier(name), name, address) for name, _, address in pairs)
 
     @property
@@ -224,7 +228,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         # Plain HTTP beside mutual TLS has always been allowed, and the doctor warns of it.
         if self.has_exposed_console and (self.tls is None or self.http_tls == "server"):
             raise ConfigurationError(
-                f"with --console open, everybody who reaches {self.http} can change everything: "
+                f"with --console open, anyone who can reach {self.http} can change everything: "
                 "use --console login, --http-tls mutual, or --insecure"
             )
         for address in () if self.tls else (self.listen, *self.gateway_addresses.values()):
@@ -297,7 +301,7 @@ def load_config(
             table = "gateway_tls" if name.endswith("_tls") else "gateways"
             value = settings.pop(name)
             if table == "gateway_tls" and value not in ("server", "mutual"):
-                raise ConfigurationError(f"{name} is server or mutual, not {value!r}")
+                raise ConfigurationError(f"{name} must be server or mutual, not {value!r}")
             settings.setdefault(table, {})[name.removesuffix("_tls")] = value
     try:
         return msgspec.convert(settings, NodeConfig)

@@ -831,7 +831,7 @@ class Node:
         self._follow_rights()  # before later events are delivered
         self._requests.deliver_events()
         if self._machine.full_at and not self._machine.history.history_bytes:
-            self._log.error("the store is full and takes no new data: see quorate alarm list")
+            self._log.error("the store is full and rejects new data: see quorate alarm list")
         self._follow_moves()
         if self._sweeping is None:
             self._sweep(0)

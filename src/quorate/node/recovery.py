@@ -112,7 +112,9 @@ def read_stopped_node(files: Files, directory: str) -> StoppedNode:
     read_only = ReadOnlyFiles(files)
     identity = load_identity(read_only, directory)
     if identity is None:
-        raise ConfigurationError(f"{directory} is no data directory of a node: it has no identity")
+        raise ConfigurationError(
+            f"{directory} is not a node's data directory: it has no identity file"
+        )
     groups = _read_log(read_only, directory)
     log = groups.get(STORE_GROUP, RecoveredGroup(HardState(), [], (0, 0)))
     store = SnapshotStore(read_only, f"{directory}/{SNAPSHOTS}/{STORE_GROUP}")
@@ -168,8 +170,8 @@ def _check_whole(
     found = f"the snapshots {', '.join(store.damaged)} are damaged" if store.damaged else ""
     missing = entries[0].index - 1 if entries else log.snapshot[0]
     raise StorageError(
-        f"{directory} lacks the entries {base + 1} to {missing}"
-        f"{': ' + found if found else ''}. Recover from another node, or restore a backup"
+        f"{directory} is missing the entries {base + 1} to "
+        f"{missing}{': ' + found if found else ''}. Recover from another node, or restore a backup"
     )
 
 
@@ -310,7 +312,7 @@ def _lock_other(files: Files, other: str) -> Callable[[], None]:
     try:
         return files.lock(f"{other}/lock")
     except BlockingIOError as error:
-        raise ConfigurationError(f"another process uses {other}: stop it first") from error
+        raise ConfigurationError(f"another process is using {other}: stop it first") from error
 
 
 def _read_other(files: Files, other: str, directory: str, own: Identity) -> StoppedNode:
@@ -340,7 +342,7 @@ def _check_disks(
     for disk in disks:
         if Path(disk).resolve() not in parents:
             names = ", ".join(each.identity.name for _, each in found)
-            raise ConfigurationError(f"{disk} is no file disk of {names}: is it mounted?")
+            raise ConfigurationError(f"{disk} is not a file disk of {names}: is it mounted?")
 
 
 def _finish(files: Files, directory: str) -> Recovery:
@@ -403,7 +405,7 @@ def _store_losses(survivors: Survivors, best: StoppedNode) -> list[Loss]:
     present, quorums = [each.node_id for each in survivors.nodes], best.configuration.quorums
     if all(has_every_write(voters, present) for voters in quorums):
         return []
-    text = "the store may lack its latest writes: keys, accounts, new databases and new files"
+    text = "the store may be missing its latest writes: keys, accounts, new databases and new files"
     members = survivors.absent(node for voters in quorums for node in voters)
     return [Loss(STORE, "", Damage.UNCONFIRMED, text, members)]
 
@@ -419,7 +421,7 @@ def _unhealed(nodes: Sequence[recovery.StoppedNode]) -> list[Loss]:
             for each in SERVICES
         )
     )
-    text = f"any data may lack the writes that the damaged log of {', '.join(names)} has lost"
+    text = f"any data may be missing the writes that the damaged log of {', '.join(names)} has lost"
     return [Loss(STORE, "", Damage.UNCONFIRMED, text, names)] if names else []
 
 

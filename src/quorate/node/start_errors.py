@@ -24,15 +24,17 @@ def address_error(address: str, setting: str, error: OSError) -> OSError:
     match error.errno:
         case errno.EADDRINUSE:
             text = (
-                f"{address} is taken by another program: stop that one (ss -tanp shows it), or "
-                f"{another}"
+                f"{address} is in use by another program: stop it (ss -tanp shows it), or {another}"
             )
         case errno.EADDRNOTAVAIL:
             text = f"this machine has no address {address}: {another}"
         case errno.EACCES:
-            text = f"{address} is not allowed: ports below {PRIVILEGED} need more rights; {another}"
+            text = (
+                f"{address} is not allowed: ports below {PRIVILEGED} require extra privileges; "
+                f"{another}"
+            )
         case _ if isinstance(error, socket.gaierror):
-            text = f"the host of {address} is unknown ({error.strerror}): {another}"
+            text = f"the host of {address} can't be resolved ({error.strerror}): {another}"
         case _:
             text = f"{address} can't be used ({error.strerror or error}): {another}"
     return OSError(error.errno, text)

@@ -28,7 +28,7 @@ class Barrier:
 
     def __init__(self, workshop: ClaimContext, name: str) -> None:
         if not name:
-            raise InvalidRequest("a barrier needs a name")
+            raise InvalidRequest("the name of a barrier can't be empty")
         self._store = workshop.store
         self._key = f"{name}/barrier".encode()
 
@@ -68,9 +68,9 @@ class DoubleBarrier:
         self, workshop: ClaimContext, name: str, parties: int, *, ttl: float = DEFAULT_TTL_SECONDS
     ) -> None:
         if not name:
-            raise InvalidRequest("a barrier needs a name")
+            raise InvalidRequest("the name of a barrier can't be empty")
         if parties < 1:
-            raise InvalidRequest(f"a barrier is for at least one party, not {parties}")
+            raise InvalidRequest(f"a barrier needs at least one party, not {parties}")
         self._store = workshop.store
         self._prefix = f"{name}/parties/".encode()
         self._ready = f"{name}/ready".encode()
@@ -88,7 +88,7 @@ class DoubleBarrier:
         """
         if self._is_entering:
             raise InvalidRequest(
-                "this party is entering already: call double_barrier() once for each party"
+                "this party is already entering: call double_barrier() once for each party"
             )
         self._is_entering = True
         try:
@@ -152,7 +152,7 @@ class DoubleBarrier:
         while True:
             present, revision = await self._present()
             if self._own.key not in present:
-                raise LockLost("this party's lease ended before the others came")
+                raise LockLost("this party's lease expired before the others arrived")
             if len(present) >= self._parties:
                 await self._store.commit(
                     when=[version(self._ready) == 0], then=[Put(self._ready, b"")]

@@ -89,8 +89,8 @@ class HeldLock(Hold):
         """
         if self.lost or not self.lease.proven:
             raise LockLost(
-                f"the lock {self.name!r} (token {self.token}) can no longer be proven: "
-                "stop writing, another may hold it"
+                f"the lease of the lock {self.name!r} (token {self.token}) may have expired: stop "
+                "writing, because another client may hold it"
             )
 
 
@@ -214,8 +214,9 @@ class LocalTurns:
             losses += 1
             if losses >= LOSSES_MIN and now() > until:
                 raise Unavailable(
-                    f"other clients changed {key.decode(errors='replace')!r} first, {losses} times "
-                    "in a row: it is too busy for a client that is this far from the store"
+                    f"other clients changed {key.decode(errors='replace')!r} first, {losses} "
+                    "times in a row: there is too much contention for a client with this much "
+                    "latency"
                 )
         return result
 
@@ -305,9 +306,9 @@ class Claim(abc.ABC):
         value: bytes | None = None,
     ) -> None:
         if not name:
-            raise InvalidRequest(f"a {self.kind} needs a name")
+            raise InvalidRequest(f"the name of a {self.kind} can't be empty")
         if ttl <= 0:
-            raise InvalidRequest(f"a ttl is a positive number of seconds, not {ttl}")
+            raise InvalidRequest(f"the ttl must be a positive number of seconds, not {ttl}")
         self._context = workshop
         self._store, self._keeper, self._turns, self._scope, _, client = workshop
         self._value = client if value is None else value
@@ -435,7 +436,7 @@ class Claim(abc.ABC):
         if lost and (error is None or isinstance(error, asyncio.CancelledError)):
             raise LockLost(
                 f"the {self.kind} {self._name!r} (token {held.token}) was lost while it was held: "
-                "its body was cancelled, because another may hold it"
+                "the block was cancelled, because another client may hold it"
             ) from error
 
     def _own_body(self) -> _Body:
@@ -452,7 +453,8 @@ class Claim(abc.ABC):
             ended = holder is None or (isinstance(holder, asyncio.Task) and holder.done())
             if ended or holder is current_owner():
                 raise LockError(
-                    f"this object holds the {self.kind} {self._name!r} already: make one per use"
+                    f"this object already holds the {self.kind} {self._name!r}: create a new "
+                    "object for each use"
                 )
 
     async def _answer_of(self, request: Awaitable[Result], until: float | None) -> Result:
@@ -468,7 +470,7 @@ class Claim(abc.ABC):
                 return await request
         except TimeoutError as error:
             raise Unavailable(
-                f"the store did not answer in time, so it is not known who has the {self.kind} "
+                f"the store did not answer in time, so it is unknown who holds the {self.kind} "
                 f"{self._name!r}"
             ) from error
 
@@ -658,7 +660,8 @@ def _abandon(
 
     if lease.proven:
         logger.warning(
-            "the %s %r was not released before its holder ended: others wait for its ttl",
+            "the %s %r was not released before its holder exited: others must wait for its ttl to "
+            "expire",
             kind,
             name,
         )

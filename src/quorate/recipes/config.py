@@ -38,7 +38,7 @@ class Config(Generic[Value]):
 
     def __init__(self, store: Store, name: str, default: Value) -> None:
         if not name:
-            raise InvalidRequest("a configuration needs a name")
+            raise InvalidRequest("the name of a configuration can't be empty")
         self._store = store
         self._key = f"{name}/config".encode()
         self._default = default
@@ -124,7 +124,8 @@ class Config(Generic[Value]):
             ) from error
         if not is_preserved(value, read):
             raise InvalidRequest(
-                f"this would be read as another {self._type.__name__}: JSON has no bytes, no "
-                "infinity and only text as keys, and unknown fields are lost; nothing was written"
+                f"this would read back as a different {self._type.__name__}: JSON has no bytes, "
+                "no infinity and only string keys, and unknown fields are lost; nothing was "
+                "written"
             )
         return data

@@ -67,7 +67,7 @@ class Sequence:
 
     def __init__(self, store: Store, name: str, *, batch: int = BATCH) -> None:
         if batch < 1:
-            raise InvalidRequest(f"a batch has at least one id, not {batch}")
+            raise InvalidRequest(f"the batch size must be at least 1, not {batch}")
         self._store = store
         self._end = Counter(store, f"sequence/{name}")
         self._batch = batch
@@ -96,7 +96,7 @@ class Latch:
         self, store: Store, name: str, count: int, turns: LocalTurns | None = None
     ) -> None:
         if count < 1:
-            raise InvalidRequest(f"a latch counts down from at least 1, not {count}")
+            raise InvalidRequest(f"the count of a latch must be at least 1, not {count}")
         self._store = store
         self._turns = turns or LocalTurns()
         self._key = _key("latch", name)
@@ -146,7 +146,7 @@ class Latch:
 
 def _key(kind: str, name: str) -> bytes:
     if not name:
-        raise InvalidRequest(f"a {kind} needs a name")
+        raise InvalidRequest(f"the name of a {kind} can't be empty")
     return f"{name}/{kind}".encode()
 
 
@@ -182,10 +182,11 @@ class RateLimiter:
 
     def __init__(self, workshop: ClaimContext, name: str, rate: float, burst: int = 1) -> None:
         if not name:
-            raise InvalidRequest("a rate limiter needs a name")
+            raise InvalidRequest("the name of a rate limiter can't be empty")
         if rate <= 0 or burst < 1:
             raise InvalidRequest(
-                f"a rate limiter has a rate above 0 and a burst of at least 1, not {rate}, {burst}"
+                f"a rate limiter needs a rate above 0 and a burst of at least 1, not {rate} and "
+                f"{burst}"
             )
         self._store = workshop.store
         self._clock = workshop.clock
@@ -225,7 +226,9 @@ class RateLimiter:
     async def _take(self, tokens: int, patience: int | None) -> _Reservation | None:
         """Take tokens, unless they are more than `patience` ns away."""
         if not 1 <= tokens <= self._burst:
-            raise InvalidRequest(f"take between 1 and {self._burst} tokens at once, not {tokens}")
+            raise InvalidRequest(
+                f"you can take between 1 and {self._burst} tokens at once, not {tokens}"
+            )
         return await self._reserve(tokens, patience)
 
     async def _refund(self) -> None:

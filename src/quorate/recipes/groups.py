@@ -101,7 +101,7 @@ class Group:
         self, workshop: ClaimContext, name: str, *, ttl: float = DEFAULT_TTL_SECONDS
     ) -> None:
         if not name:
-            raise InvalidRequest("a group needs a name")
+            raise InvalidRequest("the name of a group can't be empty")
         self._workshop = workshop
         self._store = workshop.store
         self._scope: TaskScope = workshop.scope

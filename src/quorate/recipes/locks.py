@@ -265,7 +265,7 @@ class Semaphore(SharedClaim):
     ) -> None:
         super().__init__(workshop, name, ttl=ttl)
         if permits < 1:
-            raise InvalidRequest(f"a semaphore has at least one permit, not {permits}")
+            raise InvalidRequest(f"a semaphore needs at least one permit, not {permits}")
         self._permits = self._declared = permits
 
     def _key(self, lease: SharedLease) -> bytes:
@@ -282,7 +282,7 @@ class Semaphore(SharedClaim):
         others.
         """
         if permits < 1:
-            raise InvalidRequest(f"a semaphore has at least one permit, not {permits}")
+            raise InvalidRequest(f"a semaphore needs at least one permit, not {permits}")
         await self._store.put(self._prefix + SIZE, b"%d" % permits)
 
     def _is_enough(self, place: Place) -> bool:
@@ -314,8 +314,8 @@ class Semaphore(SharedClaim):
         _, permits = min(declared, default=(0, self._declared))
         if permits != self._declared:
             raise InvalidRequest(
-                f"others use the semaphore {self._name!r} with {permits} permits, not "
-                f"{self._declared}: name the same number, or change it for all with resize()"
+                f"other clients use the semaphore {self._name!r} with {permits} permits, not "
+                f"{self._declared}: pass the same number, or change it for everyone with resize()"
             )
 
 
@@ -335,7 +335,7 @@ class _ReadWriteLock(SharedClaim):
                 what = "read" if side.startswith(READER) else "write"
                 raise LockError(
                     f"this task or thread holds the {what} lock {self._name!r}: release it before "
-                    f"you acquire the {self.kind}, or it would wait for itself"
+                    f"you acquire the {self.kind}, or it would deadlock"
                 )
 
     def _hold(self, key: bytes, token: int, lease: SharedLease) -> HeldLock:
@@ -401,9 +401,9 @@ class ReentrantLock:
         self, workshop: ClaimContext, holds: Holds, name: str, *, ttl: float = DEFAULT_TTL_SECONDS
     ) -> None:
         if not name:
-            raise InvalidRequest("a re-entrant lock needs a name")
+            raise InvalidRequest("the name of a re-entrant lock can't be empty")
         if ttl <= 0:
-            raise InvalidRequest(f"a ttl is a positive number of seconds, not {ttl}")
+            raise InvalidRequest(f"the ttl must be a positive number of seconds, not {ttl}")
         self._workshop = workshop
         self._holds = holds
         self._name = name

@@ -143,11 +143,16 @@ class Queue:
         backoff: float = BACKOFF_SECONDS,
     ) -> None:
         if not name:
-            raise InvalidRequest("a queue needs a name")
+            raise InvalidRequest("the name of a queue can't be empty")
         if ttl <= 0 or tries < 0:
-            raise InvalidRequest(f"a queue has a ttl above 0 and no negative tries: {ttl}, {tries}")
+            raise InvalidRequest(
+                f"a queue's ttl must be above 0 and its tries can't be negative, but got {ttl} "
+                f"and {tries}"
+            )
         if backoff < 0:
-            raise InvalidRequest(f"a backoff is a number of seconds, or 0 for none, not {backoff}")
+            raise InvalidRequest(
+                f"the backoff must be a number of seconds, or 0 for none, not {backoff}"
+            )
         self._store, self._keeper, self._turns, self._scope, self._clock, _ = workshop
         self._name = name
         self._elements = f"{name}/elements/".encode()
@@ -175,7 +180,7 @@ class Queue:
         ended.
         """
         if priority not in PRIORITIES:
-            raise InvalidRequest(f"a priority is between 0 and 255, not {priority}")
+            raise InvalidRequest(f"the priority must be between 0 and 255, not {priority}")
         text = value.encode() if isinstance(value, str) else value
         await self._store.enqueue(self.place(priority), text, lease=lease)
 
@@ -250,7 +255,7 @@ class Queue:
 
     async def _take(self, timeout: float | None) -> _Taken:  # noqa: ASYNC109  as with a lock
         until, has_turn = deadline(timeout), False
-        what = f"the queue {self._name!r} had no free element"
+        what = f"the queue {self._name!r} had no element available"
         try:
             while True:
                 lease = await self._keeper.lease(self._ttl)

@@ -79,7 +79,9 @@ class Registry:
         store's errors of the first attempt.
         """
         if interval <= 0:
-            raise InvalidRequest(f"an interval is a positive number of seconds, not {interval}")
+            raise InvalidRequest(
+                f"the interval must be a positive number of seconds, not {interval}"
+            )
         document = make_document(address, metadata or {}, weight)
         lease = await self._workshop.keeper.lease(self._ttl)
         kept = KeptRegistration(
@@ -208,7 +210,7 @@ def parse_address(address: str) -> tuple[str, int]:
     right = name and port.isascii() and port.isdigit() and 0 < int(port) < 65536
     if not right or (":" in name) != bracketed:
         raise InvalidRequest(
-            f"{address!r} is not a valid address: write host:port, or [host]:port for IPv6"
+            f"{address!r} is not a valid address: expected host:port, or [host]:port for IPv6"
         )
     return name, int(port)
 
@@ -222,7 +224,8 @@ def make_document(address: str, metadata: Mapping[str, str], weight: int) -> Doc
         )
     except msgspec.ValidationError as error:
         raise InvalidRequest(
-            f"metadata must map text to text, and the weight must be a whole number >= 0: {error}"
+            "metadata must map strings to strings, and the weight must be a whole number >= 0: "
+            f"{error}"
         ) from error
 
 
@@ -345,8 +348,8 @@ class InstanceView:
 
     def _nobody(self) -> NoInstance:
         return NoInstance(
-            f"the service {self._service!r} has no instance: wait for one with "
-            "view.wait(), or start one"
+            f"the service {self._service!r} has no instances: wait for one with view.wait(), or "
+            "start one"
         )
 
 
@@ -440,7 +443,9 @@ class KeptRegistration:
             error = await self._uncancelled(self._reconcile())
             if error is not None:
                 logger.warning(
-                    "the registration of the instance %s failed and is repeated: %s", self.id, error
+                    "the registration of the instance %s failed and will be retried: %s",
+                    self.id,
+                    error,
                 )
             while error is not None:
                 await asyncio.sleep(RETRY_SECONDS)
@@ -503,7 +508,7 @@ class KeptRegistration:
         size, limit = len(document.encoded()), self._store.limits_value_bytes
         if size > limit:
             raise LimitExceeded(
-                f"the data of an instance can have {limit} bytes at most, not {size}: put the rest "
+                f"the data of an instance can be at most {limit} bytes, not {size}: put the rest "
                 "into another key"
             )
 

@@ -98,8 +98,8 @@ class Acceptor:
                 return
             if (admitted := self._budget.admit(accepted)) is None:
                 self._log.warning(
-                    f"port {self._port} refuses connections, since it has its share of the limit "
-                    "of open files: close idle ones, or raise the limit (ulimit -n)"
+                    f"port {self._port} refuses connections, because it has used its share of the "
+                    "open file limit: close idle ones, or raise the limit (ulimit -n)"
                 )
             else:
                 task = self._loop.create_task(self._open(admitted))

@@ -279,7 +279,7 @@ class LmdbTable(Table):
         stored = self.get(_STATE)
         state = _State() if stored is None else msgspec.msgpack.decode(stored, type=_State)
         if state.writes < writes:
-            raise self._damaged("it lacks its last writes")
+            raise self._damaged("it is missing its latest writes")
         return state
 
     def _grow(self) -> None:
@@ -411,9 +411,9 @@ class LmdbTable(Table):
             return self._damaged(str(error))
         # LMDB has no class of its own for a used-up quota.
         if isinstance(error, lmdb.DiskError) or _QUOTA_TEXT in str(error) or self._is_cut(error):
-            return DiskFull(f"no space left for {self._path}: make room on its disk")
+            return DiskFull(f"no space left for {self._path}: free some space on its disk")
         return StorageFailed(
-            f"{self._path} could not be opened or written: {error}; look at the disk before you "
+            f"{self._path} could not be opened or written: {error}; check the disk before you "
             "start this node again"
         )
 

@@ -18,7 +18,7 @@ def load_function(path: str) -> Callable[..., Any]:
             found = getattr(found, part)
     except (ImportError, AttributeError, ValueError) as error:
         raise ConfigurationError(
-            f"there is no function {path!r}: {error}; write package.module:function"
+            f"can't load the function {path!r}: {error}; expected package.module:function"
         ) from error
     if not callable(found):
         raise ConfigurationError(f"{path!r} is a {type(found).__name__}, not a function")

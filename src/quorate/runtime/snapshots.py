@@ -118,10 +118,10 @@ def read_header(file: Readable, path: str) -> tuple[SnapshotMeta, int]:
     """
     start = file.read(0, _HEADER.size)
     if len(start) != _HEADER.size:
-        raise damaged(path, "it ends within its header")
+        raise damaged(path, "it is truncated in its header")
     magic, version, length = _HEADER.unpack(start)
     if magic != MAGIC or length > LARGEST_METADATA:
-        raise damaged(path, "it does not begin like a snapshot")
+        raise damaged(path, "it is not a snapshot file")
     rest = file.read(_HEADER.size, length + _NUMBER.size)
     metadata = rest[:length]
     if rest[length:] != _NUMBER.pack(extend(value(start), metadata)):
@@ -134,7 +134,7 @@ def read_header(file: Readable, path: str) -> tuple[SnapshotMeta, int]:
     try:
         return _decoder.decode(metadata), _HEADER.size + len(rest)
     except msgspec.DecodeError as error:
-        raise damaged(path, f"its metadata has no meaning: {error}") from None
+        raise damaged(path, f"its metadata is invalid: {error}") from None
 
 
 def read_chunk(file: Readable, offset: int, end: int, path: str) -> bytes:
@@ -144,10 +144,10 @@ def read_chunk(file: Readable, offset: int, end: int, path: str) -> bytes:
     """
     head = file.read(offset, min(_CHUNK.size, end - offset))
     if len(head) != _CHUNK.size:
-        raise damaged(path, f"it ends within the chunk at offset {offset}")
+        raise damaged(path, f"it is truncated in the chunk at offset {offset}")
     length, crc = _CHUNK.unpack(head)
     if not 0 < length <= min(LARGEST_CHUNK, end - offset - _CHUNK.size):
-        raise damaged(path, f"the chunk at offset {offset} has no possible length")
+        raise damaged(path, f"the chunk at offset {offset} has an invalid length")
     data = file.read(offset + _CHUNK.size, length)
     if len(data) != length or value(data) != crc:
         raise damaged(path, f"the chunk at offset {offset} does not match its checksum")
@@ -207,7 +207,8 @@ def verified_prefix(file: Readable, path: str, meta: SnapshotMeta) -> int:
 def damaged(path: str, what: str) -> SnapshotDamaged:
     """Return an error that names the file, what is wrong, and what to do."""
     return SnapshotDamaged(
-        f"{path}: {what}. Use another: an older one with the log, the leader's, or another backup"
+        f"{path}: {what}. Use an older snapshot together with the log, the leader's snapshot, or "
+        "another backup"
     )
 
 
@@ -312,7 +313,7 @@ class SnapshotReceiver:
         """
         try:
             if self._offset != self._meta.size:
-                raise damaged(self._path, f"{self._offset} of {self._meta.size} bytes came")
+                raise damaged(self._path, f"only {self._offset} of {self._meta.size} bytes arrived")
             with disk_errors(self._path):
                 self._file.truncate(self._meta.size)
                 if verify(self._file, self._path) != self._meta:
@@ -403,7 +404,7 @@ class SnapshotStore:
                     if not isinstance(piece, SnapshotMeta):
                         yield piece
                     elif piece != meta:
-                        raise damaged(path, "it is another snapshot than the one asked for")
+                        raise damaged(path, "it is not the snapshot that was requested")
             except SnapshotDamaged:
                 self._mark_damaged(path)
                 raise
@@ -474,7 +475,7 @@ class SnapshotStore:
                     with disk_errors(path), _closing(self.files.open(path)) as file:
                         meta = self._verified[path] = verify(file, path)
                     if self._path(meta) != path:
-                        raise damaged(path, "its name is not its own")
+                        raise damaged(path, "its file name does not match its content")
                 except SnapshotDamaged:
                     self._mark_damaged(path)
                     continue

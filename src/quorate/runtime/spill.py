@@ -109,8 +109,8 @@ class _SpillFile:
 
     def _lost(self, reason: str) -> StorageFailed:
         error = StorageFailed(
-            f"the temporary file {self._path} {reason}; look at the disk, then start this node "
-            "again, which writes the file anew"
+            f"the temporary file {self._path} {reason}; check the disk, then restart this node to "
+            "recreate the file"
         )
         self._on_lost(error)
         return error

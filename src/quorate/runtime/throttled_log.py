@@ -45,5 +45,5 @@ class ThrottledLog:
     def _report(self, level: int, text: str) -> None:
         times = self._again.pop(text)
         if times:
-            self._logger.log(level, "%s (%d times more in a minute)", text, times)
+            self._logger.log(level, "%s (repeated %d more times in a minute)", text, times)
             self._count(level, text)

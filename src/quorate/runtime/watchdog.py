@@ -66,7 +66,7 @@ class Watchdog:
         self.stalls += 1
         self.stalled_seconds += seconds
         where = f", at\n{self._stack[1]}" if self._stack[0] == before else ""
-        self._log.warning(f"this node answered nobody for {seconds:.1f} s of CPU time{where}")
+        self._log.warning(f"this node was unresponsive for {seconds:.1f} s of CPU time{where}")
         if path := os.environ.get(FILE_VARIABLE):
             with suppress(OSError), Path(path).open("a", encoding="utf-8") as file:
                 file.write(f"process {os.getpid()} held its loop for {seconds:.2f} s{where}\n")

@@ -132,7 +132,8 @@ def _whole_rows_size(kind: Format, data: Bytes, *, ended: bool) -> int:
         whole = len(data) - len(data) % kind.size
         if ended and whole < len(data):
             raise InvalidRequest(
-                f"the file ends inside a record: its size is not a multiple of {kind.size}"
+                "the file ends in the middle of a record: its size is not a multiple of "
+                f"{kind.size}"
             )
         return whole
     if ended:

@@ -274,10 +274,10 @@ class SortDriver:
         if read != sum((bucket.tally for bucket in written), left_out):
             raise SortFailed(
                 "the sorted rows differ from the input: the disk or the memory of this machine "
-                "changed them; no output was written"
+                "corrupted them; no output was written"
             )
         if any(before.last_key > after.first_key for before, after in pairwise(written)):
-            raise SortFailed("the buckets are not in order: the disk changed a sorted run")
+            raise SortFailed("the buckets are not in order: the disk corrupted a sorted run")
 
     def _locate_buckets(self, division: Division) -> list[tuple[str, int, int]]:
         """Return the file of each bucket, where it begins, and where it ends."""

@@ -71,7 +71,7 @@ def parse_engine(engine: Engine) -> Engine:
     if SYSTEMS.fullmatch(engine):
         return engine
     raise ConfigurationError(
-        f"{without_password(engine)!r} is not an engine: use {LOCAL}, {CLUSTER}HOST:PORT, "
+        f"unknown engine {without_password(engine)!r}: use {LOCAL}, {CLUSTER}HOST:PORT, "
         "dask://HOST:PORT, ray or spark"
     )
 

@@ -29,8 +29,8 @@ class Records(msgspec.Struct, frozen=True, tag="records"):
         inside = 0 <= self.key_offset < self.key_offset + self.key_length <= self.size
         if not inside:
             raise ConfigurationError(
-                f"a key of {self.key_length} bytes at offset {self.key_offset} does not lie inside "
-                f"a record of {self.size} bytes"
+                f"a key of {self.key_length} bytes at offset {self.key_offset} does not fit "
+                f"inside a record of {self.size} bytes"
             )
 
 
@@ -77,7 +77,9 @@ class OrderedLines(msgspec.Struct, frozen=True, tag="ordered-lines"):
     def __post_init__(self) -> None:
         """Check the separator."""
         if len(self.separator.encode()) > 1 or self.separator == "\n":
-            raise ConfigurationError(f"{self.separator!r} can't separate fields: use one byte")
+            raise ConfigurationError(
+                f"invalid field separator {self.separator!r}: use a single byte"
+            )
 
 
 class Kind(enum.StrEnum):
@@ -123,14 +125,16 @@ class Key(msgspec.Struct, frozen=True):
             words.append(word)
         named = [kinds[word] for word in words if word in kinds]
         if len(named) > 1 or not column:
-            raise ConfigurationError(f"{text!r} is not a key: write it as column:desc:nulls-first")
+            raise ConfigurationError(
+                f"invalid key {text!r}: expected a form such as column:desc:nulls-first"
+            )
         kind = named[0] if named else None
         return cls(column, DESCENDING in words, NULLS_FIRST in words, kind)
 
 
 def _parse_keys(texts: tuple[str, ...]) -> tuple[Key, ...]:
     if not texts:
-        raise ConfigurationError("a format with columns needs a key: name at least one column")
+        raise ConfigurationError("a format with columns needs a key: specify at least one column")
     return tuple(map(Key.parse, texts))
 
 
@@ -152,7 +156,8 @@ class Csv(msgspec.Struct, frozen=True, tag="csv"):
         """Check the delimiter."""
         if len(self.delimiter.encode()) != 1 or self.delimiter in '"\r\n':
             raise ConfigurationError(
-                f"{self.delimiter!r} is not a valid delimiter: use one byte, no quote or newline"
+                f"{self.delimiter!r} is not a valid delimiter: use a single byte other than a "
+                "quote or newline"
             )
 
     @classmethod

@@ -112,7 +112,7 @@ class SortJob(msgspec.Struct, kw_only=True):
         if self.files > 1 or self.resume:
             raise ConfigurationError(
                 f"{self.output} is a pipe or a device: to write several files, or to continue an "
-                "interrupted sort, name another output"
+                "interrupted sort, choose another output"
             )
         return deliver_to_stream(self.output, sort_to, on_progress)
 

@@ -157,8 +157,8 @@ def make_plan(kind: Format, inputs: Sequence[Input], memory: int, workers: int) 
     if budget < BUDGET_MIN:
         least = memory + copies * (BUDGET_MIN - budget)
         raise ConfigurationError(
-            f"sorting {size:,} bytes takes {-(-least // MIB)} MiB of memory at least, "
-            f"not {memory // MIB}"
+            f"sorting {size:,} bytes needs at least {-(-least // MIB)} MiB of memory, not "
+            f"{memory // MIB}"
         )
     # With runs as large as buckets, both phases read and write pieces of about the same size.
     wanted = max(RUN_BYTES_MIN, math.isqrt(size * SEGMENT_BYTES))
@@ -183,10 +183,10 @@ def _run_size(kind: Format, inputs: Sequence[Input], wanted: int, budget: int) -
         whole, rest = divmod(each.size, kind.size)
         if rest:
             raise InvalidRequest(
-                f"{each.path} ends inside a record: after {whole} records of {kind.size} bytes, "
-                f"{rest} bytes are left at offset {whole * kind.size}"
+                f"{each.path} ends in the middle of a record: after {whole} records of "
+                f"{kind.size} bytes, {rest} bytes are left at offset {whole * kind.size}"
             )
     fitting = budget // cost(kind.size, 1)
     if not fitting:
-        raise ConfigurationError(f"a record of {kind.size} bytes does not fit into the memory")
+        raise ConfigurationError(f"a record of {kind.size} bytes does not fit in memory")
     return min(fitting, math.ceil(wanted / kind.size)) * kind.size

@@ -60,7 +60,7 @@ def input_of(path: str, kind: Format) -> Input:
     try:
         status = Path(path).stat()
         if stat.S_ISDIR(status.st_mode):
-            raise InvalidRequest(f"{path} is a directory: name its files, such as {path}/*")
+            raise InvalidRequest(f"{path} is a directory: specify its files, such as {path}/*")
         if not stat.S_ISREG(status.st_mode):
             raise InvalidRequest(f"{path} is not a regular file, and may never end")
         if isinstance(kind, Text):

@@ -78,7 +78,9 @@ class Permission(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """
         top = name.strip("/")
         if top in ("", ".", "..") or "/" in top or "\0" in top:
-            raise InvalidRequest(f"{name!r} is no top directory: give one name, such as 'photos'")
+            raise InvalidRequest(
+                f"invalid top directory {name!r}: expected a single name, such as 'photos'"
+            )
         return cls(_reading(access), DIRECTORIES + top.encode("utf-8", "surrogateescape"))
 
     @classmethod
@@ -197,7 +199,9 @@ class HasAccounts(Protocol):
 
 def _reading(access: Access) -> Access:
     if access == Access.WRITE:
-        raise InvalidRequest("files and transactions can't be written without reading: grant both")
+        raise InvalidRequest(
+            "write access to files and transactions requires read access: grant both"
+        )
     return access
 
 

@@ -23,10 +23,10 @@ class Attribute:
     def _compare(self, operator: CompareOperator, operand: int | bytes | str) -> Compare:
         if self._target is CompareTarget.VALUE:
             if isinstance(operand, int):
-                raise TypeError("a value is compared with bytes or text, not with a number")
+                raise TypeError("a value must be compared with bytes or text, not with a number")
             operand = operand.encode() if isinstance(operand, str) else operand
         elif not isinstance(operand, int):
-            raise TypeError(f"{self._target.name.lower()} is compared with a number")
+            raise TypeError(f"{self._target.name.lower()} must be compared with a number")
         return Compare(self._key, self._target, operator, operand)
 
     def __eq__(self, operand: int | bytes | str) -> Compare:  # type: ignore[override]  # builds a condition

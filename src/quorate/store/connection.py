@@ -48,7 +48,7 @@ class ServerConnection:
             try:
                 listener(works)
             except Exception:
-                logger.exception("the function that follows the connection failed")
+                logger.exception("the connection state callback failed")
 
 
 @runtime_checkable

@@ -30,7 +30,7 @@ class OwningLoop:
             self._loop = asyncio.get_running_loop()
         except RuntimeError as error:
             raise InvalidRequest(
-                "an async client needs a running event loop: make it in an `async def`, or use "
+                "an async client needs a running event loop: create it in an `async def`, or use "
                 "quorate.Client"
             ) from error
         self._process = _process
@@ -40,7 +40,8 @@ class OwningLoop:
         """Raise InvalidRequest in another process or event loop."""
         if _process != self._process:
             raise InvalidRequest(
-                "the client was made before this process was forked: make one in each process"
+                "the client was created before this process was forked: create a new one in each "
+                "process"
             )
         if self._loop.is_running() and threading.get_ident() == self._thread_id:
             return  # a thread runs one loop at a time
@@ -48,6 +49,6 @@ class OwningLoop:
         running = asyncio._get_running_loop()  # noqa: SLF001  the public one raises an error
         if running is not None and running is not self._loop:
             raise InvalidRequest(
-                "the client belongs to another event loop: make one in each loop, for example in "
-                "each asyncio.run"
+                "the client belongs to another event loop: create one in each loop, for example "
+                "in each asyncio.run"
             )

@@ -125,7 +125,7 @@ class MemoryBroker(Broker):
         """Apply commands in order."""
         await self._turn()
         if (size := sum(map(size_of, commands))) > WRITE_BYTES_MAX:
-            raise LimitExceeded(f"bytes of a request: {size}, the limit is {WRITE_BYTES_MAX}")
+            raise LimitExceeded(f"the request is {size} bytes, but the limit is {WRITE_BYTES_MAX}")
         return [await self._write(command) for command in commands]
 
     async def _write(self, command: ClientCommand) -> Written:

@@ -64,7 +64,9 @@ def decode_committed(value: bytes) -> Committed:
 def group_prefix(group: str) -> bytes:
     """Return the prefix of a group's keys. Raises InvalidRequest for a name that none can have."""
     if not 0 < len(group.encode(errors="replace")) <= NAME_BYTES_MAX:
-        raise InvalidRequest(f"the name of a consumer group has 1 to {NAME_BYTES_MAX} bytes")
+        raise InvalidRequest(
+            f"the name of a consumer group must be 1 to {NAME_BYTES_MAX} bytes long"
+        )
     return GROUPS + quote(group, safe="", errors="replace").encode() + b"/"
 
 

@@ -122,20 +122,20 @@ def check_name(name: str) -> None:
     """Raise InvalidRequest unless Kafka allows this name for a topic."""
     if not _NAME.fullmatch(name) or name in (".", ".."):
         raise InvalidRequest(
-            f"{name[:300]!r} can't name a topic: use up to 249 ASCII letters, digits, '.', '_', '-'"
+            f"invalid topic name {name[:300]!r}: use up to 249 ASCII letters, digits, '.', '_', '-'"
         )
 
 
 def check_settings(settings: TopicSettings) -> None:
     """Raise InvalidRequest or LimitExceeded for settings that a topic can't have."""
     if min(settings.keep_ms, settings.keep_bytes) < UNLIMITED or settings.tombstone_ms < 0:
-        raise InvalidRequest("a topic can't keep messages for a negative time, or a negative size")
+        raise InvalidRequest("a topic's retention time and size can't be negative")
     if not 0 <= settings.batch_bytes <= BATCH_BYTES_MAX:
         raise LimitExceeded(
-            f"bytes of a batch: {settings.batch_bytes}, the limit is {BATCH_BYTES_MAX}"
+            f"the batch size is {settings.batch_bytes} bytes, but the limit is {BATCH_BYTES_MAX}"
         )
     if UNLIMITED < settings.compact_within_ms < settings.compact_after_ms:
-        raise InvalidRequest("the least lag of compaction can't be above its greatest lag")
+        raise InvalidRequest("the minimum compaction lag can't exceed the maximum")
     if len(encode_topic(settings.labels)) > LABELS_BYTES_MAX:
         raise LimitExceeded(f"the settings of a topic take more than {LABELS_BYTES_MAX} bytes")
 
@@ -143,12 +143,14 @@ def check_settings(settings: TopicSettings) -> None:
 def check_partitions(wanted: int, present: int, total: int) -> None:
     """Raise unless a topic with `present` partitions, of `total` in all, may have `wanted`."""
     if wanted < max(present, 1):
-        least = f"the topic has {present} partitions, and can't lose any"
+        least = f"the topic has {present} partitions, and that number can't be reduced"
         raise InvalidRequest(least if present else "a topic needs at least one partition")
     if wanted > TOPIC_PARTITIONS_MAX:
-        raise LimitExceeded(f"partitions of a topic: {wanted}, the limit is {TOPIC_PARTITIONS_MAX}")
+        raise LimitExceeded(
+            f"the topic would have {wanted} partitions, but the limit is {TOPIC_PARTITIONS_MAX}"
+        )
     if wanted > present and total - present + wanted > PARTITIONS_MAX:
-        raise LimitExceeded(f"all topics together may have {PARTITIONS_MAX} partitions")
+        raise LimitExceeded(f"all topics together can have at most {PARTITIONS_MAX} partitions")
 
 
 def spread(count: int, shards: Sequence[int], taken: Iterable[int]) -> tuple[int, ...]:

@@ -65,14 +65,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--quorate-files",
         default="",
         metavar="URL",
-        help="where the stores of quorate_url have the bytes of files: s3://..., hdfs://... or "
+        help="where the stores of quorate_url keep file contents: s3://..., hdfs://... or "
         "file:PATH (default: in the store, or for postgresql:// in a temporary directory)",
     )
     parser.getgroup("quorate").addoption(
         "--quorate-url",
         default="memory:",
         metavar="URL",
-        help="where quorate_url makes its stores: memory: (default), file: or postgresql://...",
+        help="where quorate_url creates its stores: memory: (default), file: or postgresql://...",
     )
     parser.getgroup("quorate").addoption(
         "--quorate-seeds",

@@ -93,7 +93,7 @@ def call_in(headers: Mapping[str, str]) -> Call | None:
     is_part = part.isdecimal() and len(part) <= PART_DIGITS_MAX
     if not 0 < len(transaction) <= BYTES_MAX or not is_part or operation not in set(Operation):
         raise InvalidRequest(
-            f"the headers {', '.join(HEADERS)} don't name a call of a transaction: {found}"
+            f"the headers {', '.join(HEADERS)} don't identify a transaction call: {found}"
         )
     call = Call(transaction, int(part), Operation(operation))
     key = headers.get(IDEMPOTENCY_KEY.lower(), "")

@@ -83,7 +83,7 @@ def participant(
         for each in filter(None, functions.values()):
             if inspect.iscoroutinefunction(each) is not isinstance(engine, AsyncEngine):
                 raise InvalidRequest(
-                    f"{each.__qualname__} and its engine have to be both async, or neither"
+                    f"{each.__qualname__} and its engine must both be async, or both be blocking"
                 )
         work = _Participant(
             functions, name or f"{module_name(function.__module__)}:{function.__qualname__}", keep
@@ -123,7 +123,7 @@ class _Participant:
                 with connection.begin():
                     BARRIER.expire(connection, KEPT, EXPIRE_ROWS)
             except SQLAlchemyError as error:
-                logger.warning("old rows stay in quorate_calls: %s", error)
+                logger.warning("can't delete old rows in quorate_calls: %s", error)
 
     def serve(
         self, connection: Connection, invoke: Invoke, arguments: tuple[Any, ...], named: Any
@@ -197,8 +197,8 @@ class _Participant:
         began = TRANSACTION_ID.fullmatch(transaction)
         if began and int(began[1], 16) / 1000 < time.time() - self._keep.total_seconds():
             raise ServiceRefused(
-                f"{self._name} can't tell whether it has acted: the transaction is older than "
-                f"the {self._keep} for which calls are kept"
+                f"{self._name} can't tell whether it has already run: the transaction is older "
+                f"than the {self._keep} for which calls are kept"
             )
 
 

@@ -91,16 +91,16 @@ class Plan:
         what another process could not run.
         """
         if len(self.parts) == STEPS_MAX:
-            raise InvalidRequest(f"a plan has at most {STEPS_MAX:,} steps")
+            raise InvalidRequest(f"a plan can have at most {STEPS_MAX:,} steps")
         needed = {place: each for place, each in enumerate(arguments) if isinstance(each, Step)}
         if not all(map(self._has, (*needed.values(), *after))):
-            raise InvalidRequest("a step can only need steps of the same plan")
+            raise InvalidRequest("a step can only depend on steps of the same plan")
         before = {each.number for each in (*needed.values(), *after)}
         known = [None if place in needed else each for place, each in enumerate(arguments)]
         if values.contains(known, Step):
             raise InvalidRequest(
-                "a step stands for its result only as a whole argument: add a step that makes this "
-                "argument from it"
+                "a step's result can only be passed as a whole argument: add a step that builds "
+                "this argument from it"
             )
         check_timeout(timeout)
         targets = [each for each in (action, undo, confirm) if each is not None]
@@ -122,7 +122,7 @@ class Plan:
             target_of(action),
             target_of(confirm) if confirm is not None else "",
             target_of(undo) if undo is not None else "",
-            values.encode(known, "what a function gets"),
+            values.encode(known, "an argument of the function"),
             planned=call,
             exact=True,
             parameters=parameters_of((action, confirm, undo), known),
@@ -173,7 +173,9 @@ class PlannedTransactions:
         task = await self._start(ledger)
         await ended(task)
         if task.cancelled():
-            raise Unavailable(f"the client was closed: a worker ends the plan {ledger.shown}")
+            raise Unavailable(
+                f"the client was closed: a worker will finish the plan {ledger.shown}"
+            )
         error = task.result()
         if isinstance(error, TransactionLost):
             outcome = await history.read_outcome(self._store, name, ledger.id)

@@ -231,7 +231,7 @@ class DistributedTransaction:
             path,
             target_of(confirm) if confirm is not None else "",
             target_of(undo) if undo is not None else "",
-            values.encode(list(sent), "what a function gets") if ends else b"",
+            values.encode(list(sent), "an argument of the function") if ends else b"",
             exact=True,
             timeout=timeout,
             parameters=parameters_of((None, confirm, undo), arguments),
@@ -379,7 +379,7 @@ class DistributedTransaction:
         """
         self._check_open()
         if not self.name:
-            raise InvalidRequest("only a transaction with a name has a result: give it one")
+            raise InvalidRequest("only a named transaction can have a result: give it a name")
         self._ledger.summarize(result=results.encode_body(result))
 
     def send(
@@ -402,12 +402,12 @@ class DistributedTransaction:
         self._check_open()
         if isinstance(target, Topic):
             if timeout is not None:
-                raise InvalidRequest("a message for a topic has no timeout of its own")
+                raise InvalidRequest("a message for a topic can't have its own timeout")
             number = self._next_number()
             self._outbox.add(number, target.destination, arguments, (key, headers), order)
             return
         if key is not None or headers is not None:
-            raise InvalidRequest("only a message for a topic has a key and headers")
+            raise InvalidRequest("only a message for a topic can have a key and headers")
         message = self._ledger.checked(message_to(target, arguments, order, timeout))
         self._outbox.note_receiver(order)
         self._note_message(self._next_number(), self._context.caller.services.marked(message))
@@ -462,7 +462,7 @@ class DistributedTransaction:
 
     async def __aenter__(self) -> DistributedTransaction:  # noqa: PYI034  perhaps an outer one
         if self._state is not _State.NEW:
-            raise InvalidRequest("a transaction runs once: make another one")
+            raise InvalidRequest("a transaction can only run once: create a new one")
         check_not_in_dependency()
         joined = self._outer or self
         if self._outer is not None:
@@ -563,7 +563,9 @@ class DistributedTransaction:
                 async with asyncio.timeout(COMPLETION_TIMEOUT_SECONDS):
                     await ended(task)
             except TimeoutError:
-                logger.warning("the transaction %s ends in the background", self._ledger.shown)
+                logger.warning(
+                    "the transaction %s will finish in the background", self._ledger.shown
+                )
         if error is not None:
             raise error
         if cause is None and self._enlistments.has_commit_hooks:
@@ -630,7 +632,7 @@ class DistributedTransaction:
     def _next_number(self) -> int:
         number = next(self._numbers)
         if number > PARTS_MAX:
-            raise InvalidRequest(f"a transaction has at most {PARTS_MAX:,} parts")
+            raise InvalidRequest(f"a transaction can have at most {PARTS_MAX:,} parts")
         return number
 
     def _check_open(self) -> None:
@@ -762,7 +764,8 @@ class DistributedTransaction:
             return TransactionConflict(f"the transaction {shown} was undone: a nested block failed")
         if self._steps or self._unfinished:
             return InvalidRequest(
-                f"a part of the transaction {shown} still runs after the body: await it there"
+                f"a part of the transaction {shown} is still running at the end of the block: "
+                "await it inside the block"
             )
         return None
 

@@ -199,7 +199,7 @@ class Transactions:
         Raises InvalidRequest.
         """
         if at_once < 1:
-            raise InvalidRequest(f"a worker runs one or more transactions at once, not {at_once}")
+            raise InvalidRequest(f"at_once must be at least 1, not {at_once}")
         sweeping = self._context.scope.spawn(self._sweep_databases(), name="transaction-sweep")
         try:
             await self._recovery.work(at_once)
@@ -299,6 +299,6 @@ def _refuse_nesting(what: str) -> None:
     outer = current_transaction()
     if outer is not None and outer.is_in_body():
         raise InvalidRequest(
-            f"{what} can't join the transaction {outer.name or outer.id!r} around it: begin it "
-            "outside, or pass join=False to let it commit by itself"
+            f"{what} can't join the enclosing transaction {outer.name or outer.id!r}: begin it "
+            "outside, or pass join=False to let it commit independently"
         )

@@ -191,7 +191,7 @@ def _checked_children(root: str, znodes: Mapping[str, Znode]) -> Children:
 
 def _check_writable(path: str) -> None:
     if not is_valid(path):
-        raise invalid(f"{path!r} is no path of a znode: it is like /app/config")
+        raise invalid(f"invalid znode path {path!r}: expected an absolute path such as /app/config")
     if (path + "/").startswith((QUOTA + "/", CONFIG + "/")):
         raise invalid(f"{path!r} is reserved: quotas and reconfig are not supported")
 

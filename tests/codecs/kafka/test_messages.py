@@ -91,7 +91,7 @@ def test_a_request_that_is_cut_off_or_has_absurd_lengths_raises_value_error(key:
     for version in (APIS[key].first, APIS[key].last):
         _, frame = request_of(key, version)
         for at in range(0, len(frame), 1 + len(frame) // 150):
-            with pytest.raises(ValueError, match="cut off"):
+            with pytest.raises(ValueError, match="truncated"):
                 decode_request(frame[:at])
             for absurd in (b"\x7f\xff\xff\xff", b"\xff" * 6):
                 with contextlib.suppress(ValueError):
@@ -116,5 +116,5 @@ def test_only_api_versions_may_have_a_version_that_is_not_offered() -> None:
     frame = encode_response(header, responses.ApiVersionsResponse(35))
     assert decode_response("ApiVersions", 0, frame[4:]).error_code == 35
     for key, version in ((3, 99), (3, -1), (999, 0)):
-        with pytest.raises(ValueError, match="not offered"):
+        with pytest.raises(ValueError, match="not supported"):
             decode_request(struct.pack(">hhih", key, version, 5, -1))

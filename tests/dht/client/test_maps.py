@@ -166,7 +166,7 @@ def test_calls_for_another_kind_of_map_are_refused_with_advice() -> None:
 def test_foreign_engines_have_no_maps() -> None:
     async def run() -> None:
         async with AsyncClient("zookeeper://127.0.0.1:1/a", timeout=0.1) as client:
-            with pytest.raises(UnsupportedByEngine, match="has no maps"):
+            with pytest.raises(UnsupportedByEngine, match="can't store maps"):
                 client.map("users")
 
     asyncio.run(run())

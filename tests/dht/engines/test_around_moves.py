@@ -103,7 +103,7 @@ def test_a_failed_move_stays_behind_when_the_store_moves(
     with pytest.raises(ConfigurationError, match="unfinished copy"):
         users(target, copy)
     error = quorate("migrate", target, "--source-maps", copy, "--target-maps", "nodes").error
-    assert "has no nodes for maps" in error
+    assert "has no nodes to store maps" in error
 
 
 @pytest.mark.soak

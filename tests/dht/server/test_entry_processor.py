@@ -100,7 +100,7 @@ def test_a_function_that_fails_changes_nothing(monkeypatch: pytest.MonkeyPatch) 
         stock["a"] = 7
         with pytest.raises(InvalidRequest, match="raised ValueError: no more"):
             stock.update("a", fail, "no more")
-        with pytest.raises(InvalidRequest, match="there is no function 'nothing:here'"):
+        with pytest.raises(InvalidRequest, match="can't load the function 'nothing:here'"):
             stock.update("a", "nothing:here")
         with pytest.raises(InvalidRequest, match="can't be sent"):
             stock.update("a", take, object())
@@ -154,5 +154,5 @@ def test_a_node_runs_only_allowed_functions(tmp_path: Path) -> None:
     "path", ["tests.dht.server.test_entry_processor:SERIAL", "tests.nothing:here", "os"]
 )
 def test_a_node_does_not_start_with_an_invalid_function_path(path: str) -> None:
-    with pytest.raises(ConfigurationError, match=r"no function|not a function"):
+    with pytest.raises(ConfigurationError, match=r"can't load the function|not a function"):
         functions.FunctionAllowlist([path])

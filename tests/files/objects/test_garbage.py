@@ -222,7 +222,7 @@ async def test_a_store_from_an_older_backup_deletes_nothing_until_it_adopts(worl
         await writing.files.write("late", b"2")
     await collect(client)
     await restore(client, backup)
-    with pytest.raises(ConfigurationError, match="not of the same time"):
+    with pytest.raises(ConfigurationError, match="out of sync"):
         await client.files.collect_garbage()
     assert len(await objects_of(client)) == 2
     await client.files.adopt()

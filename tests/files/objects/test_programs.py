@@ -101,8 +101,8 @@ def test_what_is_wrong_with_the_place_is_one_line(
 ) -> None:
     good, nobody = new_place("s3", shared_servers, tmp_path), f"127.0.0.1:{free_ports(1)[0]}"
     for place, options, line in (
-        (good, {"AWS_SECRET_ACCESS_KEY": f"no-{SECRET}"}, "refuses the access key or its secret"),
-        (good.replace("//files/", "//missing/"), {}, "there is no bucket missing"),
+        (good, {"AWS_SECRET_ACCESS_KEY": f"no-{SECRET}"}, "rejected the access key or its secret"),
+        (good.replace("//files/", "//missing/"), {}, "bucket missing does not exist"),
         (f"s3://files?endpoint=http://{nobody}", {}, "s3://files"),
         (good, {"before": "sys.modules['botocore'] = None"}, "pip install botocore"),
         (f"hdfs://{nobody}/files", {}, f"hdfs://{nobody}/files"),

@@ -219,9 +219,9 @@ def test_an_address_for_a_transfer_works_once(node: LocalNode) -> None:
 def test_a_page_that_sends_nonsense_is_told_so(node: LocalNode) -> None:
     async def send(page: Socket) -> None:
         await page.socket.send_str("{")
-        assert "something wrong" in await page.answer(0)
-        assert "something wrong" in await page.call("Unknown")
-        assert "something wrong" in await page.call("ShowTimeline", after="x")
+        assert "invalid request" in await page.answer(0)
+        assert "invalid request" in await page.call("Unknown")
+        assert "invalid request" in await page.call("ShowTimeline", after="x")
 
     on(node, send)
 

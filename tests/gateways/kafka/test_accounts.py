@@ -145,7 +145,7 @@ def test_our_own_consumer_is_told_which_right_it_lacks(node: Secured) -> None:
     login = quorate.Credentials(user="ann", password="ann's password")
     with (
         quorate.Client(node.url, tls=node.tls, credentials=login, timeout=START_SECONDS) as ann,
-        pytest.raises(quorate.PermissionDenied, match="'topics/theirs/', read to consume"),
+        pytest.raises(quorate.PermissionDenied, match=r"to consume.*'topics/theirs/'"),
     ):
         list(ann.topic("theirs").consume(wait=False))
 

@@ -280,7 +280,7 @@ def test_a_shard_without_a_majority_has_no_leader_and_holds_up_no_other(tmp_path
             assert partitions(wire)[0].error_code == ErrorCode.LEADER_NOT_AVAILABLE
             refused = wire.produce("t", batch(b"x"), dead[0])
             assert refused.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-            assert "most copies" in refused.error_message, "it has waited for the whole timeout"
+            assert "a majority" in refused.error_message, "it has waited for the whole timeout"
             for index in set(range(10)) - {*dead}:
                 until(lambda index=index: not wire.produce("t", batch(b"x"), index).error_code)
     finally:

@@ -108,7 +108,7 @@ def test_aborted_transactions_are_left_out() -> None:
 def test_mistakes_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     nobody = f"127.0.0.1:{free_ports(1)[0]}"
     for url in (nobody, "kafka://kim:secret", f"kafka://{nobody}?mechanism=none"):
-        with pytest.raises(InvalidRequest, match="streams is kafka://") as refused:
+        with pytest.raises(InvalidRequest, match="expected kafka://") as refused:
             Client("memory:", streams=url)
         assert "secret" not in str(refused.value)
     with (

@@ -139,8 +139,8 @@ def nested(depth: int) -> Operation:
         (Increment(), AddElements(("a",)), "AddElements is for a set, and this value is a counter"),
         (Update("x", Increment()), Update("x", Replace(1)), "the field 'x' is a counter"),
         (AddElements(("a",)), AddElements((1.5,)), "can't be a key"),
-        (Replace(1), Replace({(1, 2): 3, "a": 4, None: 5, 2**70: 1}), "can't be kept"),
-        (Increment(2**63 - 1), Increment(), "can't go beyond"),
+        (Replace(1), Replace({(1, 2): 3, "a": 4, None: 5, 2**70: 1}), "can't be stored"),
+        (Increment(2**63 - 1), Increment(), "can't exceed"),
         (Update("x", Increment()), nested(17), "16 deep"),
     ],
 )

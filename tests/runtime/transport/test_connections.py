@@ -339,7 +339,7 @@ def test_overflow_ends_the_connection(loop: str) -> None:
                     assert connection.queued < 21_000_000
                     if not pause:
                         await asyncio.sleep(0)
-                assert "does not read" in str(await caller.lost.get())
+                assert "is not reading" in str(await caller.lost.get())
                 assert connection.queued == 0
 
     run(loop, main)

@@ -70,7 +70,7 @@ def test_clients_without_a_trusted_certificate_are_refused(loop: str, tmp_path: 
             assert listener.connections == 0
         assert desk.opened.empty()
         async with listening(desk, tls=misnamed.server_context()) as listener:
-            with pytest.raises(HandshakeRefused, match="names the address"):
+            with pytest.raises(HandshakeRefused, match="is valid for this address"):
                 await Caller(tls=server.client_context()).dial(listener.port)
 
     run(loop, main)

@@ -107,7 +107,7 @@ def test_invalid_files_and_keys_are_refused(tmp_path: Path) -> None:
     path = tmp_path / "in"
     write(Parquet, path, pa.table({"a": [1], "b": [[1]]}))
     refused(tmp_path, Parquet.by("c"), [path], "in has no columns named c: its columns are a, b")
-    refused(tmp_path, Parquet.by("b"), [path], "b is a list.*, which has no order")
+    refused(tmp_path, Parquet.by("b"), [path], "b is a list.*, which can't be sorted")
     refused(tmp_path, Arrow.by("a"), [path], "in can't be read as a file of type Arrow")
     path.write_bytes(b"")
     refused(tmp_path, Parquet.by("a"), [path], "in can't be read as a file of type Parquet")

@@ -94,7 +94,7 @@ def test_without_a_key_a_header_is_never_sorted_in_among_the_rows(
         parquet.write_table(pa.table({"name": ["Zoe", "Adam"]}), path)
     else:
         path.write_text(ROWS.replace(",", "\t" if name == "in.tsv" else ","))
-    with pytest.raises(ConfigurationError, match=r"has columns: name one .* --format lines"):
+    with pytest.raises(ConfigurationError, match=r"has columns: choose one .* --format lines"):
         quorate.sort(path, tmp_path / "out")
 
 
@@ -121,8 +121,8 @@ def test_without_a_key_text_without_a_header_is_sorted_as_lines(
     ("name", "content", "message"),
     [
         ("in.csv.zip", b"PK\x03\x04...", "is a zip archive or a spreadsheet: unpack it"),
-        ("in.json", b'[\n{"a": 1},\n{"a": 2}\n]\n', "is one JSON document"),
-        ("in.db", b"SQLite format 3\0", "is a database of SQLite"),
+        ("in.json", b'[\n{"a": 1},\n{"a": 2}\n]\n', "is a single JSON document"),
+        ("in.db", b"SQLite format 3\0", "is a SQLite database"),
         ("in.tar", bytes(257) + b"ustar", "is a tar archive: unpack it"),
     ],
 )

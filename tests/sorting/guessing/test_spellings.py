@@ -72,7 +72,7 @@ def test_the_semicolons_of_a_spreadsheet_tell_that_it_writes_decimal_commas(tmp_
     values = ["9,99", "310,5", "1.045,00"]
     assert sorted_column(tmp_path, values[::-1], delimiter=";") == values
     values = ["9", "310", "1.045"]
-    with pytest.raises(ConfigurationError, match=r"1\.045 in column a can be read in two ways"):
+    with pytest.raises(ConfigurationError, match=r"1\.045 in column a is ambiguous"):
         sorted_column(tmp_path, values, delimiter=";")
     assert sorted_column(tmp_path, values[::-1], key="a:decimal-comma", delimiter=";") == values
 
@@ -116,12 +116,12 @@ def test_amounts_from_older_windows_programs_are_numbers(tmp_path: Path) -> None
 
 def test_what_can_be_read_in_two_ways_is_refused_until_the_key_says_how(tmp_path: Path) -> None:
     dates = ["03/04/2024", "02/05/2024"]
-    with pytest.raises(ConfigurationError, match="two ways: add :day-first or :month-first"):
+    with pytest.raises(ConfigurationError, match="is ambiguous: add :day-first or :month-first"):
         sorted_column(tmp_path, dates)
     assert sorted_column(tmp_path, dates, key="a:day-first") == dates
     assert sorted_column(tmp_path, dates, key="a:month-first") == dates[::-1]
     numbers = ["1,200", "30"]
-    with pytest.raises(ConfigurationError, match=r"two ways: add :number .* or :decimal-comma"):
+    with pytest.raises(ConfigurationError, match=r"is ambiguous: add :number .* or :decimal-comma"):
         sorted_column(tmp_path, numbers, delimiter="\t")
     assert sorted_column(tmp_path, numbers, key="a:number", delimiter="\t") == numbers[::-1]
     assert sorted_column(tmp_path, numbers, key="a:decimal-comma", delimiter="\t") == numbers

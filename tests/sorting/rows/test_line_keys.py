@@ -76,11 +76,11 @@ def test_numbers_inside_versions_are_compared_by_value() -> None:
 
 def test_keys_for_lines_are_checked() -> None:
     for text in ("", "0", "2,0", "a"):
-        with pytest.raises(ConfigurationError, match="is not a key for lines"):
+        with pytest.raises(ConfigurationError, match="invalid key"):
             parse_line_key(text, "")
     with pytest.raises(ConfigurationError, match="unknown letter 'M'"):
         parse_line_key("2M", "")
-    with pytest.raises(ConfigurationError, match="n and V exclude each other"):
+    with pytest.raises(ConfigurationError, match="n and V can't be combined"):
         parse_line_key("2", "nV")
 
 

@@ -198,7 +198,7 @@ def test_a_group_is_shared_with_versions_that_note_no_id(client, topic):
         message = next(messages)
         client.kv.put(key, encode_committed(Committed(4, KAFKA_TOPIC_ID)))
         with (
-            pytest.raises(TransactionConflict, match="has consumed the offset 3"),
+            pytest.raises(TransactionConflict, match="has already consumed offset 3"),
             client.transaction() as tx,
         ):
             tx.consume(message)

@@ -277,9 +277,9 @@ def records_of(
             time = header.max_time if is_stamped else first_time + time
             records.append((base + delta, time, key, value, headers))
     except IndexError as error:
-        raise ValueError("a record is cut off") from error
+        raise ValueError("a record is truncated") from error
     if at != len(data) or last > header.last_delta:
-        raise ValueError("its records are not those that its header says")
+        raise ValueError("its records do not match its header")
     return records
 
 
@@ -314,7 +314,7 @@ def raw_records_of(batch: bytes, limit: int = UNPACKED_BYTES_MAX) -> list[RawRec
             time = header.max_time if is_stamped else header.first_time + time
             records.append(RawRecord(offset, time, key, is_tombstone, data[start:end]))
     except IndexError as error:
-        raise ValueError("a record is cut off") from error
+        raise ValueError("a record is truncated") from error
     if end != len(data):
-        raise ValueError("its records are not those that its header says")
+        raise ValueError("its records do not match its header")
     return records

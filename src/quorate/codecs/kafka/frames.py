@@ -38,7 +38,7 @@ def decode_request(frame: bytes) -> tuple[RequestHeader, object]:
     if not header.is_offered:
         if header.key == API_VERSIONS:
             return header, ApiVersionsRequest()
-        raise ValueError(f"version {header.version} of the API {header.key} is not offered")
+        raise ValueError(f"version {header.version} of the API {header.key} is not supported")
     api = APIS[header.key]
     wire.version, wire.is_flexible = header.version, header.version >= api.first_flexible
     if wire.is_flexible:

@@ -131,7 +131,7 @@ class Reader:
         try:
             number: int = kind.unpack_from(self._data, self._at)[0]
         except struct.error:
-            raise ValueError("it is cut off") from None
+            raise ValueError("it is truncated") from None
         self._at += kind.size
         return number
 
@@ -157,7 +157,7 @@ class Reader:
         start = self._at
         self._at += size
         if self._at > len(self._data):
-            raise ValueError("it is cut off")
+            raise ValueError("it is truncated")
         return self._data[start : self._at]
 
 

@@ -63,16 +63,16 @@ DESCRIBE: Final = "SELECT quorate_describe(?), (SELECT 1 FROM main.sqlite_schema
 SHAPE: Final = sqlite3.connect(":memory:", check_same_thread=False)
 """Lends its cursors to `sqlite3.Row`, which takes the names of the columns from no others."""
 NOT_SUPPORTED: Final = {
-    "create_aggregate": "functions of Python can't run on the nodes",
-    "create_collation": "functions of Python can't run on the nodes",
-    "create_window_function": "functions of Python can't run on the nodes",
-    "deserialize": "the nodes keep the files",
-    "enable_load_extension": "nodes load no extensions",
-    "getlimit": "the nodes have the limits",
-    "load_extension": "nodes load no extensions",
+    "create_aggregate": "Python functions can't run on the nodes",
+    "create_collation": "Python functions can't run on the nodes",
+    "create_window_function": "Python functions can't run on the nodes",
+    "deserialize": "the database files are on the nodes",
+    "enable_load_extension": "nodes don't load extensions",
+    "getlimit": "the limits are set by the nodes",
+    "load_extension": "nodes don't load extensions",
     "serialize": "use backup()",
-    "set_authorizer": "functions of Python can't run on the nodes",
-    "setlimit": "the nodes have the limits",
+    "set_authorizer": "Python functions can't run on the nodes",
+    "setlimit": "the limits are set by the nodes",
 }
 """Methods of `sqlite3.Connection` that this one lacks, and why."""
 
@@ -478,7 +478,7 @@ class Connection:
         """Copy what is committed into a connection of `sqlite3`, which has the other arguments."""
         link = self._flushed()
         if not isinstance(target, sqlite3.Connection):
-            raise TypeError(f"the target is a sqlite3.Connection, not {type(target).__name__}")
+            raise TypeError(f"the target must be a sqlite3.Connection, not {type(target).__name__}")
         with TemporaryDirectory(prefix="quorate-") as directory:
             path = f"{directory}/copy.db"
             with translated():
@@ -675,7 +675,7 @@ class Cursor:
     def executescript(self, script: str, /) -> Self:
         """Commit, then run the statements of a script."""
         if not isinstance(script, str):
-            raise TypeError(f"a script is text, not {type(script).__name__}")
+            raise TypeError(f"the script must be a str, not {type(script).__name__}")
         connection, script = self._check(), plain(script)
         if "\0" in script:
             raise ValueError("embedded null character")
@@ -740,7 +740,7 @@ class Cursor:
     def _begin_use(self, sql: str) -> tuple[Connection, str]:
         """Check the cursor and a statement, forget the last one, and return what is to run."""
         if not isinstance(sql, str):
-            raise TypeError(f"a statement is text, not {type(sql).__name__}")
+            raise TypeError(f"the statement must be a str, not {type(sql).__name__}")
         connection, sql = self._check(), plain(sql)
         self._columns, self._rows, self.rowcount = (), iter(()), -1
         if "\0" in sql:

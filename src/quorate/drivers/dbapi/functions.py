@@ -132,7 +132,8 @@ def _by_count(name: str, variants: dict[int, Function]) -> Function:
 
 def _refusal(name: str) -> sqlite3.NotSupportedError:
     return sqlite3.NotSupportedError(
-        f"the statement calls {name}(), but the nodes don't run the function that create_function "
-        f"was given: start all of them with --sql-function MODULE:{name}. If they have a function "
-        "of that name already, choose another name, or leave out create_function to use theirs"
+        f"the statement calls {name}(), but the nodes can't run the function passed to "
+        f"create_function: start all of them with --sql-function MODULE:{name}. If they already "
+        "have a function of that name, choose another name, or leave out create_function to use "
+        "theirs"
     )

@@ -46,19 +46,19 @@ def parse_url(url: str) -> DatabaseUrl:
     engine, colon, place = rest.partition(":")
     if not colon or not (url.startswith("quorate://") or engine in ("file", "memory")):
         raise InvalidRequest(
-            f"{shown!r} is no URL of a database: write quorate://host:port/NAME, "
+            f"invalid database URL {shown!r}: expected quorate://host:port/NAME, "
             "file:PATH?database=NAME or memory:"
         )
     if options:
         raise InvalidRequest(
-            f"{shown!r} has an unknown option {min(options)!r}: there is `database`"
+            f"{shown!r} has an unknown option {min(options)!r}: the only option is `database`"
         )
     if engine != "file" and not name:
         start = 2 if place.startswith("//") else 0
         hosts, _, name = place[start:].partition("/")
         rest, name = f"{engine}:{place[:start]}{hosts}", unquote(name)
     if not name and engine == "quorate":
-        raise InvalidRequest(f"{shown!r} names no database: write quorate://host:port/NAME")
+        raise InvalidRequest(f"{shown!r} has no database name: expected quorate://host:port/NAME")
     return DatabaseUrl("" if rest == "quorate://" else rest, name or DEFAULT_NAME)
 
 

@@ -157,7 +157,7 @@ class FileSystem:
                 self._track_soon(inode, None)  # the kernel drops the name after this answer
             inode.fresh_until, inode = 0.0, None
         if found is None:
-            raise PathMissing(f"there is no {shown(path)}")
+            raise PathMissing(f"{shown(path)} does not exist")
         inode = inode or self.inodes.of(found) or self.inodes.add(found)
         inode.references += 1  # now, or the kernel could forget it meanwhile
         try:
@@ -261,7 +261,7 @@ class FileSystem:
         if found is not None and inode.matches(found):
             return found
         if inode.is_removed or inode is self.inodes.root:
-            raise PathMissing(f"there is no {shown(path)}")
+            raise PathMissing(f"{shown(path)} does not exist")
         if inode.path != path:  # this mount has renamed it meanwhile
             return await self._entry_of(inode, stage)
         self.listings.clear()  # the kernel's retry must get the newest
@@ -283,7 +283,7 @@ class FileSystem:
         elif not was_listed:
             self.inodes.remove(directory)
             self._directories.forget(directory)
-            raise PathMissing(f"there is no {shown(directory.path)}")
+            raise PathMissing(f"{shown(directory.path)} does not exist")
 
     async def listing(self, directory: Inode, thread: int) -> dict[str, Found]:
         """Return what is in a directory."""
@@ -361,7 +361,7 @@ class FileSystem:
             posix = new_posix(kind, mode, caller, above)
             path = _path_in(parent, name)
             if await stage.find(path) is not None:
-                raise PathExists(f"{shown(path)} exists already")
+                raise PathExists(f"{shown(path)} already exists")
             entry = msgspec.structs.replace(entry, modified_ms=stage.now_ms, posix=posix)
             if kind is not Kind.DIRECTORY:
                 await stage.put(path, entry, new=True)

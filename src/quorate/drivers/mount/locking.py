@@ -120,7 +120,7 @@ class FileLocks:
     def grant(self) -> None:
         """Let the file's bytes depend on the lease. Raises Unavailable if that has ended."""
         if self.file.tree.tenure is None and self.tenure is not None and self.tenure.is_lost:
-            raise Unavailable(f"the lock on {shown(self.file.editor.path)} has come too late")
+            raise Unavailable(f"the lock on {shown(self.file.editor.path)} was granted too late")
         self.file.tree.tenure = self.tenure
 
     def claim(self, held: list[RangeLock]) -> list[RangeLock]:
@@ -141,7 +141,9 @@ class FileLocks:
         """Raise OSError if another mount has this index of SQLite."""
         if self.is_wal_index and self.table.others:
             path = shown(self.file.editor.path)
-            logger.warning("%s is in use on another mount: WAL mode works on one at a time", path)
+            logger.warning(
+                "%s is in use on another mount: WAL mode works on only one mount at a time", path
+            )
             raise error(errno.ENOLCK)
 
 
@@ -235,7 +237,7 @@ class Locks:
                 is_fresh = True
         except PermissionDenied as trouble:
             logger.warning(
-                "%s can't be locked; that needs the right to write, and upgraded nodes: %s",
+                "%s can't be locked; that needs write permission and upgraded nodes: %s",
                 *(shown(file.editor.path), trouble),
             )
             locks.stored = locks.claim(locks.held)

@@ -350,7 +350,7 @@ class OpenFiles:
         others = [each for each in self._files.values() if each.written_bytes and each is not file]
         room -= sum(each.growth() for each in others if top_in(each.editor.path) == top_in(path))
         if growth > room:
-            raise DirectoryQuotaExceeded(f"the quota has no room for more of {shown(path)}")
+            raise DirectoryQuotaExceeded(f"writing more to {shown(path)} would exceed the quota")
         file.allowed_growth = min(room, growth + UNASKED_BYTES)
 
     async def _make_room(self) -> None:
@@ -480,7 +480,7 @@ class OpenFiles:
         if not file.has_news:
             return False
         if time.monotonic() < file.unanswered_until:
-            raise Unavailable(f"the cluster has not taken the changes of {shown(editor.path)}")
+            raise Unavailable(f"the cluster has not accepted the changes to {shown(editor.path)}")
         merges, was_cached = editor.merges, inode.cached == _bytes_of(editor.found.entry)
         try:
             await editor.publish_as(adjust)

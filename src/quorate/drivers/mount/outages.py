@@ -111,7 +111,7 @@ async def persist(step: Callable[[], Awaitable[Result]]) -> Result:
             if patience is None or patience.is_over or is_final:
                 raise
             if not is_logged:
-                logger.warning("a call waits for the cluster: %s", trouble)
+                logger.warning("a call is waiting for the cluster: %s", trouble)
             is_logged = True
             await asyncio.sleep(PAUSE_SECONDS)
             if patience.is_over:

@@ -148,8 +148,8 @@ class NodeClock:
         if not self._has_warned:
             self._has_warned = True
             logger.warning(
-                "the time of %s is uncertain by %.1f s, so writes to a key that follow each other "
-                "more quickly may be reordered: check the clocks of its nodes",
+                "the time of %s is uncertain by %.1f s, so writes to a key within that interval "
+                "may be reordered: check the clocks of its nodes",
                 self._session.url,
                 microseconds / 1e6,
             )

@@ -126,7 +126,7 @@ class CassandraMaps(MapStore):
     def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None, None]:
         """Raise UnsupportedByEngine: Cassandra tells its changes only to programs on its nodes."""
         del name
-        raise UnsupportedByEngine(f"the maps in {self.url} have no changes()")
+        raise UnsupportedByEngine(f"the maps in {self.url} don't support watch()")
 
     async def close(self) -> None:
         """Close the connections."""

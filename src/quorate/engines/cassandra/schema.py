@@ -85,9 +85,7 @@ async def open_layout(session: Session, call: Call, settings: Settings) -> Layou
             "`quorate map list` once as a user who also has CREATE"
         ) from None
     if number != FORMAT:
-        raise ConfigurationError(
-            f"the maps in {settings.url} have the format {number}: upgrade Quorate"
-        )
+        raise ConfigurationError(f"the maps in {settings.url} use format {number}: upgrade Quorate")
     if settings.buckets not in (0, buckets):
         raise ConfigurationError(
             f"the maps in {settings.url} were created with buckets={buckets}, which can't be "

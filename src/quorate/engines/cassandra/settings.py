@@ -56,9 +56,9 @@ def settings_of(address: MapsAddress) -> Settings:
         )
     buckets = options.get("buckets", "1")
     if not re.fullmatch(r"[0-9]{1,5}", buckets) or not 1 <= int(buckets) <= BUCKETS_MAX:
-        raise InvalidRequest(f"the option buckets is a number from 1 to {BUCKETS_MAX}")
+        raise InvalidRequest(f"the option buckets must be a number from 1 to {BUCKETS_MAX}")
     if options.get("check_hostname", "yes") not in ("yes", "no"):
-        raise InvalidRequest("the option check_hostname is yes or no")
+        raise InvalidRequest("the option check_hostname must be yes or no")
     if "key" in options and "certificate" not in options:
         raise InvalidRequest("the option key needs the option certificate")
     user, _, password = address.login.partition(":")

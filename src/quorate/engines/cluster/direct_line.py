@@ -162,7 +162,7 @@ class OpenLine:
         greeting = MAGIC + encode_frame(encode_hello(hello))
         welcome = self._exchange(greeting, lambda frames: decode_answer(frames[0]), seconds)
         if not isinstance(welcome, Welcome):
-            raise Unavailable("the node takes no more connections")
+            raise Unavailable("the node accepts no more connections")
         self.commit_index = welcome.commit_index
 
         async def ask(make: Callable[[int], Any]) -> Any:

@@ -59,7 +59,7 @@ async def recover_group(
         # It would only close the connection, again and again.
         if isinstance(status, Status) and status.services.get(HOSTING, 0) < RECOVERY_VERSION:
             raise InvalidRequest(
-                f"a recovery needs the new release on all nodes: upgrade {status.name} first"
+                f"a recovery requires all nodes to run the new release: upgrade {status.name} first"
             )
     route = LeaderOf()
 
@@ -82,8 +82,7 @@ async def recover_group(
         return None
     if not found.source:
         raise Unavailable(
-            f"no copy of {title} that has any data can be reached: start one of its nodes, or "
-            f"{remedy}"
+            f"no replica of {title} that has data is reachable: start one of its nodes, or {remedy}"
         )
     return GroupRecovery(title, found.source, found.last_write_ms, found.lost, force, found.gaps)
 

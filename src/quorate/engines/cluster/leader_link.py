@@ -225,9 +225,9 @@ class LeaderLink:
             return str(self._refused)
         troubles = [text for address, text in self._troubles.items() if address in self._addresses]
         if len(troubles) < len(self._addresses):
-            advice = "check that a majority of the nodes runs"
+            advice = "check that a majority of the nodes are running"
         else:
-            advice = "check that the nodes run, and that the addresses are right"
+            advice = "check that the nodes are running, and that the addresses are correct"
         known = "; ".join(troubles) or f"asked: {', '.join(self._addresses)}"
         return f"no leader answered ({known}): {advice}"
 
@@ -328,7 +328,7 @@ class LeaderLink:
         try:
             await self._log_in(connection)
         except (QuorateError, OSError) as error:
-            connection.close("the client was not let in")
+            connection.close("the client was refused")
             await connection.wait_lost()
             if isinstance(error, Refused) and not isinstance(error, NotLeader):
                 self._fail_waiting(error)

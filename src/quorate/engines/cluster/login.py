@@ -72,7 +72,8 @@ class Login:
         if self._secret is None or self._secret[:2] != (salt, cost):
             if not 0 < cost <= COST_MAX:
                 raise Unauthenticated(
-                    f"the login asks for 2**{cost} steps of work: this is not a Quorate node"
+                    f"the server asks for 2**{cost} rounds of password hashing: this is not a "
+                    "Quorate node"
                 )
             background = self._background("quorate-login")
             try:

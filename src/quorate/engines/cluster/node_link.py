@@ -219,7 +219,7 @@ class NodeLink:
         assert self._connection is not None
         self.is_silent = True
         self.on_down(self.address)
-        reason = f"the node was silent for {SILENCE_TIMEOUT_SECONDS:g} s"
+        reason = f"the node sent nothing for {SILENCE_TIMEOUT_SECONDS:g} s"
         self._connection.abort(ConnectionLost(reason))
 
     def _on_frames(self, _: Connection, frames: list[bytes]) -> None:

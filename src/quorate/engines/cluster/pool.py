@@ -228,7 +228,7 @@ class NodePool:
         now = self._loop.time()
         call.until = call.until or now + self.timeout
         if call.until <= now:
-            call.done(Unavailable(f"no answer within {self.timeout:g} s: the time was used up"))
+            call.done(Unavailable(f"no answer within {self.timeout:g} s: the timeout expired"))
             return
         self._calls[call] = None
         if call.until < self._sweep_at:
@@ -398,7 +398,9 @@ class _Call:
         """Return a final refusal, unless an earlier attempt may have succeeded."""
         if not self.in_doubt or self.retry is Retry.READ:
             return error
-        unknown = OutcomeUnknown(f"an earlier try may have succeeded; the last one: {error}")
+        unknown = OutcomeUnknown(
+            f"an earlier attempt may have succeeded; the last one failed with: {error}"
+        )
         unknown.__cause__ = error
         return unknown
 

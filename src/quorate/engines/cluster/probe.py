@@ -93,8 +93,8 @@ async def metrics_at(
         answer = await node.ask(lambda request: AskStatus(request, metrics=True))
         if isinstance(answer, Status):
             raise UnsupportedByEngine(
-                f"{answer.name} at {address} runs quorate {answer.version}, which tells its "
-                "metrics only by its page /metrics: upgrade it"
+                f"{answer.name} at {address} runs quorate {answer.version}, which serves its "
+                "metrics only at /metrics: upgrade it"
             )
         assert isinstance(answer, Metrics)
         return answer.values
@@ -195,8 +195,8 @@ async def _connected(
             yield link
     except TimeoutError:
         raise Unavailable(
-            f"{address} did not answer within {seconds:g} s: check that the node runs, that the "
-            "network lets you through, and that both sides agree on TLS"
+            f"{address} did not answer within {seconds:g} s: check that the node is running, that "
+            "no firewall blocks the connection, and that both sides agree on TLS"
         ) from None
     finally:
         await scope.close()

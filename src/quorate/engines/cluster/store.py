@@ -259,8 +259,8 @@ class ClusterStore:
         self.check_key(key)
         if len(value) > self._limits.value_bytes:
             raise LimitExceeded(
-                f"the value of {key!r} has {len(value)} bytes, the limit is "
-                f"{self._limits.value_bytes}: split it, or keep it elsewhere"
+                f"the value of {key!r} is {len(value)} bytes, but the limit is "
+                f"{self._limits.value_bytes}: split it, or store it elsewhere"
             )
         return await self._writer.put(Put(key, value, lease))
 
@@ -288,7 +288,8 @@ class ClusterStore:
         size = len(encode(command))
         if size > self._limits.commit_bytes:
             raise LimitExceeded(
-                f"the commit has {size} bytes, the limit is {self._limits.commit_bytes}: split it"
+                f"the commit is {size} bytes, but the limit is {self._limits.commit_bytes}: split "
+                "it"
             )
         result: CommitResult = await self._writer.write(command, size)
         return result
@@ -313,7 +314,7 @@ class ClusterStore:
         """Renew a lease and return its ttl in seconds."""
         answer = await self._ask(lambda request: KeepAlive(request, (lease,)), KeptAlive)
         if not answer.ttls_ms[0]:
-            raise LeaseNotFound(f"lease {lease:x} ended: grant a new one")
+            raise LeaseNotFound(f"lease {lease:x} has expired or was revoked: grant a new one")
         return answer.ttls_ms[0] / 1000
 
     async def revoke(self, lease: int) -> None:
@@ -411,7 +412,7 @@ class ClusterStore:
         leader = await self.status()
         if not leader.services:
             raise InvalidRequest(
-                "changing the number of copies needs the new release on all nodes: upgrade "
+                "changing the number of copies requires all nodes to run the new release: upgrade "
                 f"{leader.name} first"
             )
         await self._ask(lambda request: SetCopies(request, copies), Done)
@@ -471,7 +472,7 @@ class ClusterStore:
     def check_key(self, key: bytes) -> None:
         """Raise InvalidRequest for an empty key, and LimitExceeded for one that is too long."""
         if not key:
-            raise InvalidRequest("a key has at least one byte")
+            raise InvalidRequest("a key can't be empty")
         if len(key) > self._limits.key_bytes:
             raise LimitExceeded(
                 f"a key of {len(key)} bytes is over the limit of {self._limits.key_bytes}"
@@ -571,7 +572,9 @@ class ClusterStore:
                 future.set_exception(error_of(failed.refusal))
             elif pending.sent and not pending.resend:
                 future.set_exception(
-                    OutcomeUnknown("the answer was lost: look at the members before trying again")
+                    OutcomeUnknown(
+                        "the response was lost: check the member list before you try again"
+                    )
                 )
             else:
                 future.set_exception(Unavailable(self._link.explain()))
@@ -647,7 +650,7 @@ class SnapshotStream:
         if failed is not None:
             self._error = error_of(failed.refusal)
         elif self._start.done():
-            self._error = Unavailable("the snapshot ended too early: save it again")
+            self._error = Unavailable("the snapshot was truncated: save it again")
         else:
             self._error = Unavailable(self._link.explain())
         if not self._start.done():

@@ -240,7 +240,7 @@ class Writer:
             error = Unavailable(f"nothing was written: {self._link.explain()}")
         else:
             error = OutcomeUnknown(
-                "the write was sent and not answered in time; it happened once or not at all: "
+                "the write timed out after it was sent, and may or may not have been applied: "
                 f"read the keys to find out ({self._link.explain()})"
             )
         _raise_all(envelope.futures, error)

@@ -189,8 +189,8 @@ class Endpoints:
                 self._raise_refusal(error)
                 if not never_sent(error):
                     raise OutcomeUnknown(
-                        "the write was sent and not answered in time; it happened once or not at "
-                        f"all: read the keys to find out ({self._explain(method, error)})"
+                        "the write timed out after it was sent, and may or may not have been "
+                        f"applied: read the keys to find out ({self._explain(method, error)})"
                     ) from error
                 if loop.time() + RETRY_SECONDS >= deadline:
                     raise Unavailable(

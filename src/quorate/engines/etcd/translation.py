@@ -180,7 +180,7 @@ def event(message: Any) -> Event:
 def checked(key: bytes) -> bytes:
     """Return the key if it is valid. Raises InvalidRequest."""
     if not isinstance(key, bytes):
-        raise InvalidRequest(f"a key is bytes, not {type(key).__name__}")
+        raise InvalidRequest(f"a key must be bytes, not {type(key).__name__}")
     if not key:
         raise InvalidRequest("the key is empty")
     return key

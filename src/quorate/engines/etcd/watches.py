@@ -179,7 +179,7 @@ class EtcdWatches:
                 watch.fail(
                     Compacted(
                         f"etcd compacted its history up to revision {response.compact_revision}: "
-                        "read the state anew and watch from there",
+                        "read the state again and watch from there",
                         response.compact_revision,
                     )
                 )

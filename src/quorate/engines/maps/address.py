@@ -42,16 +42,16 @@ class MapsAddress:
 def parse_maps_address(url: str) -> MapsAddress:
     """Return the parts of a URL. Raises InvalidRequest, which never repeats what may be secret."""
     if url.partition("://")[0] not in SCHEMES:
-        raise InvalidRequest(f"the URL of the maps names no engine: use {EXAMPLES}")
+        raise InvalidRequest(f"unknown engine in the maps URL: use {EXAMPLES}")
     found = _URL.fullmatch(url)
     hosts = tuple(found["hosts"].split(",")) if found else ()
     ports = re.findall(r":(\d+)(?:,|$)", ",".join(hosts))
     if found is None or not all(0 < int(port) < 65536 for port in ports):
         raise InvalidRequest(
-            f"the URL of the maps is invalid: use {EXAMPLES}. In a password, write @ as %40, "
-            "/ as %2F and ? as %3F"
+            f"invalid maps URL: use {EXAMPLES}. In a password, write @ as %40, / as %2F and ? as "
+            "%3F"
         )
     if not found["name"]:
-        raise InvalidRequest(f"the URL of the maps lacks its keyspace or database: use {EXAMPLES}")
+        raise InvalidRequest(f"the maps URL has no keyspace or database: use {EXAMPLES}")
     login, query = found["login"] or "", found["query"] or ""
     return MapsAddress(found["scheme"], hosts, found["name"], login, query)

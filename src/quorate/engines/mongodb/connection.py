@@ -180,14 +180,14 @@ class Connection:
 def _check_options(query: str, options: dict[str, str]) -> None:
     if options.get("retrywrites", "true") != "true":
         raise InvalidRequest(
-            "the URL of the maps can't turn off the option retrywrites: each broken connection "
-            "would leave the outcome of a write unknown"
+            "the maps URL can't turn off the option retrywrites: a lost connection would leave "
+            "the outcome of a write unknown"
         )
     for name, allowed in FIXED_OPTIONS.items():
         if options.get(name, allowed) != allowed:
             raise InvalidRequest(
-                f"the URL of the maps can't have this value of the option {name}: use the "
-                "consistency of each call, and the timeout of the client"
+                f"the maps URL can't set the option {name} to this value: use each call's "
+                "consistency and the client's timeout instead"
             )
     for option in filter(None, query.split("&")):
         try:
@@ -195,8 +195,8 @@ def _check_options(query: str, options: dict[str, str]) -> None:
         except (errors.PyMongoError, OSError, ValueError, TypeError):
             # Without the driver's message, which would show the value.
             raise InvalidRequest(
-                f"in the URL of the maps, the option {option.partition('=')[0]!r} is unknown, "
-                "has an invalid value, or names a missing file"
+                f"in the maps URL, the option {option.partition('=')[0]!r} is unknown, has an "
+                "invalid value, or names a missing file"
             ) from None
 
 

@@ -47,8 +47,8 @@ async def open_collections(connection: Connection, call: Call, database: AsyncDa
     is_sharded = hello.get("msg") == ROUTER
     if not is_sharded and "setName" not in hello:
         raise ConfigurationError(
-            f"{connection.url} is a standalone server, which can't repeat a write safely: start it "
-            "with --replSet and run rs.initiate(). A set of one server is enough"
+            f"{connection.url} is a standalone server, which can't retry a write safely: start it "
+            "with --replSet and run rs.initiate(). A replica set with one server is enough"
         )
     found = await connection.run(call, partial(about.find_one, {"_id": "maps"}))
     if found is None:
@@ -65,7 +65,7 @@ async def open_collections(connection: Connection, call: Call, database: AsyncDa
     assert found is not None
     if found["format"] != FORMAT:
         raise ConfigurationError(
-            f"the maps in {connection.url} have the format {found['format']}: upgrade Quorate"
+            f"the maps in {connection.url} use format {found['format']}: upgrade Quorate"
         )
     return f"{found['id']}/{database.name}"
 

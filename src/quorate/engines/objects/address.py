@@ -42,25 +42,30 @@ def parse_files_address(url: str) -> FilesAddress:
     """Return the parts of a URL. Raises InvalidRequest, which never repeats what may be secret."""
     scheme, _, rest = url.partition(":")
     if scheme not in OPTIONS or (scheme != "file" and not rest.startswith("//")):
-        raise InvalidRequest(f"the URL of the files names no engine: use {EXAMPLES}")
+        raise InvalidRequest(f"unknown engine in the files URL: use {EXAMPLES}")
     if scheme != "file" and "@" in rest:
         raise ConfigurationError(
-            f"a URL of {scheme}:// takes no login: give it as other programs get it, such as by "
-            f"{'AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY' if scheme == 's3' else 'kinit'}"
+            f"{scheme}:// URLs can't contain credentials: provide them in the usual way, such as "
+            f"with {'AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY' if scheme == 's3' else 'kinit'}"
         )
     place, _, query = rest.removeprefix("//").partition("?")
     options = dict(parse_qsl(query, keep_blank_values=True))
     if not options.keys() <= set(OPTIONS[scheme]):
-        raise InvalidRequest(f"the files at {scheme}: take only {', '.join(OPTIONS[scheme])}")
+        raise InvalidRequest(
+            f"a files URL with {scheme}: accepts only the options {', '.join(OPTIONS[scheme])}"
+        )
     if options.get("collect", "yes") not in ("yes", "no"):
-        raise InvalidRequest("the option collect of the files is yes or no")
+        raise InvalidRequest("the option collect in the files URL must be yes or no")
     host, slash, path = ("", "", place) if scheme == "file" else place.partition("/")
     path = unquote(slash + path)
     if scheme == "file" and not path.startswith("/"):
-        raise InvalidRequest("all clients must find the same files: give file: an absolute path")
+        raise InvalidRequest(
+            "the files URL needs an absolute path after file:, so that all clients find the same "
+            "files"
+        )
     if scheme != "file" and not re.fullmatch(r"[\w.-]+(:\d+)?", host):
-        raise InvalidRequest(f"the URL of the files lacks its bucket or host: use {EXAMPLES}")
+        raise InvalidRequest(f"the files URL has no bucket or host: use {EXAMPLES}")
     names = [name for name in path.split("/") if name]
     if {".", ".."} & set(names):
-        raise InvalidRequest("the path in the URL of the files can't have the names . and ..")
+        raise InvalidRequest("the path in the files URL can't contain . or ..")
     return FilesAddress(scheme, host, "".join(f"/{name}" for name in names), options)

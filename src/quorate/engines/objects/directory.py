@@ -128,7 +128,7 @@ class DirectoryObjects(ObjectStore):
 
     def _need_root(self) -> None:
         if not self._root.is_dir():
-            raise ConfigurationError(f"there is no directory {self._root}: create or mount it")
+            raise ConfigurationError(f"directory {self._root} does not exist: create or mount it")
 
     def _error(self, error: Exception) -> QuorateError:
         number = getattr(error, "errno", None)

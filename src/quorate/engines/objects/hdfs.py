@@ -122,15 +122,15 @@ class HdfsObjects(ObjectStore):
             if self._client is None:
                 if HdfsObjects._process not in (0, os.getpid()):
                     raise ConfigurationError(
-                        "hdfs:// can't be used in the fork of a process that has used it: start "
-                        'workers before that, or with multiprocessing\'s method "spawn"'
+                        "hdfs:// can't be used after a fork if the parent process has used it: "
+                        'start workers earlier, or with multiprocessing\'s "spawn" method'
                     )
                 HdfsObjects._process = os.getpid()
                 client = Client(f"hdfs://{self._address.host}")
                 try:
                     client.get_file_info(self._address.path or "/")
                 except FileNotFoundError:
-                    missing = f"there is no directory {self.url}: create it"
+                    missing = f"directory {self.url} does not exist: create it"
                     raise ConfigurationError(missing) from None
                 self._client = client
             return self._client
@@ -138,4 +138,4 @@ class HdfsObjects(ObjectStore):
     def _error(self, error: Exception) -> QuorateError:
         reason = str(error).partition("\n")[0][:300]
         kind = PermissionDenied if isinstance(error, PermissionError) else Unavailable
-        return kind(f"a request to {self.url} has failed: {reason}")
+        return kind(f"a request to {self.url} failed: {reason}")

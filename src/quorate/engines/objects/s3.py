@@ -236,14 +236,14 @@ class S3Objects(ObjectStore):
 
     def _refusal(self, code: str, status: int, operation: str) -> QuorateError:
         if code == "NoSuchBucket":
-            return ConfigurationError(f"there is no bucket {self._bucket}: create it")
+            return ConfigurationError(f"bucket {self._bucket} does not exist: create it")
         if code in BAD_LOGIN:
             self._is_stale = True
-            return Unauthenticated(f"{self.url} refuses the access key or its secret ({code})")
+            return Unauthenticated(f"{self.url} rejected the access key or its secret ({code})")
         if code == "AccessDenied" or status == 403:
             return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
         kind = DiskFull if status == 507 else Unavailable
-        return kind(f"{self.url} has answered {operation} with {code}")
+        return kind(f"{self.url} answered {operation} with {code}")
 
 
 def _send_at_once(request: Any, **_: object) -> None:

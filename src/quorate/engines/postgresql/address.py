@@ -94,7 +94,9 @@ def _seconds(text: str) -> float:
     except ValueError:
         seconds = math.nan
     if not 0 <= seconds <= 86_400:
-        raise ConfigurationError(f"failover_wait is a number of seconds up to a day, not {text!r}")
+        raise ConfigurationError(
+            f"failover_wait must be a number of seconds, at most one day, not {text!r}"
+        )
     return seconds
 
 
@@ -116,7 +118,7 @@ def _servers_of(parameters: dict[str, str]) -> list[dict[str, str]]:
     if len(lists.get("port", ())) == 1:
         lists["port"] *= count
     if any(len(each) != count for each in lists.values()):
-        raise ConfigurationError("the numbers of PostgreSQL's hosts and ports differ")
+        raise ConfigurationError("the PostgreSQL URL has different numbers of hosts and ports")
     return [
         parameters | {name: each[server] for name, each in lists.items()} for server in range(count)
     ]

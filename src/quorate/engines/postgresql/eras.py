@@ -45,7 +45,7 @@ class Eras:
         if has_lost:
             logger.error(
                 "%s has lost its last writes in a failover or a restore: it kept revision %d, and "
-                "this client has seen %d; its locks and leases end",
+                "this client has seen %d; its locks and leases are no longer valid",
                 self._store,
                 kept,
                 self.seen,

@@ -69,7 +69,9 @@ class Schema:
         query = f'SELECT max(version) FROM "{self._name}".quorate_format'  # noqa: S608
         found = await self._run(connection, query, patience)
         if not found:
-            raise ConnectionFailedError(f"the schema {self._name} has no data yet: is it restored?")
+            raise ConnectionFailedError(
+                f"the schema {self._name} has no data yet: is a restore still running?"
+            )
         if int(found) != FORMAT:
             raise ConfigurationError(
                 f"the schema {self._name} has format {int(found)}, and this version of Quorate "
@@ -107,7 +109,7 @@ class Schema:
                 ) from None
             if error.code in DUPLICATES:
                 raise ConfigurationError(
-                    f"the schema {self._name} is used by something else ({error}): name another "
+                    f"the schema {self._name} is used by something else ({error}): choose another "
                     "with ?schema= in the URL"
                 ) from None
             raise

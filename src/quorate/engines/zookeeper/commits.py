@@ -127,7 +127,7 @@ class _Planner:
         if owner and owner not in self._own_leases:
             raise UnsupportedByEngine(
                 f"zookeeper cannot compare {key[:80]!r} in a commit: it is attached to another "
-                "client's lease, which may end meanwhile; compare a key without a lease"
+                "client's lease, which may expire at any time; compare a key without a lease"
             )
         if owner:
             self._send_with(owner)

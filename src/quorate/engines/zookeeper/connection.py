@@ -206,10 +206,10 @@ def _resolve(future: asyncio.Future[Answer], answer: Answer) -> None:
 
 # ZooKeeper's error codes (`KeeperException.Code`), and our errors.
 _BY_CODE: Final[dict[int, tuple[type[QuorateError], str]]] = {
-    Code.NO_AUTH: (Unauthenticated, "the nodes' access list does not allow it"),
+    Code.NO_AUTH: (Unauthenticated, "the znodes' ACL does not allow it"),
     Code.AUTHENTICATION_FAILED: (Unauthenticated, "the user or the password is wrong"),
     Code.INVALID_ACL: (Unauthenticated, "this user cannot own the nodes that it creates"),
-    Code.QUOTA_EXCEEDED: (QuotaExceeded, "a quota of ZooKeeper is used up"),
+    Code.QUOTA_EXCEEDED: (QuotaExceeded, "a ZooKeeper quota is exceeded"),
     Code.BAD_ARGUMENTS: (InvalidRequest, "the path is invalid"),
     Code.MARSHALLING: (LimitExceeded, "it could not read the request: is it too large?"),
     Code.UNIMPLEMENTED: (UnsupportedByEngine, "the server is older than 3.6"),

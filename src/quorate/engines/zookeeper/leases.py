@@ -120,8 +120,8 @@ class LeaseSessions:
         found = self._leases.get(lease)
         if found is None:
             raise LeaseNotFound(
-                f"lease {lease:x} ended, or is another client's: on zookeeper only the client "
-                "that was granted a lease can use it"
+                f"lease {lease:x} has ended, or belongs to another client: on zookeeper only the "
+                "client that was granted a lease can use it"
             )
         return found
 

@@ -171,8 +171,8 @@ class Session:
         """
         if len(request.body) + HEADER_BYTES > REQUEST_BYTES_MAX:
             raise LimitExceeded(
-                f"this write has {len(request.body)} bytes in all, with its keys, and ZooKeeper "
-                f"takes {REQUEST_BYTES_MAX}: make several smaller ones"
+                f"this write is {len(request.body)} bytes including its keys, but ZooKeeper "
+                f"accepts only {REQUEST_BYTES_MAX}: split it into smaller writes"
             )
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
@@ -186,8 +186,8 @@ class Session:
             except (TimeoutError, ConnectionLost) as error:
                 connection.abort()
                 raise OutcomeUnknown(
-                    "the write was sent and not answered; it happened once or not at all: read "
-                    f"the keys to find out ({self._explain()})"
+                    "the write got no response after it was sent, and may or may not have been "
+                    f"applied: read the keys to find out ({self._explain()})"
                 ) from error
             if reply.code not in _NOT_DONE:
                 return reply
@@ -202,7 +202,9 @@ class Session:
             passed = 0
             while self._connection is None or self._connection.ended:
                 if self.ended:
-                    raise LeaseNotFound(f"the session {self.id:x} ended, and its keys with it")
+                    raise LeaseNotFound(
+                        f"the session {self.id:x} has ended, and its keys were deleted"
+                    )
                 address = addresses[self._next_server % len(addresses)]
                 try:
                     async with asyncio.timeout_at(min(deadline, loop.time() + ATTEMPT_SECONDS)):

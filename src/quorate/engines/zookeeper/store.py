@@ -91,7 +91,7 @@ def unsupported(what: str) -> UnsupportedByEngine:
 def check_key(key: bytes) -> bytes:
     """Return the key if it is valid. Raises InvalidRequest or LimitExceeded."""
     if not isinstance(key, bytes):
-        raise InvalidRequest(f"a key is bytes, not {type(key).__name__}")
+        raise InvalidRequest(f"a key must be bytes, not {type(key).__name__}")
     if not key:
         raise InvalidRequest("the key is empty")
     if len(key) > KEY_BYTES:
@@ -117,7 +117,9 @@ def check_commit(
 ) -> list[Put | Delete]:
     """Return the writes of a commit. Raises UnsupportedByEngine, InvalidRequest, LimitExceeded."""
     if otherwise:
-        raise unsupported("has no `otherwise` branch of a commit: read the keys first, and decide")
+        raise unsupported(
+            "does not support the `otherwise` branch of a commit: read the keys first, then decide"
+        )
     if any(condition.end is not None for condition in when):
         raise unsupported("compares single keys only, not ranges")
     if not _only_writes(then):
@@ -250,7 +252,7 @@ class ZooKeeperStore:
         """Return a range: all of it, or the first `query.limit` keys."""
         self._check_open()
         if query.revision:
-            raise unsupported("keeps no past revisions: read what is there now")
+            raise unsupported("keeps no past revisions: read the current values")
         if query.end and query.end <= query.start:
             return RangeResult(
                 (), 0, (await self._tree.read_nodes((), self._first(consistency)))[1]
@@ -334,7 +336,7 @@ class ZooKeeperStore:
         """Grant a lease of at least `ttl` seconds, within the servers' limits."""
         self._check_open()
         if ttl <= 0:
-            raise InvalidRequest(f"a ttl is a positive number of seconds, not {ttl}")
+            raise InvalidRequest(f"the ttl must be a positive number of seconds, not {ttl}")
         return await self._leases.grant(ttl)
 
     async def keep_alive(self, lease: int) -> float:
@@ -359,7 +361,9 @@ class ZooKeeperStore:
         """Watch a key or a range. Of several changes of a key at once, only the last is sent."""
         self._check_open()
         if request.detail is not WatchDetail.EVENT:
-            raise unsupported("does not tell the previous value of a change: remember it")
+            raise unsupported(
+                "does not report the previous value of a change: keep track of it yourself"
+            )
         if self._keeping is None:
             self._keeping = self._scope.spawn(self._session.keep(), name="zookeeper-session")
         return self._watches.watch(request)

@@ -271,7 +271,7 @@ def _check_begin(wanted: int, snapshot: TreeSnapshot) -> None:
     """Raise Compacted if anything has changed since the revision from which to watch."""
     if wanted and snapshot.newest >= wanted:
         raise Compacted(
-            "zookeeper keeps no history, and something has changed since revision "
-            f"{wanted - 1}: read the state anew and watch from there",
+            f"zookeeper keeps no history, and something has changed since revision {wanted - 1}: "
+            "read the state again and watch from there",
             snapshot.revision,
         )

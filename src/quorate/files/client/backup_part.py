@@ -128,7 +128,7 @@ class FileTree(Part):
             self._progress(saving, extent.size - sum(each.last - each.first for each in places))
         holders = frozenset((saved or extent).nodes)
         if places and self._timeouts[holders] > TIMEOUTS_MAX:
-            raise Unavailable("the nodes that have it do not answer")
+            raise Unavailable("the nodes that store it are not responding")
         now = asyncio.get_running_loop().time
         waiting_since = now()
         try:

@@ -141,7 +141,7 @@ class Check:
             yield [(path, found.entry)]
             return
         if found is None:
-            raise PathMissing(f"there is no {shown(path)}")
+            raise PathMissing(f"{shown(path)} does not exist")
         waiting = [(path, found.entry.id)]
         if not path:
             waiting.append(((HIDDEN, "removed"), KEPT))
@@ -203,7 +203,7 @@ class Check:
         ]
         if len(holders) < wanted:
             copies = f"{len(holders)} of {wanted} copies"
-            found.append(CopyProblem(path, 0, f"only {copies} were made so far"))
+            found.append(CopyProblem(path, 0, f"only {copies} copies have been made so far"))
         elif not self._is_spread(holders, wanted):
             found.append(CopyProblem(path, 0, "its copies are not spread over the zones yet"))
         return found

@@ -142,7 +142,8 @@ class NodeRouter(ChunkRouter):
         older = await asyncio.gather(*(is_older(each.address) for each in found.members))
         if names := [each.name for each, old in zip(found.members, older, strict=True) if old]:
             raise InvalidRequest(
-                f"{what} needs the new release on all nodes: upgrade {', '.join(names)} first"
+                f"{what} requires all nodes to run the new release: upgrade {', '.join(names)} "
+                "first"
             )
 
     async def version_of(self, node: int, until: float) -> int:
@@ -191,7 +192,7 @@ class NodeRouter(ChunkRouter):
         address = self._addresses.get(node)
         if address is None:
             self._view_until = 0.0
-            raise Unavailable(f"node {node:x} is no member any more")
+            raise Unavailable(f"node {node:x} is no longer a member")
         try:
             # No outcome is unknown here: nobody sees a chunk before its file is published.
             answer: FileAnswer = await self._pool.call(OneNode(address), make, until=until)
@@ -249,7 +250,7 @@ class NodeRouter(ChunkRouter):
             if asyncio.get_running_loop().time() + POLL_SECONDS >= until:
                 raise Unavailable(
                     f"no node knew where files belong within {self.timeout:g} s: check that a "
-                    "majority of the nodes runs"
+                    "majority of the nodes are running"
                 )
             await asyncio.sleep(POLL_SECONDS)
             others = self._pool.nodes.addresses

@@ -747,7 +747,7 @@ class FileEditor:
 
 def _check_place(place: int) -> None:
     if not 0 <= place < 1 << 63:
-        raise InvalidRequest(f"a file has no place {place}")
+        raise InvalidRequest(f"invalid file offset {place}")
 
 
 def _first_id(extents: Sequence[bytes]) -> bytes:

@@ -465,11 +465,11 @@ class Files:
         async def copy(stage: Stage) -> None:
             found = await stage.find(old)
             if found is None:
-                raise PathMissing(f"there is no {shown(old)}")
+                raise PathMissing(f"{shown(old)} does not exist")
             if found.entry.kind is Kind.DIRECTORY:
                 raise PathIsDirectory(f"{shown(old)} is a directory: copy each of its files")
             if expected is not None and found.revision != expected:
-                raise FileChanged(f"{shown(old)} is not the expected version any more")
+                raise FileChanged(f"{shown(old)} no longer has the expected version")
             entry = found.entry
             if old != new and not entry.shared:
                 entry = msgspec.structs.replace(entry, shared=True)
@@ -543,12 +543,12 @@ class Files:
         """
         names = _top(bucket)
         if seconds < 0:
-            raise InvalidRequest("name a time from 0 on")
+            raise InvalidRequest("the time can't be negative")
 
         async def change(stage: Stage) -> None:
             found = await stage.find(names)
             if found is None or found.entry.kind is not Kind.DIRECTORY:
-                raise PathMissing(f"there is no directory {shown(names)}")
+                raise PathMissing(f"directory {shown(names)} does not exist")
             noted = {**found.entry.attributes, KEEP_SECONDS: b"%d" % seconds}
             await stage.change(names, msgspec.structs.replace(found.entry, attributes=noted))
 
@@ -564,7 +564,7 @@ class Files:
         """
         names = _top(bucket)
         if any(limit is not None and limit < 0 for limit in (max_bytes, max_files)):
-            raise InvalidRequest("a quota is a number from 0 on")
+            raise InvalidRequest("a quota can't be negative")
         given = (UNLIMITED if limit is None else limit for limit in (max_bytes, max_files))
         await change_quota(self._tree, names, Limits(*given))
 
@@ -582,14 +582,14 @@ class Files:
         if copies is not None:
             if not 1 <= copies <= COPIES_MAX:
                 raise InvalidRequest(
-                    f"the number of copies must be 1 to {COPIES_MAX}, not {copies}"
+                    f"the number of copies must be between 1 and {COPIES_MAX}, not {copies}"
                 )
             await self._router.require_upgraded("a top directory's own number of copies")
 
         async def change(stage: Stage) -> None:
             found = await stage.find(names)
             if found is None or found.entry.kind is not Kind.DIRECTORY:
-                raise PathMissing(f"there is no directory {shown(names)}")
+                raise PathMissing(f"directory {shown(names)} does not exist")
             noted = {name: v for name, v in found.entry.attributes.items() if name != OWN_COPIES}
             noted |= {} if copies is None else {OWN_COPIES: b"%d" % copies}
             await stage.change(names, msgspec.structs.replace(found.entry, attributes=noted))
@@ -648,7 +648,7 @@ class Files:
         names = parse_path(path)
         kept = [each for each in await self.removed(path) if each.path == "/".join(names)]
         if not kept:
-            raise PathMissing(f"nothing that was removed from {shown(names)} can be restored")
+            raise PathMissing(f"there is nothing to restore from {shown(names)} in the trash")
         await self._tree.change(lambda stage: stage.restore(kept[-1].id, names), [names])
 
     async def forget_removed(self, path: str = "") -> None:
@@ -683,7 +683,7 @@ class Files:
         del once
         await self._tree.need_own_files()
         raise UnsupportedByEngine(
-            "these files are on nodes, which collect their garbage themselves"
+            "these files are stored on nodes, which collect garbage automatically"
         )
 
     async def adopt(self) -> None:
@@ -694,7 +694,7 @@ class Files:
         and UnsupportedByEngine unless the files are in an object store.
         """
         await self._tree.need_own_files()
-        raise UnsupportedByEngine("these files are on nodes: there are no objects to adopt")
+        raise UnsupportedByEngine("these files are stored on nodes: there are no objects to adopt")
 
     def watch(
         self, path: str = "", *, timeout: float | None = None
@@ -740,7 +740,7 @@ class Files:
     async def _found(self, names: Path) -> Found:
         found = await self._tree.find(names)
         if found is None:
-            raise PathMissing(f"there is no {shown(names)}")
+            raise PathMissing(f"{shown(names)} does not exist")
         return found
 
     async def _begin_upload(self, path: Path) -> Upload:
@@ -759,7 +759,7 @@ class Files:
         if found.entry.kind is Kind.DIRECTORY:
             raise PathIsDirectory(f"{shown(source)} is a directory: copy each of its files")
         if expected is not None and found.revision != expected:
-            raise FileChanged(f"{shown(source)} is not the expected version any more")
+            raise FileChanged(f"{shown(source)} no longer has the expected version")
         attributes = _copied(found.entry) if noted is None else noted
         if found.entry.kind is Kind.LINK:
             link, names = (
@@ -798,7 +798,7 @@ def _without_age(attributes: Mapping[str, bytes]) -> Mapping[str, bytes]:
 
 def _need_file(names: Path, found: Found | None) -> Found:
     if found is None:
-        raise PathMissing(f"there is no {shown(names)}")
+        raise PathMissing(f"{shown(names)} does not exist")
     if found.entry.kind is Kind.DIRECTORY:
         raise PathIsDirectory(f"{shown(names)} is a directory")
     return found
@@ -807,7 +807,7 @@ def _need_file(names: Path, found: Found | None) -> Found:
 def _top(bucket: str) -> Path:
     names = parse_path(bucket)
     if len(names) != 1:
-        raise InvalidRequest(f"{bucket!r} is no top directory")
+        raise InvalidRequest(f"{bucket!r} is not a top directory")
     return names
 
 

@@ -14,7 +14,7 @@ from quorate.store.types import EventKind, WatchRequest
 
 Content: TypeAlias = tuple[tuple[bytes, ...], tuple[Slice, ...]]
 """What the bytes of a file are, wherever their copies are."""
-_UNKNOWN: Final = "it is unknown whether the last changes of the file have appeared"
+_UNKNOWN: Final = "it is unknown whether the last changes to the file were published"
 
 
 class HistoryGone(OutcomeUnknown):

@@ -29,7 +29,7 @@ async def follow_links(tree: Tree, path: Path) -> tuple[Path, Found | None]:
         if target.startswith("/") or joined.partition("/")[0] == "..":
             raise PathMissing(f"{shown(path[:length])} is a link to {target}, on another machine")
         path = () if joined == "." else parse_path(joined)
-    raise PathMissing(f"{shown(path)} is a link that leads to itself")
+    raise PathMissing(f"{shown(path)} is a symbolic link loop")
 
 
 async def _first_end(tree: Tree, path: Path) -> tuple[int, Found | None]:

@@ -38,7 +38,7 @@ async def locate(
         if not newer or HIDDEN in newer:
             return None
         if asyncio.get_running_loop().time() >= until:
-            raise Unavailable(f"others rename {shown(path)} all the time: try again later")
+            raise Unavailable(f"other clients keep renaming {shown(path)}: try again later")
         path = newer
 
 
@@ -77,6 +77,8 @@ async def _ask(router: ChunkRouter, request: LocateFile, revision: int, until: f
         if older > len(nodes) // 2:
             return ()
         if asyncio.get_running_loop().time() + pause >= until:
-            raise Unavailable(f"no node told within {router.timeout:g} s where an open file is")
+            raise Unavailable(
+                f"no node reported the location of an open file within {router.timeout:g} s"
+            )
         await asyncio.sleep(pause)
         pause *= 2

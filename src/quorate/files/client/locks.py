@@ -91,7 +91,7 @@ class LockLeases:
         """
         able = self._store.capabilities
         if not (able.lease_changes and able.range_compare):
-            raise UnsupportedByEngine(f"{able.engine} has no locks on files")
+            raise UnsupportedByEngine(f"{able.engine} does not support file locks")
         async with self._getting.held():
             self._asked.add(top)
             if top not in self._keepers:

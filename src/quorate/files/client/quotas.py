@@ -49,7 +49,7 @@ async def change_quota(tree: Tree, top: Path, limits: Limits) -> None:
     for _ in range(TRIES):
         found = await tree.find(top)
         if found is None or found.entry.kind is not Kind.DIRECTORY:
-            raise PathMissing(f"there is no directory {shown(top)}")
+            raise PathMissing(f"directory {shown(top)} does not exist")
         if limits_in(found.entry) is None:
             # From now on, changes are counted. What was there before follows.
             await tree.change(lambda stage: stage.limit(top, Limits(), Usage()), [top])
@@ -61,7 +61,7 @@ async def change_quota(tree: Tree, top: Path, limits: Limits) -> None:
         with suppress(FileChanged):
             await tree.change(_ending(top, found, limits, missing), [top])
             return
-    raise Unavailable(f"others change {shown(top)} all the time: try again later")
+    raise Unavailable(f"other clients keep changing {shown(top)}: try again later")
 
 
 async def _count_removed(tree: Tree, top: Path, directory: bytes) -> None:

@@ -53,7 +53,7 @@ class ReplayBuffer:
         """Iterate over the pieces with their offsets. Raises Unavailable if one can't be read."""
         for number, offset in enumerate(range(0, self.size, PIECE_BYTES)):
             if not self.is_whole:
-                raise Unavailable("the upload was given up")
+                raise Unavailable("the upload was aborted")
             if number < len(self._pieces):
                 yield offset, self._pieces[number]
                 continue

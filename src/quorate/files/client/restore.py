@@ -126,7 +126,7 @@ class FileRestore:
         """Write a file or directory where nobody looks, and then give it its path in one step."""
         source, target = (parse_path(_decoded([each])[0]) for each in selection[:2])
         if not source or not target:
-            raise InvalidRequest("name a file or directory below /")
+            raise InvalidRequest("specify a file or directory below /")
         wanted = tuple(map(encode_name, source))
         root: Saved | None = None
         needed = Usage()
@@ -140,7 +140,8 @@ class FileRestore:
         trial.check_locks()
         if await self._tree.find(target[:-1]) is None:
             self._restoring.warnings.append(
-                f"{shown(target[:-1])} is created anew, without modes, a quota or other settings"
+                f"{shown(target[:-1])} is created from scratch, without modes, a quota or other "
+                "settings"
             )
         if root.entry.kind is Kind.DIRECTORY:
             await self._check_quota(target, needed)
@@ -161,7 +162,7 @@ class FileRestore:
         if not limits.allow(Usage(quota.bytes, quota.files).plus(needed), needed):
             raise DirectoryQuotaExceeded(
                 f"{shown(target)} needs {needed.bytes:,} more bytes and {needed.names:,} more "
-                f"names than it has, too much for the quota of /{target[0]}: raise it"
+                f"files, which exceeds the quota of /{target[0]}: raise it"
             )
 
     async def _file(self, saved: Entry, target: Path, *, replaces: bool) -> None:
@@ -351,7 +352,7 @@ async def _make_space(stage: Stage, target: Path, entry: Entry, *, replace: bool
         return
     if not replace:
         raise InvalidRequest(
-            f"the cluster has {shown(target)}: replace it, or restore under another path"
+            f"the cluster already has {shown(target)}: replace it, or restore under another path"
         )
     if (there.entry.kind is Kind.DIRECTORY) != (entry.kind is Kind.DIRECTORY):
         raise InvalidRequest(
@@ -360,8 +361,8 @@ async def _make_space(stage: Stage, target: Path, entry: Entry, *, replace: bool
     top = await stage.find(target[:1])
     if len(target) > 1 and top is not None and VERSIONING in top.entry.attributes:
         raise InvalidRequest(
-            f"S3 keeps versions in /{target[0]}, and replacing {shown(target)} would delete the "
-            "newest: restore under another path, and copy it by S3"
+            f"/{target[0]} has S3 versioning, and replacing {shown(target)} would delete the "
+            "newest version: restore under another path, and copy it with an S3 client"
         )
     await stage.remove_tree(target)
 

@@ -275,16 +275,16 @@ class Stage:
         the `expected` revision, and PathIsDirectory.
         """
         if not path:
-            raise PathIsDirectory("this is the directory that has all others")
+            raise PathIsDirectory("this is the root directory")
         key = key_of(await self._make_directories(path[:-1]), path[-1])
         found = await self._look(key)
         self._recent.note_put(is_new=found is None)
         if found is not None and found.entry.kind is Kind.DIRECTORY:
             raise PathIsDirectory(f"{shown(path)} is a directory")
         if found is not None and new:
-            raise PathExists(f"{shown(path)} exists already")
+            raise PathExists(f"{shown(path)} already exists")
         if expected is not None and (found is None or found.revision != expected):
-            raise FileChanged(f"{shown(path)} is not the expected version any more")
+            raise FileChanged(f"{shown(path)} no longer has the expected version")
         is_alike = found is not None and found.entry.kind is entry.kind  # a link's mode is 777
         if found is not None and is_alike and found.entry.posix is not None and entry.posix is None:
             # A file that only its owner may read stays one.
@@ -312,13 +312,13 @@ class Stage:
         if not path:
             if exist_ok:
                 return
-            raise PathExists("/ exists already")
+            raise PathExists("/ already exists")
         parent = await self._make_directories(path[:-1])
         found = await self._look(key_of(parent, path[-1]))
         if found is None:
             self._create(parent, path, attributes)
         elif found.entry.kind is not Kind.DIRECTORY or not exist_ok:
-            raise PathExists(f"{shown(path)} exists already")
+            raise PathExists(f"{shown(path)} already exists")
         elif attributes and IMPLIED in found.entry.attributes:
             noted = {name: each for name, each in found.entry.attributes.items() if name != IMPLIED}
             made = msgspec.structs.replace(found.entry, attributes={**noted, **attributes})
@@ -389,11 +389,11 @@ class Stage:
         kept = key_of(KEPT, number)
         found = await self._look(kept)
         if found is None:
-            raise PathMissing(f"{shown(path)} can't be restored any more")
+            raise PathMissing(f"{shown(path)} can no longer be restored")
         await self._restore_directories(path[:-1], found.entry)
         key = key_of(await self._make_directories(path[:-1]), path[-1])
         if await self._look(key) is not None:
-            raise PathExists(f"{shown(path)} exists already")
+            raise PathExists(f"{shown(path)} already exists")
         counted_in = found.entry.attributes.get(COUNTED_IN, b"")
         await self._recount(found.entry, counted_in, self.counting.top_of(directory_in(key)))
         noted = {
@@ -433,7 +433,7 @@ class Stage:
         kept = key_of(KEPT, number)
         found = await self._look(kept)
         if found is None:
-            raise PathMissing("this can't be restored any more")
+            raise PathMissing("this can no longer be restored")
         self._written[kept] = None
         if found.entry.kind is Kind.DIRECTORY:
             self._written[key_of(TRASH, number)] = found.entry
@@ -444,7 +444,7 @@ class Stage:
         if target is not None:
             there = await self.find(target)
             if there is None or there.entry.id != departure.directory:
-                raise FileChanged(f"{shown(target)} was moved again or removed meanwhile")
+                raise FileChanged(f"{shown(target)} was moved again or removed in the meantime")
         for version in removed:
             self._read[version.key], self._relied[version.key] = version, None
             number = name_in(version.key)
@@ -486,7 +486,7 @@ class Stage:
             return
         if there is not None:
             if not replace:
-                raise PathExists(f"{shown(target)} exists already")
+                raise PathExists(f"{shown(target)} already exists")
             if moved.entry.kind is Kind.DIRECTORY:
                 await self._need_empty(target, there.entry)
             elif there.entry.kind is Kind.DIRECTORY:
@@ -538,7 +538,9 @@ class Stage:
             for chunk in range(extent.chunks)
         ]
         if any(len(row) < min(COPIES_MIN, extent.copies) for row in rows):
-            raise PermitEnded("nodes with the file's bytes have left the cluster: write it again")
+            raise PermitEnded(
+                "the nodes that stored the file's data have left the cluster: write it again"
+            )
         self._staying |= dict.fromkeys(node for row in rows for node in row)
         return extent_of(extent.id, extent.size, rows)
 
@@ -598,8 +600,8 @@ class Stage:
         use, directories = await content(entries_at(self._store, revision), [moved.id])
         if len(directories) > DIRECTORIES_MAX:
             raise InvalidRequest(
-                f"{len(directories):,} directories can't get another top directory in one step if "
-                f"one has a quota, but {DIRECTORIES_MAX} can: move some of them first"
+                f"can't move {len(directories):,} directories to another top directory at once "
+                f"when a quota applies; the limit is {DIRECTORIES_MAX}: move some of them first"
             )
         self._settled |= dict.fromkeys(directories, revision)
         self.counting.move(use, old, new)
@@ -668,7 +670,7 @@ class Stage:
             permit.ended |= found[permit] is None
         if any(permit.ended for permit in self.permits):
             raise PermitEnded(
-                "the cluster heard nothing of this client for too long: write the file again"
+                "this client was out of contact with the cluster for too long: write the file again"
             )
         return 0
 
@@ -751,7 +753,7 @@ class Stage:
         key = key_of(parent, path[-1]) if parent is not None else b""
         found = await self._look(key) if key else None
         if found is None:
-            raise PathMissing(f"there is no {shown(path)}")
+            raise PathMissing(f"{shown(path)} does not exist")
         return key, found
 
     async def _need_empty(self, path: Path, entry: Entry) -> None:

@@ -126,7 +126,8 @@ class Tree:
             if (binding := await self.store.get(BINDING)) is not None:
                 url = msgspec.json.decode(binding.value)["url"]
                 raise ConfigurationError(
-                    f"this store has its files in {url}: name that place in files= or QUORATE_FILES"
+                    f"this store keeps its files in {url}: set files= or QUORATE_FILES to that "
+                    "location"
                 )
         self._has_own_files = True
 
@@ -240,7 +241,7 @@ class Tree:
                 stage.end(revision)
             if revision:
                 return stage, revision
-        raise Unavailable("others change the same directories all the time: try again later")
+        raise Unavailable("other clients keep changing the same directories: try again later")
 
     async def _explain(self, refusal: QuorateError) -> None:
         """Raise ConfigurationError if a path is missing because all files are elsewhere."""

@@ -362,8 +362,8 @@ class Upload:
             return self._trouble
         kind = DiskFull if isinstance(self._trouble, DiskFull) else Unavailable
         error = kind(
-            f"nothing was written: only {len(chunk.holders)} nodes took a part of the file, and at "
-            f"least {chunk.enough} have to. One said: {self._trouble}"
+            f"nothing was written: only {len(chunk.holders)} nodes stored a part of the file, but "
+            f"{chunk.enough} are required. One of them reported: {self._trouble}"
         )
         error.__cause__ = self._trouble
         return error

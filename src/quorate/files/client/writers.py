@@ -145,7 +145,7 @@ class FileWriter:
     async def write(self, data: bytes) -> None:
         """Write some bytes after the earlier ones. Raises Unavailable if too few nodes are up."""
         if self._is_cut:
-            raise Unavailable("an earlier write to this file has not succeeded: write it again")
+            raise Unavailable("an earlier write to this file failed: write it again")
         self._is_cut = True
         if self._upload is None:
             self._upload = await self._begin(self.wanted.path)

@@ -114,9 +114,7 @@ class Binding:
         if found is None:
             return None, 0
         if (number := msgspec.json.decode(found.value)["format"]) != FORMAT:
-            raise ConfigurationError(
-                f"this store's files have the format {number}: upgrade Quorate"
-            )
+            raise ConfigurationError(f"this store's files use format {number}: upgrade Quorate")
         return msgspec.json.decode(found.value, type=Record), found.mod_revision
 
     async def need_same_store(self) -> tuple[Record, int]:
@@ -124,7 +122,7 @@ class Binding:
         await self.check(writes=True)
         record, revision = await self.read()
         if record is None or record.id != self._id:
-            raise ConfigurationError("the store was replaced: start this program again")
+            raise ConfigurationError("the store was replaced: restart this program")
         self._need_same_place(record)
         return record, revision
 
@@ -143,10 +141,10 @@ class Binding:
                 return record, revision
             if (await self.read())[1] == revision:
                 raise _not_the_owner(
-                    f"the store and {record.url} are not of the same time: one was restored, or a "
-                    "copy of the store has taken over"
+                    f"the store and {record.url} are out of sync: one was restored, or a copy of "
+                    "the store has taken over"
                 )
-        raise Unavailable("another client collects the garbage of the files just now")
+        raise Unavailable("another client is collecting garbage right now")
 
     async def begin_round(self) -> int:
         """Announce the next mark. Return the revision for `confirm`, or 0 if another was faster."""
@@ -214,7 +212,7 @@ class Binding:
         on_nodes = await read_page(self._store, Range(ENTRIES, prefix_end(ENTRIES), limit=1))
         if on_nodes.items:
             raise ConfigurationError(
-                f"this store has its files on its own nodes, not in {self.place.url}: leave out "
+                f"this store keeps its files on its own nodes, not in {self.place.url}: leave out "
                 "files= and QUORATE_FILES, or move them with `quorate migrate`"
             )
         if not self._is_reachable:
@@ -225,8 +223,8 @@ class Binding:
     def _need_same_place(self, record: Record) -> None:
         if record.url != self.place.url:
             raise ConfigurationError(
-                f"this store has its files in {record.url}, not in {self.place.url}: name that "
-                "place in files= or QUORATE_FILES"
+                f"this store keeps its files in {record.url}, not in {self.place.url}: set files= "
+                "or QUORATE_FILES to that location"
             )
 
     async def _need_marks(self, record: Record) -> list[str]:
@@ -235,9 +233,9 @@ class Binding:
             if marks := [mark for _, mark in await self._marks(record)]:
                 return marks
         raise ConfigurationError(
-            f"{self.place.url} lacks this store's files, which are below {record.id}/: check "
-            "that it is the right server, or that the directory is mounted. If it is a "
-            "copy that only lacks marks/, run `quorate files adopt`"
+            f"{self.place.url} does not contain this store's files, which should be under "
+            f"{record.id}/: check that it is the right server, or that the directory is mounted. "
+            "If it is a copy that only lacks marks/, run `quorate files adopt`"
         )
 
     async def _marks(self, record: Record) -> list[tuple[str, str]]:
@@ -263,6 +261,6 @@ def _number(mark: str) -> int:
 
 def _not_the_owner(reason: str) -> ConfigurationError:
     return ConfigurationError(
-        f"no garbage is collected, because {reason}. If no other store uses these files, run "
-        "`quorate files adopt`"
+        f"garbage collection is disabled, because {reason}. If no other store uses these files, "
+        "run `quorate files adopt`"
     )

@@ -113,7 +113,7 @@ class Collector:
                 if (task := asyncio.current_task()) is not None and task.cancelling():
                     raise asyncio.CancelledError from error  # the lost election has hidden it
                 # The election is free meanwhile for a client that has more luck.
-                logger.warning("the garbage of the files was not collected: %s", error)
+                logger.warning("garbage collection of files failed: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def collect_once(self, election: Election) -> int:

@@ -91,7 +91,9 @@ class ObjectFiles(Files):
         finally:
             task.cancel()
         if task.cancelled():
-            raise Unavailable("the collection was stopped: the client is closed, or collects anew")
+            raise Unavailable(
+                "garbage collection was stopped: the client was closed, or started a new collection"
+            )
         if isinstance(outcome := task.result(), QuorateError):
             raise outcome
         return outcome
@@ -114,24 +116,24 @@ class ObjectFiles(Files):
         if not self.capabilities.quotas:
             engine = self._store.capabilities.engine
             raise UnsupportedByEngine(
-                f"{engine} has no quotas for files: it can't read them as of one moment"
+                f"{engine} does not support file quotas, because it has no snapshot reads"
             )
         await super().set_quota(bucket, max_bytes=max_bytes, max_files=max_files)
 
     async def set_copies(self, bucket: str, copies: int | None) -> None:
         """Raise UnsupportedByEngine."""
         del bucket, copies
-        self._refuse("set_copies", "it keeps its copies by itself")
+        self._refuse("set_copies", "it handles replication itself")
 
     async def copies(self, bucket: str) -> int | None:
         """Raise UnsupportedByEngine."""
         del bucket
-        self._refuse("copies", "it keeps its copies by itself")
+        self._refuse("copies", "it handles replication itself")
 
     async def disks(self, *, skip_down: bool = False) -> Disks:
         """Raise UnsupportedByEngine."""
         del skip_down
-        self._refuse("disks", "ask its own tools how much room it has")
+        self._refuse("disks", "use its own tools to check its free space")
 
     async def locations(self, path: str) -> Places:
         """Return the parts of a file. No node has any of them."""

@@ -44,7 +44,9 @@ class ObjectHolds(Holds):
             await self._write(sorted({each.id for held in self._held.values() for each in held}))
         except PermissionDenied as error:
             if not self._has_warned:
-                logger.warning("open files can't be kept if others remove them: %s", error)
+                logger.warning(
+                    "open files are not protected from removal by other clients: %s", error
+                )
             self._has_warned = True
         except QuorateError:
             return  # the next round tries again

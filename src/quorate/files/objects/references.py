@@ -85,7 +85,7 @@ class ObjectStage(Stage):
             counts = await asyncio.gather(*map(count_of, extents))
         for extent, more, count in zip(extents, gained.values(), counts, strict=True):
             if count is None and permit_of(extent) not in permits:
-                raise FileChanged("the file whose bytes were to be used was removed or replaced")
+                raise FileChanged("the source file was removed or replaced")
             key = count_key(extent)
             self._read[key], self._relied[key] = count, None
             self.operations.append(Put(key, b"%d" % (more + (int(count.value) if count else 0))))

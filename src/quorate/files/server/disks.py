@@ -100,9 +100,9 @@ class Disk:
         before, had_failed, self._last = self._last, self.has_failed, probed
         if probed.fault != before.fault:
             if probed.fault:
-                logger.error("the disk %s takes no files: %s", self._path, probed.fault)
+                logger.error("the disk %s can't store files: %s", self._path, probed.fault)
             else:
-                logger.warning("the disk %s works again", self._path)
+                logger.warning("the disk %s is working again", self._path)
         self.probed.set()
         if probed.is_new or self.has_failed != had_failed:
             self.on_change()
@@ -115,7 +115,9 @@ class Disk:
         known, mount = self._known_mount(), files.mount_point(self._path)
         is_new = not files.exists(path)
         if is_new and known != mount and known.startswith(mount):
-            return ProbeResult(f"{known} is not mounted; to do without it, create the file {path}")
+            return ProbeResult(
+                f"{known} is not mounted; to continue without it, create the file {path}"
+            )
         fault, data = "", self._ports.clock.wall().to_bytes(PROBE_BYTES)
         try:
             files.make_directory(self.directory)
@@ -129,7 +131,7 @@ class Disk:
                 raise
             fault, is_new = FULL, False
         if is_new and known:
-            logger.warning("the disk %s is empty now: it gets its copies anew", self._path)
+            logger.warning("the disk %s is now empty: its copies will be rebuilt", self._path)
         if mount != known:
             self._remember(mount)
         space = files.space(self._path)

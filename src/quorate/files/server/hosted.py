@@ -202,7 +202,7 @@ class Files(Service):
         faults = {disk.fault for disk in self.disks()}
         if not faults or "" in faults:
             return {}
-        return {NEW_FILES: "no room for files" if FULL in faults else "no disk for files works"}
+        return {NEW_FILES: "no space for files" if FULL in faults else "no file disk is working"}
 
     def status(self) -> ServiceStatus:
         """Return the size of this node's chunks, and which it lacks."""
@@ -213,7 +213,7 @@ class Files(Service):
         lost = self._repair.lost if self._repair is not None else {}
         listed = islice(lost.items(), LOST_MAX)
         tops = self._repair.lost_in.values() if self._repair is not None else ()
-        fault = f"it lacks copies of {len(lost)} files"
+        fault = f"it is missing copies of {len(lost)} files"
         lacking = dict.fromkeys(islice(tops, LOST_MAX, None), fault)
         return ServiceStatus(
             self._store.used_bytes,
@@ -303,7 +303,7 @@ class Files(Service):
                 try:
                     return await work()
                 except (StorageError, OSError) as error:
-                    logger.error("%s has failed, and starts again: %s", name, error)  # noqa: TRY400  a traceback would not help
+                    logger.error("%s failed, and is restarting: %s", name, error)  # noqa: TRY400  a traceback would not help
                 await asyncio.sleep(RETRY_SECONDS)
                 self._recheck()
 

@@ -24,7 +24,7 @@ def check_file(request: FileRequest, rights: Rights | None, machine: StoreState)
     what = "read" if reads else "write"
     if not rights.directories:
         raise permission_denied(
-            f"no role of this user allows to {what} files: grant a top directory, or the keys "
+            f"this user has no permission to {what} files: grant a top directory, or the keys "
             f"under {ENTRIES.decode()!r}"
         )
     if isinstance(request, DescribeDisk | LocateFile):
@@ -32,5 +32,5 @@ def check_file(request: FileRequest, rights: Rights | None, machine: StoreState)
     rules = machine.directory_rules(rights)
     if not (rules.may_read_extent if reads else rules.may_write_extent)(request.file):
         raise permission_denied(
-            f"no role of this user allows to {what} the top directory of these bytes"
+            f"this user has no permission to {what} the top directory of these bytes"
         )

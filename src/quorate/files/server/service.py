@@ -34,11 +34,11 @@ from quorate.runtime.disk_errors import lacks_resources
 from quorate.runtime.ports import Background
 
 DAMAGED: Final = Refusal(
-    RefusalCode.UNAVAILABLE, "a piece of a file was damaged on its way: send it again"
+    RefusalCode.UNAVAILABLE, "a piece of a file was corrupted in transit: send it again"
 )
 SYNC_THREADS: Final = 4
 """Syncs that wait at the same time share a commit of the file system's journal."""
-GIVEN_UP: Final = StorageFailed("the file was given up")
+GIVEN_UP: Final = StorageFailed("the upload of the file was aborted")
 ABSENT: Final = Refusal(RefusalCode.UNAVAILABLE, "this node does not have the chunk")
 
 Tell: TypeAlias = Callable[[FileResponse], None]

@@ -100,7 +100,7 @@ class GrantPermission(Call, frozen=True):
 
     def _permission(self) -> Permission:
         if self.kind == "database" and self.access is Access.WRITE:
-            raise InvalidRequest("a database can't be written without reading: grant both")
+            raise InvalidRequest("write access to a database requires read access: grant both")
         if self.kind == "key" and not self.name:
             raise InvalidRequest("type the key first")
         if self.kind in NAMED:

@@ -133,7 +133,9 @@ class Console:
         """Send a file to the browser, or take one from it."""
         found = self._transfers.pop(request.path.removeprefix(TRANSFER), None)
         if found is None or found[2] < time.monotonic():
-            raise web.HTTPForbidden(text="this address has been used, or is too old: try again")
+            raise web.HTTPForbidden(
+                text="this link has already been used, or has expired: try again"
+            )
         user, path, _ = found
         try:
             async with self._clients.client_of(user) as client:

@@ -234,7 +234,7 @@ class Page:
                 number = _decode_number(text).id
                 answer = {"result": await self._do(_decode(text).request)}
             except msgspec.MsgspecError as error:
-                answer = {"error": f"the page sent something wrong: {error}", "kind": "page"}
+                answer = {"error": f"the page sent an invalid request: {error}", "kind": "page"}
             except (QuorateError, ValueError) as error:
                 answer = {"error": str(error), "kind": type(error).__name__}
             await self._send({"id": number, **answer})

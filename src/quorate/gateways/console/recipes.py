@@ -128,7 +128,7 @@ class DecideElement(Call, frozen=True):
         queue = client.queue(self.queue)
         acts = {"retry": queue.retry, "drop": queue.delete}
         if self.action not in acts:
-            raise InvalidRequest(f"an element can be tried again or dropped, not {self.action!r}")
+            raise InvalidRequest(f"an element can be retried or dropped, not {self.action!r}")
         return {"ended": await acts[self.action](self.element)}
 
 

@@ -44,7 +44,7 @@ CLUSTER_VERSION: Final = "3.5.0"
 BODY_BYTES_MAX: Final = 3 * 1024 * 1024
 """The largest value is a third longer in JSON (base64)."""
 TOO_LARGE: Final = Failure(
-    Code.RESOURCE_EXHAUSTED, f"a body may have {BODY_BYTES_MAX} bytes: this one is larger"
+    Code.RESOURCE_EXHAUSTED, f"the request body is larger than the limit of {BODY_BYTES_MAX} bytes"
 )
 OLDER_PREFIXES: Final = ("/v3beta/", "/v3alpha/")
 ORIGINS: Final = {

@@ -80,7 +80,7 @@ class Workers:
             began = loop.time()
             try:
                 code = await self._run()
-                logger.warning("gateway worker %d ended with %d: starting another", number, code)
+                logger.warning("gateway worker %d exited with %d: starting a new one", number, code)
             except OSError as error:
                 logger.error("gateway worker %d can't be started: %s", number, error)  # noqa: TRY400  a traceback would not help
             if loop.time() - began > STEADY_SECONDS:

@@ -85,17 +85,17 @@ class Caller:
             raise RefusedError(ErrorCode.INVALID_GROUP_ID, str(error)) from None
         end = prefix_end(prefix)
         if not self._may(prefix, end, writes=False) or not self._may(prefix, end, writes=writes):
-            message = f"this user lacks the permission on the prefix {prefix.decode()}"
+            message = f"this user has no permission on the prefix {prefix.decode()}"
             raise RefusedError(ErrorCode.GROUP_AUTHORIZATION_FAILED, message)
 
     def check_transactional_id(self, name: str, *, writes: bool = True) -> None:
         """Raise RefusedError unless the user may use a transactional id, or read about it."""
         if not 0 < len(name.encode()) <= NAME_BYTES_MAX:
-            message = f"a transactional id has 1 to {NAME_BYTES_MAX} bytes"
+            message = f"a transactional id must be 1 to {NAME_BYTES_MAX} bytes long"
             raise RefusedError(ErrorCode.INVALID_REQUEST, message)
         key = PRODUCER_RIGHTS + name.encode()
         if not self._may(key, None, writes=True) and not self._may(key, None, writes=writes):
-            message = f"this user lacks the permission to write the key {key.decode()}"
+            message = f"this user has no permission to write the key {key.decode()}"
             raise RefusedError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
 
     def _may(self, start: bytes, end: bytes | None, *, writes: bool) -> bool:

@@ -132,7 +132,7 @@ async def _within(seconds: float) -> AsyncIterator[None]:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
-        raise Unavailable("most copies of the partition don't answer") from None
+        raise Unavailable("a majority of the partition's replicas are not responding") from None
 
 
 async def describe(caller: Caller, names: Iterable[str] | None) -> Topics:
@@ -176,5 +176,5 @@ async def existing(caller: Caller, name: str, right: Right) -> TopicRecord:
 
 _PROBLEMS: Mapping[ErrorCode, str] = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "there is no topic {name!r}",
-    ErrorCode.TOPIC_AUTHORIZATION_FAILED: "this user lacks the permission on topics/{name}/",
+    ErrorCode.TOPIC_AUTHORIZATION_FAILED: "this user has no permission on topics/{name}/",
 }

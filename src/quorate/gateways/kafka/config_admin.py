@@ -109,7 +109,7 @@ async def incremental_alter_configs(
 
 async def _topic(caller: Caller, kind: int, name: str, right: Right) -> TopicRecord:
     if kind != TOPIC:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, "this is offered only for topics")
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "this is supported only for topics")
     if caller.may_use_topic(name, right):
         check_topic_name(name)
     return await existing(caller, name, right)
@@ -154,5 +154,5 @@ def _changed(
             kept = [each for each in present if each not in named]
             configs[name] = ",".join(present + named if operation == APPEND else kept)
         else:
-            raise RefusedError(ErrorCode.INVALID_CONFIG, f"{name} is no list")
+            raise RefusedError(ErrorCode.INVALID_CONFIG, f"{name} is not a list")
     return configs

@@ -161,7 +161,7 @@ def _coordinator(
     except RefusedError as error:
         return responses.Coordinator(key, -1, "", -1, error.code, str(error))
     if kind not in (GROUP, TRANSACTION):
-        refusal = ErrorCode.INVALID_REQUEST, "share groups are not offered"
+        refusal = ErrorCode.INVALID_REQUEST, "share groups are not supported"
     elif found is None:
         refusal = ErrorCode.COORDINATOR_NOT_AVAILABLE, "the store has no leader"
     else:

@@ -174,7 +174,7 @@ class ProducePipeline:
             result.error_code = place
         elif header is None:
             result.error_code = ErrorCode.INVALID_RECORD
-            result.error_message = "the records are no batch of format 2"
+            result.error_message = "the records are not a batch in format 2"
         elif request.version < ZSTD_FROM and header.attributes & COMPRESSION == ZSTD:
             result.error_code = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
         elif len(batch) > BATCH_BYTES_MAX:

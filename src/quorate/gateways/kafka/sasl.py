@@ -98,7 +98,7 @@ class Logins:
             acts_as = found[1]
             name, since = await self._check_token(found[2])
         else:
-            raise Unauthenticated(f"this is no message of {mechanism}")
+            raise Unauthenticated(f"invalid {mechanism} message")
         self._admit(caller, name, since, acts_as)
 
     def _admit(self, caller: Caller, name: str, since: int, acts_as: str) -> None:
@@ -106,13 +106,13 @@ class Logins:
         if account is None or since not in (0, account.since):
             raise Unauthenticated("the user was deleted, or has a new password")
         if acts_as and acts_as != name:
-            raise Unauthenticated("a user can't act in the name of another")
+            raise Unauthenticated("a user can't act on behalf of another")
         caller.user, caller.since = name, account.since
 
     async def _check_password(self, name: str, password: str) -> int:
         """Return the revision of a user's password."""
         if not name:
-            raise Unauthenticated("the name of a user is needed")
+            raise Unauthenticated("a user name is required")
         digest = hmac.digest(self._salt, password.encode(), "sha256")
         since, known = self._verified.get(name, (0, b""))
         if hmac.compare_digest(digest, known) and self._since_of(name) == since:
@@ -141,7 +141,7 @@ class Logins:
         async with root_client(self._users) as root:
             key = await find_key(root, parts[0])
         if key is None or not hmac.compare_digest(key.secret.encode(), parts[1].encode()):
-            raise Unauthenticated("there is no such access key, or its secret is another")
+            raise Unauthenticated("unknown access key, or wrong secret")
         return key.user, 0
 
     def _since_of(self, name: str) -> int:

@@ -14,8 +14,8 @@ from quorate.kv.passwords import ScramKeys
 
 DIGESTS: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 REFUSAL: Final = (
-    "the name or the password is wrong, or the password was set before a node of this release ran "
-    "the gateway for Kafka: then set it again"
+    "the user name or password is wrong. If the password was set before a node of this release "
+    "ran the Kafka gateway, set it again"
 )
 _FIRST: Final = re.compile(r"(?s)([ny],(?:a=([^,]*))?,)(n=([^,]+),r=([!-+\--~]+)(?:,.*)?)")
 _FINAL: Final = re.compile(r"(?s)(c=([^,]+),r=([^,]+)(?:,.*)?),p=([^,]+)")
@@ -27,7 +27,7 @@ class ScramExchange:
     def __init__(self, first: str) -> None:
         found = _FIRST.fullmatch(first)
         if found is None:
-            raise Unauthenticated("this is no first message of SCRAM")
+            raise Unauthenticated("invalid SCRAM client-first message")
         self._header, acts_as, self._said, name, self._nonce = found.groups()
         self.name, self.acts_as = _unescaped(name), _unescaped(acts_as or "")
         self._client_nonce = self._nonce
@@ -45,7 +45,7 @@ class ScramExchange:
         # Before 2.6.1, librdkafka put its own nonce before the whole one once more.
         nonces = self._nonce, self._client_nonce + self._nonce
         if found is None or found[3] not in nonces or _decoded(found[2]) != self._header.encode():
-            raise Unauthenticated("this is no final message of this login by SCRAM")
+            raise Unauthenticated("invalid SCRAM client-final message")
         said, proof = f"{self._said},{found[1]}".encode(), _decoded(found[4])
         signature = hmac.digest(keys.stored_key, said, keys.digest)
         client_key = bytes(one ^ other for one, other in zip(proof, signature, strict=False))

@@ -99,7 +99,7 @@ class KafkaGateway:
                 self._logins.by_certificate(caller, _common_name(writer))
                 await connection.serve()
             except DisconnectError as error:
-                self._log.warning(f"closed a connection of Kafka's protocol: {error}")
+                self._log.warning(f"closed a Kafka connection: {error}")
             await pipeline.flush()
             await connection.close()
         finally:

@@ -93,7 +93,7 @@ async def _create(
     exists = RefusedError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     found = (await describe(caller, [topic.name]))[topic.name]
     if not caller.may_use_topic(topic.name, Right.WRITE):
-        message = f"this user lacks the permission to write topics/{topic.name[:300]}/"
+        message = f"this user has no permission to write topics/{topic.name[:300]}/"
         raise RefusedError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, message)
     check_topic_name(topic.name)
     if isinstance(found, TopicRecord):
@@ -137,7 +137,7 @@ async def _extend(
 ) -> None:
     present = len((await existing(caller, topic.name, Right.ALTER)).shards)
     if topic.count == present:
-        raise RefusedError(ErrorCode.INVALID_PARTITIONS, f"it has {present} partitions already")
+        raise RefusedError(ErrorCode.INVALID_PARTITIONS, f"it already has {present} partitions")
     _check_count(topic.count, present)
     if topic.assignments:
         raise _no_assignments()

@@ -181,7 +181,7 @@ def _parsed(name: str, given: str) -> str:
     """Return a value in the form in which Kafka shows it."""
     config, value = CONFIGS.get(name), given.strip()
     if config is None:
-        raise RefusedError(ErrorCode.INVALID_CONFIG, f"the config {name[:100]} is not offered")
+        raise RefusedError(ErrorCode.INVALID_CONFIG, f"the config {name[:100]} is not supported")
     if config.kind in _FORMS:
         number = float if config.kind == DOUBLE else int
         is_valid = bool(re.fullmatch(_FORMS[config.kind], value))
@@ -191,10 +191,10 @@ def _parsed(name: str, given: str) -> str:
         items = items_of(value) if config.kind == LIST else [value]
         items, is_valid = [e.lower() if config.kind == BOOLEAN else e for e in items], True
     if name == MESSAGE_BYTES and is_valid and int(value) > BATCH_BYTES_MAX:
-        message = f"{name}={value} is not offered: it can be up to {BATCH_BYTES_MAX}"
+        message = f"{name}={value} is not supported: it can be up to {BATCH_BYTES_MAX}"
         raise RefusedError(ErrorCode.INVALID_CONFIG, message)
     if is_valid and (not config.allowed or set(items) <= set(config.allowed)):
         return ",".join(items)
     hint = " or ".join(config.allowed) or f"{config.lowest} to {_HIGHEST[config.kind]}"
-    message = f"{name}={given[:100]} is not offered: it can be {hint}"
+    message = f"{name}={given[:100]} is not supported: it can be {hint}"
     raise RefusedError(ErrorCode.INVALID_CONFIG, message)

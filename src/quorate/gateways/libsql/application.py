@@ -91,8 +91,8 @@ class LibsqlGateway:
         if path is None or (request.method, path["version"], path["call"]) not in ROUTES:
             raise HranaError(
                 "NOT_FOUND",
-                "the URL of a database is /db/NAME/, with the last slash; it serves versions 2 and "
-                "3 of Hrana in JSON, and neither Protobuf nor embedded replicas",
+                "the URL of a database is /db/NAME/, with a trailing slash; it serves Hrana "
+                "versions 2 and 3 in JSON, but not Protobuf or embedded replicas",
                 404,
             )
         if request.method == "GET":
@@ -114,7 +114,7 @@ class LibsqlGateway:
 
     async def _read(self, request: web.Request, body: bytearray) -> None:
         too_large = LimitExceeded(
-            f"a request may have {requests.REQUEST_BYTES_MAX} bytes: send less at once"
+            f"a request can be at most {requests.REQUEST_BYTES_MAX} bytes: send less at once"
         )
         if (request.content_length or 0) > requests.REQUEST_BYTES_MAX:
             raise too_large
@@ -174,9 +174,9 @@ async def _next_part(request: web.Request) -> bytes:
         async with asyncio.timeout(BODY_SILENCE_SECONDS):
             return await request.content.readany()
     except TimeoutError:
-        raise ProtocolError(f"the body was silent for {BODY_SILENCE_SECONDS:g} s") from None
+        raise ProtocolError(f"the request body was idle for {BODY_SILENCE_SECONDS:g} s") from None
     except ConnectionError as error:
-        raise ProtocolError("the client has left") from error
+        raise ProtocolError("the client disconnected") from error
 
 
 async def _send_lines(request: web.Request, lines: Iterator[Any]) -> web.StreamResponse:

@@ -64,7 +64,8 @@ class Batons:
         except (ValueError, msgspec.DecodeError):
             pass
         raise HranaError(
-            "BATON_INVALID", "the baton is not one of this user and database: open a new stream"
+            "BATON_INVALID",
+            "the baton does not belong to this user and database: open a new stream",
         )
 
     def _sign(self, content: bytes) -> bytes:

@@ -98,7 +98,7 @@ class Callers:
         async with self._clients.client_of(ROOT) as root:
             key = await find_key(root, identifier)
         if key is None or not hmac.compare_digest(key.secret.encode(), secret.encode()):
-            raise Unauthenticated("there is no such access key, or its secret is another")
+            raise Unauthenticated("unknown access key, or wrong secret")
         return key.user
 
     def _database(self, client: AsyncClient, name: str) -> Database:

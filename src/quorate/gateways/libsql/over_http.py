@@ -113,8 +113,8 @@ class HttpStreams:
         if not baton.is_complete:
             raise HranaError(
                 "STREAM_EXPIRED",
-                f"the stream has expired, with its temporary tables and stored texts: it was "
-                f"silent for {IDLE_SECONDS:g} s, or this is not the node that had it",
+                "the stream has expired, along with its temporary tables and stored SQL: it was "
+                f"idle for {IDLE_SECONDS:g} s, or it was opened on another node",
             )
         closing = AsyncExitStack()
         stream = await closing.enter_async_context(
@@ -158,7 +158,7 @@ async def _result(
     doubt: HranaError | None,
 ) -> dict[str, Any]:
     if opened.is_closed:
-        raise ProtocolError("a request follows the close of its stream")
+        raise ProtocolError("a request was sent after its stream was closed")
     try:
         if isinstance(request, requests.Close):
             opened.is_closed = True
@@ -191,6 +191,6 @@ def _doubt(opened: HttpStream, sent: Sequence[requests.PipelineRequest]) -> Hran
         return None
     return HranaError(
         OUTCOME_UNKNOWN,
-        "this node does not have the transaction, and has committed nothing now. If this request "
-        "was sent before, that one may have: read the rows",
+        "this node does not have the transaction, and committed nothing for this request. If the "
+        "request was sent before, that attempt may have committed: read the rows to find out",
     )

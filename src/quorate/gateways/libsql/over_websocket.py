@@ -90,14 +90,14 @@ class Socket:
             await self._answered.wait()
         received = await self._socket.receive()
         if received.type is WSMsgType.BINARY:
-            raise ProtocolError("messages are JSON in text frames: Protobuf is not served")
+            raise ProtocolError("messages are JSON in text frames: Protobuf is not supported")
         if received.type is not WSMsgType.TEXT or self._closing is not None:
             return False
         message = requests.decode(requests.SOCKET_MESSAGE, received.data)
         if isinstance(message, requests.Hello):
             return await self._hello(message.jwt or "")
         if self._user is None:
-            raise ProtocolError("the first message is a hello")
+            raise ProtocolError("the first message must be a hello")
         try:
             held, work = self._plan(message.request, self._user)
         except ProtocolError:
@@ -156,7 +156,7 @@ class Socket:
             raise ProtocolError("the stream has an open cursor")
         if isinstance(request, requests.OpenCursor):
             if request.cursor_id in self._cursors:
-                raise ProtocolError(f"the cursor {request.cursor_id} is open already")
+                raise ProtocolError(f"the cursor {request.cursor_id} is already open")
             held.cursor_id, self._cursors[request.cursor_id] = request.cursor_id, held
         return held, partial(self._run, held, request)
 

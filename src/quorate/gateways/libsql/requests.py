@@ -243,7 +243,7 @@ def decode(decoder: msgspec.json.Decoder[Message], content: bytes | bytearray | 
             text = content if isinstance(content, str) else content.decode()
             return decoder.decode(_UP_TO_SURROGATE.sub(_mark_surrogate, text, SURROGATES_MAX))
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise ProtocolError(f"this is no message of Hrana: {error}") from None
+        raise ProtocolError(f"invalid Hrana message: {error}") from None
 
 
 def _mark_surrogate(found: re.Match[str]) -> str:

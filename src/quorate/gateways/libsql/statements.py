@@ -137,7 +137,9 @@ def text_of(source: requests.Statement | requests.RunScript | requests.Describe)
     if source.sql is None:
         raise HranaError("SQL_NOT_FOUND", f"no text is stored with the id {source.sql_id}")
     if LONE_SURROGATE in source.sql:
-        raise HranaError("SQLITE_ERROR", "the statement has a lone surrogate, which UTF-8 lacks")
+        raise HranaError(
+            "SQLITE_ERROR", "the statement has a lone surrogate, which is not valid in UTF-8"
+        )
     return source.sql
 
 
@@ -177,7 +179,7 @@ class StoredTexts:
         """Put the stored texts into a request. Raises ProtocolError."""
         for source in sources_of(request):
             if (source.sql is None) == (source.sql_id is None):
-                raise ProtocolError("a statement has either sql or sql_id")
+                raise ProtocolError("a statement needs either sql or sql_id")
             if source.sql_id is not None:
                 source.sql = self.texts.get(source.sql_id)
 

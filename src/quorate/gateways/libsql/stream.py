@@ -202,7 +202,8 @@ class Stream:
         except StatementFailed as error:
             if str(error) == f"no such function: {FUNCTION}":
                 raise InvalidRequest(
-                    "describing a statement needs the new release on all nodes: upgrade them first"
+                    "describing a statement requires all nodes to run the new release: upgrade "
+                    "them first"
                 ) from error
             raise
         columns, is_read_only = msgspec.json.decode(found)

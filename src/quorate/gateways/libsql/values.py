@@ -53,16 +53,16 @@ def decode_value(value: WireValue) -> Value:
     """Return a client's value. Raises HranaError if SQLite has no such value."""
     if isinstance(value, Integer):
         if not _INTEGER.fullmatch(value.value) or not -(1 << 63) <= int(value.value) < 1 << 63:
-            raise HranaError("ARGS_INVALID", f"{value.value!r:.40} is no integer of 64 bits")
+            raise HranaError("ARGS_INVALID", f"{value.value!r:.40} is not a 64-bit integer")
         return int(value.value)
     if isinstance(value, Blob):
         text = value.base64.rstrip("=")
         try:
             return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
         except ValueError as error:
-            raise HranaError("ARGS_INVALID", f"a blob is not in base64: {error}") from None
+            raise HranaError("ARGS_INVALID", f"a blob is not valid base64: {error}") from None
     if isinstance(value, Text) and LONE_SURROGATE in value.value:
-        raise HranaError("ARGS_INVALID", "a text has a lone surrogate, which UTF-8 lacks")
+        raise HranaError("ARGS_INVALID", "a text has a lone surrogate, which is not valid in UTF-8")
     return None if isinstance(value, Null) else value.value
 
 

@@ -66,7 +66,7 @@ def pack_acl(acl: Acl, bucket: str, key: str = "") -> bytes:
     if acl.canned in ("aws-exec-read", "log-delivery-write"):
         raise unsupported(f"the {HEADER} {acl.canned}")
     if acl.canned not in GRANTS:
-        raise S3Error("InvalidArgument", f"{HEADER} is one of {', '.join(GRANTS)}")
+        raise S3Error("InvalidArgument", f"{HEADER} must be one of {', '.join(GRANTS)}")
     return f"{acl.canned} {_seal(bucket, key)} {acl.author}".encode() if GRANTS[acl.canned] else b""
 
 
@@ -102,7 +102,7 @@ def read_grants(policy: Element, owner: str) -> str:
     """Return the canned list that says the same as an AccessControlPolicy. Raises S3Error."""
     texts_of(policy, ("Owner", "AccessControlList"))
     if policy.findtext("Owner/ID", owner) != owner:
-        raise unsupported(f"another Owner than {owner!r}")
+        raise unsupported(f"the Owner must be {owner!r}")
     grants = set()
     for grant in (each for part in policy.findall("AccessControlList") for each in part):
         permission = texts_of(grant, ("Grantee", "Permission")).get("Permission", "")
@@ -115,5 +115,6 @@ def read_grants(policy: Element, owner: str) -> str:
             return canned
     raise S3Error(
         "NotImplemented",
-        "an AccessControlList must say the same as a canned one: name users in a bucket policy",
+        "an AccessControlList must be equivalent to a canned ACL: use a bucket policy to grant "
+        "access to users",
     )

@@ -60,7 +60,7 @@ class Application:
         except QuorateError as raised:
             error = error_of(raised)
         except (ConnectionError, web.RequestPayloadError):
-            error = S3Error("IncompleteBody", "the connection ended within the body")
+            error = S3Error("IncompleteBody", "the connection was closed in the middle of the body")
         except UnicodeError:
             error = S3Error("InvalidRequest", "the request has text that is not UTF-8")
         except Exception:
@@ -110,7 +110,7 @@ class _Exchange:
         """Whether a web page has sent it that no rule of CORS allows."""
         path, _, query = request.raw_path.partition("?")
         if not path.startswith("/"):
-            raise S3Error("InvalidRequest", "the address of a request begins with a slash")
+            raise S3Error("InvalidRequest", "the request path must begin with a slash")
         self._in_host = application.hosts.bucket_in(request.headers.get("Host", ""))
         before = f"/{self._in_host}" if self._in_host else ""
         whole = _decoded(before + path)

@@ -28,7 +28,7 @@ async def get_attributes(call: Call) -> web.StreamResponse:
     """Return those attributes of an object that the request names."""
     wanted = {name.strip() for name in ",".join(call.headers.getall(WANTED, [])).split(",")}
     if not wanted <= set(NAMES):
-        raise S3Error("InvalidArgument", f"{WANTED} names some of {', '.join(NAMES)}")
+        raise S3Error("InvalidArgument", f"{WANTED} must list some of {', '.join(NAMES)}")
     version, reader, about = await find(call)
     info = reader.info
     sums = checksum_elements(checksum_headers(info))

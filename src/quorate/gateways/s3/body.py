@@ -53,7 +53,9 @@ async def arrival(reading: Awaitable[bytes]) -> bytes:
         async with asyncio.timeout(STALL_SECONDS):
             return await reading
     except TimeoutError:
-        raise S3Error("RequestTimeout", f"no bytes came for {STALL_SECONDS:g} seconds") from None
+        raise S3Error(
+            "RequestTimeout", f"no data was received for {STALL_SECONDS:g} seconds"
+        ) from None
 
 
 async def _as_it_came(content: StreamReader) -> bytes:
@@ -99,7 +101,9 @@ class Body:
         if payload.startswith(STREAMING) and payload not in KINDS:
             raise S3Error("NotImplemented", f"bodies of the kind {payload} are not supported")
         if not payload.startswith(STREAMING) and payload != UNSIGNED and self._sha256 is None:
-            raise S3Error("InvalidArgument", "x-amz-content-sha256 is no SHA-256 in small letters")
+            raise S3Error(
+                "InvalidArgument", "x-amz-content-sha256 must be a SHA-256 in lowercase hex"
+            )
         for name, value in headers.items():
             self._expect(name, value, in_url=file is None and name not in request.headers)
         for name in filter(None, headers.get("x-amz-trailer", "").split(",")):
@@ -192,7 +196,7 @@ class Body:
             while left:
                 piece = await arrival(self._content.read(min(left, PIECE_BYTES)))
                 if not piece:
-                    raise S3Error("IncompleteBody", "the body ends within a chunk")
+                    raise S3Error("IncompleteBody", "the body ends in the middle of a chunk")
                 left -= len(piece)
                 if seal is not None:
                     digest.update(piece)
@@ -227,7 +231,7 @@ class Body:
         try:
             return (await arrival(self._content.readline())).rstrip(b"\r\n")
         except (ValueError, LineTooLong):
-            raise S3Error("IncompleteBody", "the head of a chunk is too long") from None
+            raise S3Error("IncompleteBody", "a chunk header is too long") from None
 
     def _expect(self, name: str, value: str, *, in_url: bool = False) -> None:
         algorithm = name.lower().removeprefix(PREFIX)
@@ -241,18 +245,18 @@ class Body:
         headers = self._headers
         length = headers.get("x-amz-decoded-content-length")
         if length is not None and length != str(self.size):
-            raise S3Error("IncompleteBody", f"{self.size} bytes came in place of {length}")
+            raise S3Error("IncompleteBody", f"received {self.size} bytes instead of {length}")
         if self._sha256 is not None and self._sha256.hexdigest() != self._payload:
-            raise S3Error("XAmzContentSHA256Mismatch", "the body has another SHA-256")
+            raise S3Error("XAmzContentSHA256Mismatch", "the body does not match its SHA-256")
         if "Content-MD5" in headers:
             try:
                 expected = b64decode(headers["Content-MD5"], validate=True)
             except ValueError:
-                raise S3Error("InvalidDigest", "Content-MD5 is not in base64") from None
+                raise S3Error("InvalidDigest", "Content-MD5 is not valid base64") from None
             if len(expected) != self.md5.digest_size:
-                raise S3Error("InvalidDigest", "Content-MD5 is no MD5")
+                raise S3Error("InvalidDigest", "Content-MD5 is not a valid MD5 digest")
             if expected != self.md5.digest():
-                raise S3Error("BadDigest", "the body has another MD5")
+                raise S3Error("BadDigest", "the body does not match its MD5")
         for algorithm, value in self._expected.items():
             if self.checksums[algorithm] != value:
-                raise S3Error("BadDigest", f"the body has another {algorithm.upper()}")
+                raise S3Error("BadDigest", f"the body does not match its {algorithm.upper()}")

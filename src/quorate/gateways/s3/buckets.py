@@ -87,7 +87,7 @@ async def create_bucket(call: Call) -> web.StreamResponse:
     try:
         await call.files.tree.change(create, [path])
     except PathExists:
-        raise S3Error("BucketAlreadyOwnedByYou", f"{call.bucket!r} exists already") from None
+        raise S3Error("BucketAlreadyOwnedByYou", f"{call.bucket!r} already exists") from None
     return empty(headers={"Location": f"/{call.bucket}"})
 
 
@@ -107,7 +107,7 @@ def _is_created_again(call: Call, bucket: Entry, wanted: Notes) -> bool:
 def _lock_notes(call: Call) -> Notes:
     wanted = call.headers.get(WITH_LOCK, "false").lower()
     if wanted not in ("true", "false"):
-        raise S3Error("InvalidArgument", f"{WITH_LOCK} is true or false")
+        raise S3Error("InvalidArgument", f"{WITH_LOCK} must be true or false")
     if wanted == "false":
         return {}
     call.need_new_nodes("object lock")

@@ -101,7 +101,7 @@ class Call(NamedTuple):
     def need_new_nodes(self, what: str) -> None:
         """Raise S3Error if some members would not obey a setting."""
         if older := ", ".join(self.gate.caller.older_nodes()):
-            message = f"{what} needs the new release on all nodes: upgrade {older} first"
+            message = f"{what} requires all nodes to run the new release: upgrade {older} first"
             raise S3Error("InvalidRequest", message)
 
     @property

@@ -56,7 +56,7 @@ async def check_target(call: Call, stage: Stage) -> None:
         return
     info = call.reader_of(*found).info
     if none is not None and _names(none, info):
-        raise S3Error("PreconditionFailed", "there is such an object with this key already")
+        raise S3Error("PreconditionFailed", "an object with this key already exists")
     if match is not None and not _names(match, info):
         raise _changed()
 
@@ -65,7 +65,7 @@ def check_deletion(call: Call, found: Version | None, conditions: Mapping[str, s
     """Raise S3Error unless a version has the ETag, LastModifiedTime and Size in `conditions`."""
     match, time, size = map(conditions.get, ("ETag", "LastModifiedTime", "Size"))
     if time is not None and _time_in(time) is None:
-        raise S3Error("InvalidArgument", f"{time!r} is no time")
+        raise S3Error("InvalidArgument", f"invalid time {time!r}")
     if found is None:
         if match is not None:
             raise _missing()
@@ -80,7 +80,7 @@ def check_deletion(call: Call, found: Version | None, conditions: Mapping[str, s
 
 
 def _changed() -> S3Error:
-    return S3Error("PreconditionFailed", "the object is not the expected one any more")
+    return S3Error("PreconditionFailed", "the object no longer matches the precondition")
 
 
 def _missing() -> S3Error:

@@ -89,7 +89,9 @@ def pack_rules(configuration: Element) -> bytes:
     rules = [_read_rule(each) for each in elements_of(configuration, "CORSRule")]
     packed = msgspec.json.encode(rules)
     if not 1 <= len(rules) <= RULES_MAX or len(packed) > BYTES_MAX:
-        raise S3Error("MalformedXML", f"there are 1 to {RULES_MAX} rules, of {BYTES_MAX} bytes")
+        raise S3Error(
+            "MalformedXML", f"expected 1 to {RULES_MAX} rules, of at most {BYTES_MAX} bytes"
+        )
     return packed
 
 
@@ -108,7 +110,9 @@ def _checked(rule: Rule) -> Rule:
         raise S3Error("MalformedXML", "a rule needs an AllowedOrigin and an AllowedMethod")
     for method in rule.methods:
         if method not in METHODS:
-            raise S3Error("InvalidRequest", f"an AllowedMethod is one of {METHODS}, not {method!r}")
+            raise S3Error(
+                "InvalidRequest", f"an AllowedMethod must be one of {METHODS}, not {method!r}"
+            )
     for name in (*rule.origins, *rule.headers, *rule.exposed):
         if not _PRINTABLE.fullmatch(name) or name.count("*") > (name not in rule.exposed):
             message = f"{name!r}: an allowed origin or header may have one *, an exposed one none"

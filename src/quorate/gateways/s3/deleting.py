@@ -63,7 +63,7 @@ async def delete_objects(call: Call) -> web.StreamResponse:
     known = ("Key", "VersionId", *CONDITIONS.values())
     wanted = [texts_of(each, known) for each in request.findall("Object")]
     if not 1 <= len(wanted) <= OBJECTS_MAX or not all(each.get("Key") for each in wanted):
-        raise S3Error("MalformedXML", f"the body lists 1 to {OBJECTS_MAX} objects by their keys")
+        raise S3Error("MalformedXML", f"the body must list 1 to {OBJECTS_MAX} objects by key")
     removed: dict[Tree, list[str]] = {}
     answers: list[dict[str, Content]] = []
     for start in range(0, len(wanted), AT_ONCE):

@@ -93,7 +93,7 @@ def read_document(body: bytes, *names: str) -> Element:
         parser.Parse(body, True)  # noqa: FBT003  it is the last part
         root = builder.close()
     except (expat.ExpatError, AssertionError, ValueError, LookupError) as error:
-        raise S3Error("MalformedXML", f"the body is not XML as S3 has it: {error}") from error
+        raise S3Error("MalformedXML", f"the body is not valid S3 XML: {error}") from error
     if root.tag not in names:
         raise S3Error("MalformedXML", f"the body is {root.tag}, not {names[0]}")
     return root
@@ -132,5 +132,5 @@ def elements_of(element: Element, name: str) -> list[Element]:
 def number_in(text: str, name: str) -> int:
     """Return a number from 0 on. Raises S3Error, which says that it is the value of `name`."""
     if not re.fullmatch(r"[0-9]{1,20}", text.strip()):
-        raise S3Error("InvalidArgument", f"{name} is a number from 0 on, not {text!r}")
+        raise S3Error("InvalidArgument", f"{name} must be a non-negative number, not {text!r}")
     return int(text)

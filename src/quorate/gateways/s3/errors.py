@@ -119,7 +119,8 @@ def error_of(error: QuorateError) -> S3Error:
         return error
     if isinstance(error, PathNotDirectory):
         return S3Error(
-            "InvalidRequest", f"{error}: a key can't begin with that of another object and a slash"
+            "InvalidRequest",
+            f"{error}: a key can't begin with another object's key followed by a slash",
         )
     if isinstance(error, PathIsDirectory):
         return S3Error("InvalidRequest", f"{error}: other objects have keys below this one")

@@ -114,12 +114,14 @@ class Folder(Versions):
 
 def no_bytes() -> S3Error:
     """Return the refusal of bytes for a folder."""
-    return S3Error("InvalidArgument", "a key with a slash at its end can't have bytes")
+    return S3Error("InvalidArgument", "a key that ends in a slash can't have content")
 
 
 def _refuse_a_lock(notes: Mapping[str, bytes]) -> None:
     if any(notes.get(name, b"") not in (b"", b"OFF") for name in OF_THE_LOCK):
-        raise S3Error("InvalidRequest", "a key with a slash at its end is a folder: it has no lock")
+        raise S3Error(
+            "InvalidRequest", "a key that ends in a slash is a folder, and can't be locked"
+        )
 
 
 def _is_note(name: str) -> bool:

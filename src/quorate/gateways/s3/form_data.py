@@ -21,7 +21,7 @@ class FormData:
     def __init__(self, content_type: str, source: Source) -> None:
         boundary = _parameter(content_type, "boundary")
         if not content_type.lower().startswith("multipart/form-data") or not boundary:
-            raise S3Error("PreconditionFailed", "a POST to a bucket is multipart/form-data")
+            raise S3Error("PreconditionFailed", "a POST to a bucket must be multipart/form-data")
         self._source = source
         self._delimiter = b"\r\n--" + boundary.encode("utf-8", "surrogateescape")
         self._buffer = b"\r\n"
@@ -46,7 +46,7 @@ class FormData:
             if name == "file":
                 return fields, re.split(r"[/\\]", _parameter(disposition, "filename"))[-1]
             if not name or name in fields:
-                raise S3Error("InvalidArgument", f"each field needs a name of its own: {name!r}")
+                raise S3Error("InvalidArgument", f"duplicate form field {name!r}")
             fields[name] = (await self._until(self._delimiter)).decode()
 
     async def read(self, most: int, /) -> bytes:
@@ -65,7 +65,9 @@ class FormData:
         if self._size >= self.sizes.stop:
             raise S3Error("EntityTooLarge", f"the policy allows up to {self.sizes.stop - 1} bytes")
         if not piece and self._size < self.sizes.start:
-            raise S3Error("EntityTooSmall", f"the policy demands {self.sizes.start} bytes at least")
+            raise S3Error(
+                "EntityTooSmall", f"the policy requires at least {self.sizes.start} bytes"
+            )
         return piece
 
     async def _until(self, mark: bytes) -> bytes:

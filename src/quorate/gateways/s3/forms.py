@@ -53,7 +53,9 @@ class Form:
             algorithm, credential, time, value = (fields[name] for name in _NEW)
             scope = SCOPE.fullmatch(credential)
             if algorithm != ALGORITHM or scope is None:
-                raise S3Error("InvalidArgument", f"a form is signed with {ALGORITHM} and a scope")
+                raise S3Error(
+                    "InvalidArgument", f"a form must be signed with {ALGORITHM} and a scope"
+                )
             self.access_key = scope[1]
             self._signature = Signature(scope[1], scope[2], (), value, time, UNSIGNED, None)
 
@@ -102,7 +104,7 @@ class Form:
             return
         expected = b64encode(hmac.digest(secret.encode(), policy.encode(), "sha1"))
         if not hmac.compare_digest(expected, self.fields["signature"].encode()):
-            raise S3Error("SignatureDoesNotMatch", "the secret key does not make this signature")
+            raise S3Error("SignatureDoesNotMatch", "the signature does not match the secret key")
 
     def _check_condition(self, condition: list[Any], fields: dict[str, str]) -> str:
         """Raise S3Error if a condition does not hold. Return the field that it is about."""
@@ -132,14 +134,14 @@ def _read_policy(encoded: str) -> tuple[datetime, list[list[Any]]]:
     try:
         policy = json.loads(b64decode(encoded))
         if not isinstance(policy, dict) or policy.keys() != {"expiration", "conditions"}:
-            raise _invalid("it has an expiration and conditions")
+            raise _invalid("it must have an expiration and conditions")
         if not _TIME.fullmatch(str(policy["expiration"])):
-            raise _invalid("the expiration is like 2030-01-01T12:00:00Z")
+            raise _invalid("the expiration must look like 2030-01-01T12:00:00Z")
         expiration = datetime.fromisoformat(policy["expiration"]).astimezone(UTC)
     except (ValueError, OverflowError, RecursionError) as error:
         raise _invalid(str(error)) from None
     if not isinstance(policy["conditions"], list):
-        raise _invalid("the conditions are a list")
+        raise _invalid("the conditions must be a list")
     return expiration, [_read_condition(each) for each in policy["conditions"]]
 
 
@@ -154,7 +156,7 @@ def _read_condition(given: object) -> list[Any]:
         case [str(operator), str(field), str() | int() as value] if field.startswith("$"):
             if operator.lower() in ("eq", "starts-with"):
                 return [operator.lower(), field[1:].lower(), str(value)]
-    raise _invalid(f"{given!r} is no condition")
+    raise _invalid(f"{given!r} is not a valid condition")
 
 
 def _invalid(reason: str) -> S3Error:

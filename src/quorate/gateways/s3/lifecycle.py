@@ -139,12 +139,12 @@ def pack_rules(configuration: Element) -> bytes:
     """Return the note for a LifecycleConfiguration. Raises S3Error."""
     rules = [_read_rule(each) for each in elements_of(configuration, "Rule")]
     if not 1 <= len(rules) <= RULES_MAX:
-        raise S3Error("MalformedXML", f"a bucket has 1 to {RULES_MAX} rules")
+        raise S3Error("MalformedXML", f"a bucket can have 1 to {RULES_MAX} rules")
     if len({rule.id for rule in rules}) < len(rules):
-        raise S3Error("InvalidArgument", "each rule needs an ID of its own")
+        raise S3Error("InvalidArgument", "each rule needs a unique ID")
     packed = msgspec.json.encode(rules)
     if len(packed) > BYTES_MAX:
-        raise S3Error("EntityTooLarge", f"the rules of a bucket have up to {BYTES_MAX} bytes")
+        raise S3Error("EntityTooLarge", f"the rules of a bucket can be at most {BYTES_MAX} bytes")
     return packed
 
 
@@ -153,11 +153,11 @@ def _read_rule(element: Element) -> Rule:
         element, ("ID", "Status", "Prefix", "Filter", "Expiration", _NONCURRENT, _ABORT)
     )
     if given.get("Status") not in ("Enabled", "Disabled"):
-        raise S3Error("MalformedXML", "the Status of a rule is Enabled or Disabled")
+        raise S3Error("MalformedXML", "the Status of a rule must be Enabled or Disabled")
     if len(given.get("ID", "")) > 255:
-        raise S3Error("InvalidArgument", "the ID of a rule has up to 255 characters")
+        raise S3Error("InvalidArgument", "the ID of a rule can have at most 255 characters")
     if "Prefix" in given and "Filter" in given:
-        raise S3Error("MalformedXML", "a rule has a Prefix or a Filter, not both")
+        raise S3Error("MalformedXML", "a rule can have a Prefix or a Filter, not both")
     rule = Rule(
         given.get("ID") or secrets.token_hex(16),
         enabled=given["Status"] == "Enabled",
@@ -184,7 +184,7 @@ def _read_rule(element: Element) -> Rule:
 
 def _with_filter(rule: Rule, element: Element) -> Rule:
     if len(element) > 1:
-        raise S3Error("MalformedXML", "several conditions of a Filter are in an And")
+        raise S3Error("MalformedXML", "multiple conditions in a Filter must be wrapped in an And")
     inner = element.find("And")
     element = element if inner is None else inner
     given = texts_of(element, ("Prefix", _ABOVE, _BELOW), ["Tag"])
@@ -204,7 +204,7 @@ def _with_noncurrent(rule: Rule, element: Element) -> Rule:
     given = texts_of(element, ("NoncurrentDays", "NewerNoncurrentVersions"))
     newer = number_in(given.get("NewerNoncurrentVersions", "0"), "NewerNoncurrentVersions")
     if newer > NEWER_MAX:
-        raise S3Error("InvalidArgument", f"NewerNoncurrentVersions is {NEWER_MAX} at most")
+        raise S3Error("InvalidArgument", f"NewerNoncurrentVersions can be at most {NEWER_MAX}")
     days = _days(given, "NoncurrentDays")
     return msgspec.structs.replace(rule, noncurrent_days=days, newer=newer)
 
@@ -213,10 +213,10 @@ def _with_expiration(rule: Rule, element: Element) -> Rule:
     given = texts_of(element, ("Days", "Date", _MARKERS))
     markers = {None: None, "true": True, "false": False}
     if given.get(_MARKERS) not in markers:
-        raise S3Error("MalformedXML", f"{_MARKERS} is true or false")
+        raise S3Error("MalformedXML", f"{_MARKERS} must be true or false")
     rule = msgspec.structs.replace(rule, markers=markers[given.get(_MARKERS)])
     if not given or ("Days" in given) + ("Date" in given) + bool(rule.markers) > 1:
-        raise S3Error("MalformedXML", f"an Expiration has one of Days, Date and {_MARKERS}")
+        raise S3Error("MalformedXML", f"an Expiration must have one of Days, Date and {_MARKERS}")
     if "Days" in given:
         return msgspec.structs.replace(rule, days=_days(given, "Days"))
     if "Date" not in given:
@@ -225,16 +225,16 @@ def _with_expiration(rule: Rule, element: Element) -> Rule:
         date = datetime.fromisoformat(given["Date"])
         date_ms = round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)
     except ValueError:
-        raise S3Error("MalformedXML", "a Date is written as in ISO 8601") from None
+        raise S3Error("MalformedXML", "a Date must be in ISO 8601 format") from None
     if date_ms % DAY_MS:
-        raise S3Error("InvalidArgument", "a Date is at midnight in UTC")
+        raise S3Error("InvalidArgument", "a Date must be at midnight UTC")
     return msgspec.structs.replace(rule, date_ms=date_ms)
 
 
 def _days(given: Mapping[str, str], name: str) -> int:
     days = number_in(given.get(name, ""), name)
     if not 0 < days < 2**31:
-        raise S3Error("InvalidArgument", f"{name} is a number from 1 on")
+        raise S3Error("InvalidArgument", f"{name} must be a positive number")
     return days
 
 

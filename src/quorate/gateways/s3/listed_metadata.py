@@ -19,7 +19,7 @@ def wants_metadata(call: Call) -> bool:
     """Return whether a request asks for it. Raises S3Error."""
     wanted = call.query.get("metadata", "false")
     if wanted not in ("true", "false"):
-        raise S3Error("InvalidArgument", f"metadata is true or false, not {wanted!r}")
+        raise S3Error("InvalidArgument", f"metadata must be true or false, not {wanted!r}")
     return wanted == "true"
 
 

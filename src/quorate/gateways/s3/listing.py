@@ -43,7 +43,7 @@ async def list_objects_v2(call: Call) -> web.StreamResponse:
     """Answer ListObjectsV2."""
     query = call.query
     if query["list-type"] != "2":
-        raise S3Error("InvalidArgument", f"list-type is 2, not {query['list-type']!r}")
+        raise S3Error("InvalidArgument", f"list-type must be 2, not {query['list-type']!r}")
     token, start = query.get("continuation-token"), query.get("start-after", "")
     with_owner = query.get("fetch-owner", "").lower() == "true"
     page, rest = await _answer(call, _read_token(token) if token else start, owner=with_owner)
@@ -80,7 +80,7 @@ def encoder_of(call: Call) -> Callable[[str], str]:
     """Return how the client wants keys: as they are, or as in URLs, for all characters."""
     kind = call.query.get("encoding-type", "")
     if kind not in ("", "url"):
-        raise S3Error("InvalidArgument", f"encoding-type is url, not {kind!r}")
+        raise S3Error("InvalidArgument", f"encoding-type must be url, not {kind!r}")
     return (lambda text: quote(text, errors="surrogateescape")) if kind else str
 
 
@@ -173,4 +173,4 @@ def _read_token(token: str) -> str:
     try:
         return urlsafe_b64decode(token.encode()).decode()
     except ValueError:
-        raise S3Error("InvalidArgument", "the continuation token is not one of ours") from None
+        raise S3Error("InvalidArgument", "invalid continuation token") from None

@@ -67,7 +67,7 @@ def _read_retention(body: bytes) -> dict[str, str]:
     if not mode and not until:
         return {}
     if mode not in (GOVERNANCE, COMPLIANCE) or locks.milliseconds_in(until) is None:
-        message = f"a Retention has the Mode {GOVERNANCE} or {COMPLIANCE}, and a RetainUntilDate"
+        message = f"a Retention needs the Mode {GOVERNANCE} or {COMPLIANCE}, and a RetainUntilDate"
         raise S3Error("MalformedXML", message)
     return {locks.MODE: mode, locks.UNTIL: until}
 
@@ -97,5 +97,5 @@ async def put_hold(call: Call) -> web.StreamResponse:
 def _read_hold(body: bytes) -> dict[str, str]:
     given = texts_of(read_document(body, "LegalHold", "ObjectLockLegalHold"), ["Status"])
     if given.get("Status") not in ("ON", "OFF"):
-        raise S3Error("MalformedXML", "the Status of a LegalHold is ON or OFF")
+        raise S3Error("MalformedXML", "the Status of a LegalHold must be ON or OFF")
     return {locks.HOLD: given["Status"]}

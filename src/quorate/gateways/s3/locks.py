@@ -81,14 +81,16 @@ def read_configuration(configuration: Element) -> bytes:
     given = next((texts_of(each, ("Mode", *_DAYS)) for each in rule), {})
     mode = given.pop("Mode", "")
     if mode not in (GOVERNANCE, COMPLIANCE) or len(given) != 1:
-        message = f"a DefaultRetention has the Mode {GOVERNANCE} or {COMPLIANCE}, and Days or Years"
+        message = (
+            f"a DefaultRetention needs the Mode {GOVERNANCE} or {COMPLIANCE}, and Days or Years"
+        )
         raise S3Error("MalformedXML", message)
     ((unit, number),) = given.items()
     if not re.fullmatch(r"-?[0-9]{1,10}", number.strip()):
-        raise S3Error("MalformedXML", f"{unit} is a number")
+        raise S3Error("MalformedXML", f"{unit} must be a number")
     if not 0 < int(number) * _DAYS[unit] <= YEARS_MAX * _DAYS["Years"]:
         raise S3Error(
-            "InvalidRetentionPeriod", f"a default retention is 1 day to {YEARS_MAX} years"
+            "InvalidRetentionPeriod", f"a default retention must be from 1 day to {YEARS_MAX} years"
         )
     return f"{mode} {int(number)} {unit}".encode()
 
@@ -117,7 +119,7 @@ def retention_of(headers: Mapping[str, str], now_ms: int) -> Retention | None:
         return None
     mode, until_ms = headers.get(MODE), milliseconds_in(headers.get(UNTIL, ""))
     if mode not in (GOVERNANCE, COMPLIANCE) or until_ms is None:
-        message = f"a retention has the mode {GOVERNANCE} or {COMPLIANCE}, and a time in ISO 8601"
+        message = f"a retention needs the mode {GOVERNANCE} or {COMPLIANCE}, and a time in ISO 8601"
         raise S3Error("InvalidArgument", message)
     if not now_ms < until_ms <= LAST_MS:
         raise S3Error("InvalidArgument", "the end of a retention must be in the future")
@@ -133,7 +135,7 @@ def notes_for(headers: Mapping[str, str], bucket: Mapping[str, bytes], now_ms: i
     notes = {} if retention is None else {RETENTION: retention.packed()}
     if HOLD in headers:
         if headers[HOLD] not in ("ON", "OFF"):
-            raise S3Error("InvalidArgument", f"{HOLD} is ON or OFF")
+            raise S3Error("InvalidArgument", f"{HOLD} must be ON or OFF")
         notes[LEGAL_HOLD] = headers[HOLD].encode()
     return notes
 

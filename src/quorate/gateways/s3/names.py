@@ -41,7 +41,8 @@ def check_new_bucket(name: str) -> None:
     if not _NEW_BUCKET.fullmatch(name) or ".." in name:
         raise S3Error(
             "InvalidBucketName",
-            "a bucket's name has 3 to 63 characters: small letters, digits, dots and hyphens",
+            "a bucket name must have 3 to 63 characters: lowercase letters, digits, dots and "
+            "hyphens",
         )
 
 
@@ -57,7 +58,7 @@ def path_of(bucket: str, key: str) -> str:
     try:
         size = len(key.encode())
     except UnicodeEncodeError:
-        raise ImpossibleKeyError("a key is text in UTF-8") from None
+        raise ImpossibleKeyError("a key must be valid UTF-8") from None
     if size > KEY_BYTES_MAX:
         raise S3Error("KeyTooLongError", f"a key has {size} bytes, the limit is {KEY_BYTES_MAX}")
     name = key.removesuffix("/")

@@ -100,10 +100,12 @@ def notes_of(headers: Mapping[str, str]) -> Notes:
         len(name) - len(META) + len(value) for name, value in notes.items() if name.startswith(META)
     )
     if size > META_BYTES_MAX:
-        raise S3Error("MetadataTooLarge", f"the metadata has {size} bytes, not {META_BYTES_MAX}")
+        raise S3Error(
+            "MetadataTooLarge", f"the metadata is {size} bytes, but the limit is {META_BYTES_MAX}"
+        )
     if len(_fitting(notes)) < len(notes):
         limits = f"{HEADERS_MAX} headers with {HEADERS_BYTES_MAX} bytes"
-        raise S3Error("MetadataTooLarge", f"an object has up to {limits}")
+        raise S3Error("MetadataTooLarge", f"an object can have at most {limits}")
     if headers.get(TAGS):
         notes[TAGS] = pack_tags(parse_qsl(headers[TAGS], keep_blank_values=True))
     return notes
@@ -112,10 +114,12 @@ def notes_of(headers: Mapping[str, str]) -> Notes:
 def pack_tags(tags: list[tuple[str, str]], most: int = TAGS_MAX) -> bytes:
     """Return tags as they are kept. Raises S3Error."""
     if len(tags) > most or len(dict(tags)) < len(tags):
-        raise S3Error("InvalidTag", f"there may be up to {most} tags, each with another key")
+        raise S3Error("InvalidTag", f"there can be at most {most} tags, each with a unique key")
     for key, value in tags:
         if not 1 <= len(key) <= 128 or len(value) > 256:
-            raise S3Error("InvalidTag", "a tag has a key of 1 to 128 characters, and 256 of value")
+            raise S3Error(
+                "InvalidTag", "a tag needs a key of 1 to 128 characters, and a value of at most 256"
+            )
     return urlencode(tags).encode()
 
 
@@ -123,7 +127,7 @@ def read_tag(tag: Element) -> tuple[str, str]:
     """Return the key and value of a tag in a document. Raises S3Error."""
     given = texts_of(tag, ("Key", "Value"))
     if "Key" not in given:
-        raise S3Error("MalformedXML", "a tag has a Key and a Value")
+        raise S3Error("MalformedXML", "a tag needs a Key and a Value")
     return given["Key"], given.get("Value", "")
 
 

@@ -139,14 +139,14 @@ def _stored(text: bytes) -> Policy:
 def read_policy(text: bytes, bucket: str | None) -> Policy:
     """Return the policy in a document. Raises S3Error, also if it is not about `bucket`."""
     if len(text) > BYTES_MAX:
-        raise _malformed(f"a policy has up to {BYTES_MAX} bytes")
+        raise _malformed(f"a policy can be at most {BYTES_MAX} bytes")
     try:
         given = json.loads(text.decode(), object_pairs_hook=_without_repeats)
     except (ValueError, RecursionError) as error:
         raise _malformed(f"the policy is not JSON: {error}") from None
     _check_fields(given, "a policy", ("Statement",), ("Version", "Id"))
     if given.get("Version", "2008-10-17") not in ("2008-10-17", "2012-10-17"):
-        raise _malformed("the Version of a policy is 2012-10-17")
+        raise _malformed("the Version of a policy must be 2012-10-17")
     listed = given["Statement"] if isinstance(given["Statement"], list) else [given["Statement"]]
     if not listed:
         raise _malformed("the policy has no Statement")
@@ -159,7 +159,7 @@ def _statement(given: Any, bucket: str | None) -> Statement:
     needed = ("Effect", "Principal", "Action", "Resource")
     _check_fields(given, "a statement", needed, ("Sid", "Condition"))
     if given["Effect"] not in ("Allow", "Deny"):
-        raise _malformed("the Effect of a statement is Allow or Deny")
+        raise _malformed("the Effect of a statement must be Allow or Deny")
     allows = given["Effect"] == "Allow"
     actions = {each for name in _texts(given, "Action") for each in _actions(name, allows=allows)}
     resources = tuple(_resource(each, bucket) for each in _texts(given, "Resource"))
@@ -209,13 +209,13 @@ def _resource(name: str, bucket: str | None) -> str:
 def _texts(given: Mapping[str, Any], name: str) -> list[str]:
     listed = given[name] if isinstance(given[name], list) else [given[name]]
     if not listed or not all(isinstance(each, str) for each in listed):
-        raise _malformed(f"{name} is a string or a list of strings")
+        raise _malformed(f"{name} must be a string or a list of strings")
     return listed
 
 
 def _check_fields(given: Any, what: str, needed: tuple[str, ...], others: tuple[str, ...]) -> None:
     if not isinstance(given, dict):
-        raise _malformed(f"{what} is a JSON object")
+        raise _malformed(f"{what} must be a JSON object")
     for name in given:
         if name not in needed + others:
             raise unsupported(f"{name} in {what}")

@@ -125,7 +125,7 @@ class Condition(NamedTuple):
 def read_conditions(given: Any, actions: Collection[str]) -> tuple[Condition, ...]:
     """Return the conditions of a statement with these actions. Raises S3Error."""
     if not isinstance(given, dict) or not all(isinstance(each, dict) for each in given.values()):
-        raise S3Error("MalformedPolicy", "a Condition has operators, and each of these has keys")
+        raise S3Error("MalformedPolicy", "a Condition must have operators, each with keys")
     conditions = []
     for written, keys in given.items():
         if not keys:
@@ -161,7 +161,9 @@ def _condition(written: str, name: str, values: Any) -> Condition:
 def _texts(name: str, values: Any) -> list[str]:
     listed = values if isinstance(values, list) else [values]
     if not listed or not all(isinstance(each, str | int | float) for each in listed):
-        raise S3Error("MalformedPolicy", f"{name} is compared with a value, or a list of values")
+        raise S3Error(
+            "MalformedPolicy", f"{name} must be compared with a value, or a list of values"
+        )
     if any("${" in str(each) for each in listed):
         raise unsupported(f"the variable in the values of {name}")
     return [str(each).lower() if isinstance(each, bool) else str(each) for each in listed]

@@ -145,7 +145,7 @@ def _part_of(
 ) -> tuple[tuple[int, int], dict[str, str]]:
     """Return where a part begins and ends, and the headers about it. `sums` are the object's."""
     if "Range" in call.headers:
-        raise S3Error("InvalidRequest", "a request has a Range or a partNumber, not both")
+        raise S3Error("InvalidRequest", "a request can have a Range or a partNumber, not both")
     number, parts = call.number("partNumber", 0, 2**31), parts_of(entry)
     if not 1 <= number <= max(len(parts), 1):
         raise S3Error("InvalidPart", f"the object has no part {number}")
@@ -210,7 +210,7 @@ async def _send(
         if not response.prepared:
             raise
         if isinstance(error, QuorateError):  # otherwise the client has left
-            logger.warning("sending %s broke off: %s", reader.info.path, error)
+            logger.warning("sending %s was interrupted: %s", reader.info.path, error)
         # The error is in a cycle with its frames, whose pieces would wait for the collector.
         error.__traceback__ = None
         # The client has to notice that something is missing. An error would look like data.

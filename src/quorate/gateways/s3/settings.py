@@ -79,7 +79,7 @@ async def put_versioning(call: Call) -> web.StreamResponse:
     if wanted.get("MfaDelete", "Disabled") != "Disabled":
         raise unsupported("MfaDelete")
     if status not in (ENABLED, SUSPENDED):
-        raise S3Error("MalformedXML", f"the status is {ENABLED} or {SUSPENDED}")
+        raise S3Error("MalformedXML", f"the status must be {ENABLED} or {SUSPENDED}")
     await call.files.tree.change(lambda stage: set_status(stage, call.bucket, status))
     return empty()
 
@@ -111,7 +111,7 @@ async def put_policy(call: Call) -> web.StreamResponse:
         if accounts is None:
             raise S3Error("MalformedPolicy", "a Principal other than * needs accounts: enable them")
         if not accounts.has(user):
-            raise S3Error("MalformedPolicy", f"the Principal {user!r} is no user")
+            raise S3Error("MalformedPolicy", f"the Principal {user!r} is not a known user")
     call.need_new_nodes("a policy")
     identities = urlencode({user: await call.gate.identity(user) for user in (*users, call.author)})
     notes = {POLICY: text, AUTHOR: call.author.encode(), IDENTITIES: identities.encode()}
@@ -123,7 +123,7 @@ async def get_cors(call: Call) -> web.StreamResponse:
     """Return the rules of CORS."""
     rules = cors.rules_in(call.settings.attributes)
     if not rules:
-        raise S3Error("NoSuchCORSConfiguration", "the bucket has no rules of CORS")
+        raise S3Error("NoSuchCORSConfiguration", "the bucket has no CORS rules")
     return document("CORSConfiguration", {"CORSRule": list(map(cors.write_rule, rules))})
 
 

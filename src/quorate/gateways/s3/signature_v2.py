@@ -62,7 +62,9 @@ class SignatureV2(NamedTuple):
                 raise S3Error("AccessDenied", "the request has no valid Date")
             age = now - signed.replace(tzinfo=signed.tzinfo or UTC)
             if abs(age.total_seconds()) > CLOCKS_DIFFER_SECONDS:
-                raise S3Error("RequestTimeTooSkewed", "the clocks of client and server differ much")
+                raise S3Error(
+                    "RequestTimeTooSkewed", "clock skew between client and server is too large"
+                )
         elif not self.time.isdecimal() or now.timestamp() > int(self.time[:20]):
             raise S3Error("AccessDenied", "Request has expired")
 
@@ -89,7 +91,7 @@ class SignatureV2(NamedTuple):
             expected = hmac.digest(secret.encode(), text.encode(), "sha1")
             if hmac.compare_digest(b64encode(expected), self.value.encode()):
                 return
-        raise S3Error("SignatureDoesNotMatch", "the secret key does not make this signature")
+        raise S3Error("SignatureDoesNotMatch", "the signature does not match the secret key")
 
 
 def find_old_signature(head: Head) -> SignatureV2 | None:

@@ -76,7 +76,9 @@ class Signature(NamedTuple):
         if self.expires is not None and age > self.expires:
             raise S3Error("AccessDenied", "Request has expired")
         if -age > CLOCKS_DIFFER_SECONDS or (self.expires is None and age > CLOCKS_DIFFER_SECONDS):
-            raise S3Error("RequestTimeTooSkewed", "the clocks of client and server differ much")
+            raise S3Error(
+                "RequestTimeTooSkewed", "clock skew between client and server is too large"
+            )
 
     def check(self, head: Head, secret: str) -> SigningKey:
         """Return the key that signs the body's chunks.
@@ -119,7 +121,7 @@ def _signature(
     fields: Mapping[str, str], algorithm: str, payload: str, *, expires: str | None = None
 ) -> Signature:
     if algorithm != ALGORITHM:
-        raise S3Error("InvalidRequest", f"requests are signed with {ALGORITHM} (signature v4)")
+        raise S3Error("InvalidRequest", f"requests must be signed with {ALGORITHM} (signature v4)")
     scope = SCOPE.fullmatch(fields.get("Credential", ""))
     headers, value = fields.get("SignedHeaders", ""), fields.get("Signature", "")
     if scope is None or not headers or not value:
@@ -127,7 +129,7 @@ def _signature(
     if expires is not None and re.fullmatch(r"-[0-9]+", expires):
         raise S3Error("AccessDenied", "Request has expired")
     if expires is not None and not (expires.isdecimal() and int(expires) <= EXPIRES_MAX):
-        raise S3Error("InvalidArgument", f"X-Amz-Expires is a number up to {EXPIRES_MAX}")
+        raise S3Error("InvalidArgument", f"X-Amz-Expires must be a number up to {EXPIRES_MAX}")
     seconds = None if expires is None else int(expires)
     names = tuple(headers.lower().split(";"))
     time = fields.get("Date", "")
@@ -155,7 +157,9 @@ class SigningKey:
         if missing:
             raise S3Error("AccessDenied", f"the signature does not cover {', '.join(missing)}")
         if signature.scope[:8] != signature.time[:8]:
-            raise S3Error("SignatureDoesNotMatch", "the credential has another date")
+            raise S3Error(
+                "SignatureDoesNotMatch", "the credential's date does not match the request's"
+            )
         self._check(
             f"{ALGORITHM}\n{signature.time}\n{signature.scope}\n"
             + sha256(_canonical(head, signature).encode("utf-8", "surrogateescape")).hexdigest(),
@@ -185,7 +189,7 @@ class SigningKey:
         expected.update(text.encode())
         if not hmac.compare_digest(expected.hexdigest().encode(), value.encode()):
             raise S3Error(
-                "SignatureDoesNotMatch", "the secret key does not make the signature of the request"
+                "SignatureDoesNotMatch", "the request's signature does not match the secret key"
             )
 
 

@@ -80,4 +80,4 @@ async def at_one_revision(
             raise no_bucket(bucket)
         with suppress(Compacted):
             return await read(Snapshot(past or store, bucket, top, page.revision))
-    raise Unavailable("the store drops its history faster than a listing is read: try again")
+    raise Unavailable("the store was compacted while the listing was being read: try again")

@@ -141,7 +141,9 @@ async def copy_part(call: Call) -> web.StreamResponse:
     if (given := call.headers.get(f"{SOURCE}-range")) is not None:
         said = _RANGE.fullmatch(given)
         if said is None or int(said[1]) > int(said[2]):
-            raise S3Error("InvalidArgument", f"{SOURCE}-range is bytes=FIRST-LAST, not {given!r}")
+            raise S3Error(
+                "InvalidArgument", f"{SOURCE}-range must be bytes=FIRST-LAST, not {given!r}"
+            )
         part = range(int(said[1]), int(said[2]) + 1)
         if part.stop > reader.size:
             raise S3Error("InvalidRange", f"the source has no {given}")
@@ -159,7 +161,7 @@ async def copy_part(call: Call) -> web.StreamResponse:
 def _part_number(call: Call) -> int:
     number = call.number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
-        raise S3Error("InvalidArgument", f"partNumber is 1 to {PARTS_MAX}")
+        raise S3Error("InvalidArgument", f"partNumber must be between 1 and {PARTS_MAX}")
     return number
 
 
@@ -231,7 +233,7 @@ def _check_whole(call: Call, upload: Upload, entry: Entry, expected: Mapping[str
     for algorithm, value in expected.items():
         whole = text_in(entry.attributes, PREFIX + algorithm)
         if not whole or value not in (whole, whole.partition("-")[0]):
-            raise S3Error("BadDigest", f"the parts do not make this {algorithm.upper()}")
+            raise S3Error("BadDigest", f"the parts do not match this {algorithm.upper()}")
     kind, size = map(call.headers.get, ("x-amz-checksum-type", "x-amz-mp-object-size"))
     if kind is not None and kind.upper() != upload.noted(KIND):
         raise S3Error("BadDigest", f"the upload was not created with x-amz-checksum-type {kind}")
@@ -289,15 +291,15 @@ def _parts_of(listed: Sequence[Element], there: Mapping[int, PathInfo]) -> list[
         number = number_in(each.get("PartNumber", ""), "PartNumber")
         info = there.get(number)
         if number <= last:
-            raise S3Error("InvalidPartOrder", "the parts are not listed by their numbers")
+            raise S3Error("InvalidPartOrder", "the parts are not listed in ascending order")
         if info is None or each.get("ETag", "").strip('"') != etag_of(info).strip('"'):
-            raise S3Error("InvalidPart", f"part {number} was not uploaded, or is another one")
+            raise S3Error("InvalidPart", f"part {number} was not uploaded, or does not match")
         if parts and parts[-1].size < PART_BYTES_MIN:
             raise S3Error("EntityTooSmall", f"part {last} has less than {PART_BYTES_MIN} bytes")
         sums = checksum_elements(checksum_headers(info))
         for name in _SUMS:
             if each.get(name) and each[name] != sums.get(name):
-                raise S3Error("InvalidPart", f"part {number} has another {name}")
+                raise S3Error("InvalidPart", f"part {number} has a different {name}")
         parts.append(info)
         last = number
     return parts

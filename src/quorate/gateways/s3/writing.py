@@ -158,7 +158,7 @@ async def find_source(source: Call, stage: Stage | None = None) -> Object:
         raise
     check_match(found.reader.info, source.headers)
     if is_known(found.reader.info, source.headers):
-        raise S3Error("PreconditionFailed", "the source is what the client has already")
+        raise S3Error("PreconditionFailed", "the source has not been modified")
     if HEADER in found.about:
         found.about[f"{SOURCE}-version-id"] = found.about.pop(HEADER)
     return found
@@ -262,5 +262,5 @@ def _replaces(call: Call, what: str) -> bool:
     directive = f"x-amz-{what}-directive"
     value = call.headers.get(directive, "COPY").upper()
     if value not in ("COPY", "REPLACE"):
-        raise S3Error("InvalidArgument", f"{directive} is COPY or REPLACE, not {value!r}")
+        raise S3Error("InvalidArgument", f"{directive} must be COPY or REPLACE, not {value!r}")
     return value == "REPLACE"

@@ -98,7 +98,7 @@ class Connection(asyncio.Protocol):
         self.identities = (("ip", host.removeprefix("::ffff:")),)
         self._frontend.add(self)
         if len(self._frontend.connections) > CONNECTIONS_MAX:
-            self._drop(f"this node has {CONNECTIONS_MAX} already, the most that it takes")
+            self._drop(f"this node has reached its limit of {CONNECTIONS_MAX} connections")
 
     def data_received(self, data: bytes) -> None:
         """Begin the requests that are complete."""
@@ -142,7 +142,7 @@ class Connection(asyncio.Protocol):
         if isinstance(error, RecordError):
             self._drop(f"a request is malformed: {error}")
         else:
-            logger.error("a request of ZooKeeper's client %s failed", self.peer, exc_info=error)
+            logger.error("a request of ZooKeeper client %s failed", self.peer, exc_info=error)
             self.abort()
 
     def go_on(self) -> None:
@@ -398,7 +398,7 @@ class Connection(asyncio.Protocol):
         else:
             is_login = opcode == jute.SASL
             what = "a login other than by digest" if is_login else f"the opcode {opcode}"
-            self._frontend.warn(f"a client of ZooKeeper sent {what}, which is not supported")
+            self._frontend.warn(f"a ZooKeeper client sent {what}, which is not supported")
             self._reply(xid, Code.AUTHENTICATION_FAILED if is_login else Code.UNIMPLEMENTED)
             self._closes_after_output = True
 
@@ -452,7 +452,7 @@ class Connection(asyncio.Protocol):
             self._counted_writes, self._progress_at = self._answered_writes, now
             frontend.traffic.add(answered, now - self._answered_since)
         if self._output_bytes + self._transport.get_write_buffer_size() > OUTPUT_BYTES_MAX:
-            self._drop(f"it has not taken {OUTPUT_BYTES_MAX} bytes of replies and events")
+            self._drop(f"it has not read {OUTPUT_BYTES_MAX} bytes of replies and events")
             return False
         if now >= self.lease.until:
             if self.lease.may_renew(now):
@@ -482,7 +482,7 @@ class Connection(asyncio.Protocol):
 
     def _drop(self, reason: str) -> None:
         host = self.identities[0][1]
-        self._frontend.warn(f"closed a connection of ZooKeeper's client {host}: {reason}")
+        self._frontend.warn(f"closed a connection of ZooKeeper client {host}: {reason}")
         self.abort()
 
     def _end(self) -> None:

@@ -149,10 +149,11 @@ class Frontend(ReplicaListener):
             return ""
         if self.node.machine.accounts.enabled:
             return (
-                "accounts are on, and ZooKeeper's clients have none: allow it by --zookeeper-open"
+                "accounts are enabled, and ZooKeeper clients can't log in: allow them with "
+                "--zookeeper-open"
             )
         if config.needs_accounts("zookeeper"):
-            return "its clients need no certificate: allow that by --zookeeper-open"
+            return "its clients need no certificate: allow that with --zookeeper-open"
         return ""
 
     def obstacle(self) -> str:
@@ -166,7 +167,7 @@ class Frontend(ReplicaListener):
             return "this node's disk is full, so that its copy of the tree falls behind"
         is_leaderless = self.now() - self._leader_seen_at > LEADERLESS_NS
         if is_leaderless and self.service.replica is not None and self.serving is None:
-            return "the tree has no leader: a majority of the nodes must run"
+            return "the tree has no leader: a majority of the nodes must be running"
         return ""
 
     def add(self, connection: Connection) -> None:
@@ -260,7 +261,7 @@ class Frontend(ReplicaListener):
     def skipped(self) -> None:
         """Close the connections with sessions, which miss events. Their clients resume them."""
         if self.by_token:
-            self.warn("closed the connections of ZooKeeper's clients: they would miss events")
+            self.warn("closed the connections of ZooKeeper clients: they would miss events")
         self._close_sessions()
 
     def _close_sessions(self) -> None:
@@ -316,7 +317,7 @@ class Frontend(ReplicaListener):
         if self.connections:
             self.tick_soon(TICK_SECONDS)
         if self.by_token and (refusal := self.refusal()):
-            self.warn(f"closed the connections of ZooKeeper's clients: {refusal}")
+            self.warn(f"closed the connections of ZooKeeper clients: {refusal}")
             self._close_sessions()
         # No lease would come of these any more, or their connections were closed meanwhile.
         self._renewals = {n: e for n, e in self._renewals.items() if now - e[0] < 2 * LEADERLESS_NS}

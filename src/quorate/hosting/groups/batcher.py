@@ -16,7 +16,7 @@ ENTRY_BYTES: Final = 1024 * 1024
 IN_FLIGHT_MAX: Final = 2
 IN_FLIGHT_BYTES: Final = 4 * 1024 * 1024
 QUEUED_BYTES_MAX: Final = 32 * 1024 * 1024
-BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "too many writes wait for this node: try again")
+BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "too many writes are queued on this node: try again")
 
 Write = TypeVar("Write")
 Outcome = TypeVar("Outcome")

@@ -384,7 +384,9 @@ class HostedGroup(Generic[ReplicaT]):
                 await self._open()
             except DiskFull as error:
                 # If all copies of a new group gave up, none could replace them.
-                self.trouble = f"this node's copy of {self.title} waits for space: {error}"
+                self.trouble = (
+                    f"this node's copy of {self.title} is waiting for disk space: {error}"
+                )
                 await asyncio.sleep(SPACE_SECONDS)
             except (QuorateError, OSError) as error:
                 self._broken(error)
@@ -473,13 +475,13 @@ class HostedGroup(Generic[ReplicaT]):
             self._events.on_doubt(self)
 
     def _damaged(self) -> None:
-        logger.error("this node's copy of %s is no good one: %s", self.title, self.replica.fault)
+        logger.error("this node's copy of %s is unusable: %s", self.title, self.replica.fault)
         self._events.on_doubt(self)
 
     def _broken(self, error: BaseException) -> None:
         """Stop this copy. The other nodes go on without it."""
         bug = None if isinstance(error, QuorateError | OSError) else error
-        logger.error("this node's copy of %s stops: %s", self.title, error, exc_info=bug)
+        logger.error("this node's copy of %s is stopping: %s", self.title, error, exc_info=bug)
         self.close()
         self.trouble = f"this node's copy of {self.title} can't be used: {error}"
         self.is_broken, self._lacked_space = True, isinstance(error, DiskFull)

@@ -75,8 +75,8 @@ class OwnLog(GroupsLog):
         finish_replacing(files, path)
         if (has_copies or files.exists(directory + USED)) and not files.list(path):
             raise LogGoneError(
-                f"{path} is gone, with writes that this node has acknowledged: remove this member "
-                "and add it again, so that it gets them from the others"
+                f"{path} is missing, along with writes that this node has acknowledged: remove "
+                "this member and add it again, so that it gets them from the others"
             )
         if files.list(path):
             self._thread = host.ports.background("quorate-log")

@@ -71,7 +71,7 @@ class ReplicaSnapshots(GroupSnapshots):
             try:
                 await self._export()
             except (DiskFull, SnapshotDamaged) as error:
-                self._log.error(f"a member waits for a snapshot: {error}")
+                self._log.error(f"a member is waiting for a snapshot: {error}")
                 await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
             finally:
                 self._exports = False

@@ -24,12 +24,12 @@ ANY_GROUP: Final = -1
 """In the place of the group that is replaced: whichever has the name."""
 GIVEN_UP: Final = Refusal(
     RefusalCode.INVALID_REQUEST,
-    "the load was given up, because another one has begun or it was silent for a minute: "
-    "it has changed nothing",
+    "the load was aborted, because another one started or it was idle for a minute: nothing was "
+    "changed",
 )
 OVERTAKEN: Final = Refusal(
     RefusalCode.INVALID_REQUEST,
-    "another program has created or replaced it meanwhile: the load has changed nothing",
+    "another program created or replaced it in the meantime: the load changed nothing",
 )
 
 

@@ -126,7 +126,7 @@ class Tokens:
         if not isinstance(begins, int | float) or (
             begins * _SECOND > self._clock.wall() + CLOCKS_DIFFER_SECONDS * _SECOND
         ):
-            raise Unauthenticated("the token is not valid yet (nbf): compare the clocks")
+            raise Unauthenticated("the token is not valid yet (nbf): check for clock skew")
         return name, since if own and isinstance(since, int) else 0
 
     def _reload(self) -> None:
@@ -137,7 +137,9 @@ class Tokens:
         try:
             self._key, self._algorithms = _load(self._trusted)
         except ConfigurationError as error:
-            logger.warning("the changed jwt_key can't be used, the old one stays: %s", error)
+            logger.warning(
+                "the changed jwt_key can't be used, so the old one stays in use: %s", error
+            )
 
 
 def root_login(machine: KeyValueMachine, clock: Clock) -> Credentials | None:

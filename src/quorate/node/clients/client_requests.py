@@ -84,7 +84,8 @@ RANGE_VISITS: Final = 10
 """What even an empty range costs, counted in keys."""
 FULL: Final = Refusal(
     RefusalCode.STORAGE,
-    "the disks of too many nodes are full, so nothing is added: delete data, or make room on them",
+    "too many nodes have full disks, so no data can be added: delete data, or free some space on "
+    "them",
 )
 
 Answer: TypeAlias = (
@@ -253,7 +254,7 @@ class ClientRequests:
     def stepped_down(self) -> None:
         """Notify all clients that this node no longer leads, so that they find the new leader."""
         for connection in self._watch_streams:
-            self._fail(connection, 0, RefusalCode.NOT_LEADER, "this node leads no longer")
+            self._fail(connection, 0, RefusalCode.NOT_LEADER, "this node is no longer the leader")
 
     def leader_found(self) -> None:
         """Tell all clients the new leader's address: some may wait for it."""
@@ -393,7 +394,9 @@ class ClientRequests:
         if not self._leads(connection, request.id):
             return
         if self._refuses_writes():
-            message = "the leader's disk is full, and no other node can lead: make room on it"
+            message = (
+                "the leader's disk is full, and no other node can take over: free some space on it"
+            )
             self._fail(connection, request.id, RefusalCode.STORAGE, message)
             return
         if request.session and request.birth > self._group.raft.core.log.last_index + 1:
@@ -441,7 +444,10 @@ class ClientRequests:
 
     def _enqueue(self, queue: Hashable, job: Job, connection: Connection, request: int) -> None:
         if not self._scans.add(queue, job):
-            message = f"{JOBS_MAX} requests of this client wait behind large ranges: send fewer"
+            message = (
+                f"{JOBS_MAX} requests from this client are queued behind large range reads: send "
+                "fewer"
+            )
             self._fail(connection, request, RefusalCode.UNAVAILABLE, message)
 
     def _answer_write(
@@ -665,7 +671,7 @@ class ClientRequests:
 
         def begin() -> None:
             if connection in self._backups:
-                message = "this connection is already receiving a snapshot: wait for its end"
+                message = "this connection is already receiving a snapshot: wait for it to finish"
                 self._fail(connection, request.id, RefusalCode.INVALID_REQUEST, message)
                 return
             group = self._group

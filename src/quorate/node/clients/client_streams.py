@@ -171,7 +171,7 @@ class WatchStreams:
                 return len(frame)
             watch, batch = events[0]
             self._hub.close(subscriber, watch)
-            message = f"the changes of revision {batch.revision} are too much for a watch: {error}"
+            message = f"the changes of revision {batch.revision} are too large for a watch: {error}"
             self._fail(connection, watch, RefusalCode.LIMIT_EXCEEDED, message)
         return len(frame)
 

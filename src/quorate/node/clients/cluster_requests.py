@@ -108,7 +108,7 @@ class ClusterRequests:
                     self._changed(change)
                     return None
                 if outcome.placed:
-                    message = f"{outcome}: look at the members before trying again"
+                    message = f"{outcome}: check the member list before you try again"
                     return Refusal(RefusalCode.OUTCOME_UNKNOWN, message)
                 # Only one change at a time: wait until the previous one is committed.
                 if outcome.reason is not RejectReason.NOT_READY or loop.time() >= until:
@@ -140,8 +140,8 @@ class ClusterRequests:
         if log.needs(node, findings.store.statuses):
             reasons = self._health.reasons(findings.store, [log])
             return (
-                f"without {member.name}, the store has no majority ({reasons}): first start or "
-                "remove those nodes"
+                f"without {member.name}, the store would have no majority ({reasons}): first "
+                "start or remove those nodes"
             )
         for found in findings.services:
             if needing := [each for each in found.sets if each.needs(node, found.statuses)]:
@@ -159,6 +159,6 @@ def _explained(name: str, title: str, reasons: str, *, is_up: bool) -> str:
     if is_up:
         return f"{why}: run quorate member drain {name}, and wait until quorate status says drained"
     return (
-        f"{why}: start the nodes again if you can. If they are lost for good, run quorate member "
-        f"remove {name} --force; then quorate status names the data to delete or restore"
+        f"{why}: start the nodes again if you can. If they are permanently lost, run quorate "
+        f"member remove {name} --force; then quorate status lists the data to delete or restore"
     )

@@ -68,10 +68,10 @@ def lock(files: Files, directory: str) -> Callable[[], None]:
     try:
         return files.lock(f"{directory}/lock")
     except (FileNotFoundError, NotADirectoryError) as error:
-        raise ConfigurationError(f"there is no directory {directory}") from error
+        raise ConfigurationError(f"directory {directory} does not exist") from error
     except BlockingIOError as error:
         raise ConfigurationError(
-            f"another process uses {directory}: stop it, or choose another --data-dir"
+            f"another process is using {directory}: stop it, or choose another --data-dir"
         ) from error
 
 
@@ -194,7 +194,7 @@ def restored(  # noqa: PLR0913  the disk's three parts, and Raft's arguments
     if snapshot is not None:
         if recovered is None:
             raise LogGoneError(
-                "there are snapshots but no log, which had the votes and newer entries: "
+                "there are snapshots, but the log with the votes and newer entries is missing: "
                 "remove this member and add it again"
             )
         machine.restore(store.read_chunks(snapshot))

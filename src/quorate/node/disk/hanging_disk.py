@@ -27,7 +27,7 @@ async def stop_if_disk_hangs(host: Host, survey: Survey) -> None:
             host.fail(
                 StorageFailed(
                     f"the disk of {host.directory} has not finished a write for "
-                    f"{STOP_AFTER_SECONDS} seconds; the other nodes go on without this one"
+                    f"{STOP_AFTER_SECONDS} seconds; the other nodes continue without this one"
                 )
             )
             return

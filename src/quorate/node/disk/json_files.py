@@ -40,7 +40,7 @@ def read_json(files: Files, path: str, kind: type[Content]) -> Content | None:
     except msgspec.MsgspecError as error:
         raise ConfigurationError(
             f"{path} is damaged{f': {error}' if text else ''}; restore it from a backup, or move "
-            "the directory aside and add this member anew (quorate member add)"
+            "the directory aside and add this member again (quorate member add)"
         ) from error
 
 

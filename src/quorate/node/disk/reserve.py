@@ -183,7 +183,7 @@ class Reserve:
         if short and not journal.is_short:
             logger.error("the disk of %s is full: delete data, or free some space", directory)
         elif journal.is_short and not short:
-            logger.warning("the disk of %s has space again", directory)
+            logger.warning("the disk of %s has free space again", directory)
         journal.is_short = short
         journal.keeps_tail = journal.keeps_tail and not short
         self._judge()

@@ -72,15 +72,15 @@ class Addresses:
             member = members.get(name)
             if member is None:
                 logger.warning(
-                    "no member is %s=%s: the cluster exists already, so that peers add none; see "
-                    "quorate member --help",
+                    "%s=%s is not a member: the cluster already exists, so peers can't add "
+                    "members; see quorate member --help",
                     *(name, address),
                 )
             elif address != saved.peers.get(name) or before.get(member.id) == address:
                 pending[member.id] = address
                 if address != member.address:
                     logger.warning(
-                        "%s moves from its old address %s to %s, once it answers there",
+                        "%s will move from its old address %s to %s, once it answers there",
                         *(name, member.address, address),
                     )
         self._save(_Saved(identity.cluster_id, {**saved.peers, **peers}, pending))

@@ -148,10 +148,10 @@ def different_histories(name: str, other: str) -> str:
 def second_history(name: str, other: str) -> MembershipRefused:
     """Return the error that stops the node of the younger history."""
     return MembershipRefused(
-        f"{name} belongs to a second history of this cluster: members with empty disks began it "
-        f"while {other} was away, which has the older data. No data was changed. To go on with the "
-        "older data, stop that node and run quorate recover there. To go on with the newer data, "
-        f"stop that node, start {name} again, and replace that member"
+        f"{name} belongs to a second history of this cluster: members with empty disks started it "
+        f"while {other}, which has the older data, was away. No data was changed. To continue "
+        "with the older data, stop that node and run quorate recover there. To continue with the "
+        f"newer data, stop that node, start {name} again, and replace that member"
     )
 
 

@@ -155,7 +155,7 @@ class Participation:
         """Stop the node, because its disk lacks entries that it has acknowledged."""
         self._fail(
             MembershipRefused(
-                f"{self._config.name} lacks writes that it has acknowledged: "
+                f"{self._config.name} is missing writes that it has acknowledged: "
                 f"{self._config.data_dir} is an older copy of its data. Move it aside, and keep "
                 "it until quorate status shows that all data is available. "
                 f"{self._how_to_come_back()}"
@@ -165,9 +165,9 @@ class Participation:
     def _how_to_come_back(self) -> str:
         name, address = self._config.name, self._config.address
         return (
-            f"{name} can come back as a new member: quorate member remove {name}; quorate member "
-            f"add {name} {address}; start it with --join instead of --peers; quorate member "
-            f"promote {name}"
+            f"{name} can rejoin as a new member: quorate member remove {name}; quorate member add "
+            f"{name} {address}; start it with --join instead of --peers; quorate member promote "
+            f"{name}"
         )
 
     def _hear_more(self) -> None:

@@ -127,7 +127,9 @@ class PeerAuthenticator:
             return None
         if self._is_led() and all(each.id != hello.node_id for each in self._members()):
             # Any client's certificate names some address. A new member tries again.
-            return Refusal(RefusalCode.CREDENTIAL, f"node {hello.node_id:x} is no member here")
+            return Refusal(
+                RefusalCode.CREDENTIAL, f"node {hello.node_id:x} is not a member of this cluster"
+            )
         member = next(
             (each for each in self._members() if each.id == hello.node_id),
             # A joining node doesn't know all members yet. The certificate then has to name the
@@ -164,9 +166,9 @@ def _check_names(names: Sequence[str], member: Member) -> Refusal | None:
         return None
     return Refusal(
         RefusalCode.CREDENTIAL,
-        f"the certificate of {', '.join(names) or 'nobody'} does not name the member "
-        f"{member.name or member.id} at {member.address}: give that node a certificate "
-        "with its name or the host of its address",
+        f"the certificate of {', '.join(names) or 'nobody'} is not valid for the member "
+        f"{member.name or member.id} at {member.address}: give that node a certificate with its "
+        "name or the host of its address",
     )
 
 

@@ -146,9 +146,9 @@ class Health:
         last, restoring = _short(history.live.get(LAST)), ""
         for mark in islice(history.live_ascending(RESTORING, prefix_end(RESTORING)), PROBLEMS_MAX):
             restoring = _short(mark) or "?"
-            text = f"a restore from the backup {restoring} has not ended: wait, or run it again"
+            text = f"a restore from the backup {restoring} has not finished: wait, or run it again"
             if mark.key != RESTORING:
-                text += f"; to give it up, delete its key below {RESTORING_ONE.decode()}"
+                text += f"; to abandon it, delete its key below {RESTORING_ONE.decode()}"
             problems.append(Problem(STORE, "", unavailable=True, text=text))
         problems.sort(key=lambda each: not each.unavailable)
         return ClusterHealth(
@@ -167,7 +167,7 @@ class Health:
 
     def _cut_links(self, cuts: Sequence[Cut]) -> Iterator[Problem]:
         for one, other in sorted(sorted(map(self._name, cut)) for cut in cuts):
-            text = f"{one} and {other} can't reach each other: see their logs, and the firewalls"
+            text = f"{one} and {other} can't reach each other: check their logs and firewalls"
             yield Problem(STORE, "", unavailable=False, text=text)
 
     def _damage(

@@ -195,7 +195,7 @@ class _Change:
         }
         total = (own[max(own)] if own else 0) + operation.by
         if abs(total) > SUM_MAX:
-            raise InvalidRequest(f"a counter can't go beyond {SUM_MAX}")
+            raise InvalidRequest(f"a counter can't exceed {SUM_MAX}")
         self._put(Cell(path, total), own)
 
     def add(self, path: Path, operation: AddElements) -> None:
@@ -243,7 +243,7 @@ def _encode_element(element: object) -> bytes:
     try:
         return encode_key(_as_tuple(element))
     except RecursionError as error:
-        raise InvalidRequest("the tuples of an element are nested too deep") from error
+        raise InvalidRequest("the tuples of an element are nested too deeply") from error
 
 
 def _as_tuple(element: Any) -> Any:
@@ -258,4 +258,4 @@ def _encode_plain(value: object) -> bytes:
         except TypeError:  # msgspec sorts only keys that are text
             return encode_operation(value)
     except (TypeError, OverflowError, ValueError, RecursionError) as error:
-        raise InvalidRequest(f"{value!r:.100} can't be kept in a register: {error}") from error
+        raise InvalidRequest(f"{value!r:.100} can't be stored in a register: {error}") from error

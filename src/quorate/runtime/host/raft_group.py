@@ -308,7 +308,7 @@ class RaftGroup:
     def _role_changed(self, change: RoleChange) -> None:
         if change.role is not Role.LEADER:
             failure = ProposalFailed(
-                RejectReason.NOT_LEADER, "leadership was lost meanwhile", placed=True
+                RejectReason.NOT_LEADER, "leadership was lost in the meantime", placed=True
             )
             placed, self._placed = self._placed, {}
             for _, answers in placed.values():

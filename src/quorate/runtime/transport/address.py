@@ -32,6 +32,6 @@ def join_address(host: str, port: int) -> str:
 
 def _invalid(address: str) -> ConfigurationError:
     return ConfigurationError(
-        f"{address!r} is not a valid address: write host:port, or [host]:port for IPv6, "
-        f"with a port from 1 to {LARGEST_PORT}"
+        f"{address!r} is not a valid address: expected host:port, or [host]:port for IPv6, with a "
+        f"port from 1 to {LARGEST_PORT}"
     )

@@ -138,12 +138,12 @@ class FrameReader:
 def _check_length(length: int, limit: int) -> None:
     if length == 0:
         raise FrameInvalid(
-            "a frame of length zero came: the other side does not speak our protocol"
+            "received an empty frame: the other side does not speak Quorate's protocol"
         )
     if length > limit:
         raise FrameInvalid(
-            f"a frame of {length} bytes came, over the limit of {limit}: the other side has "
-            "another limit or does not speak our protocol"
+            f"received a frame of {length} bytes, over the limit of {limit}: the other side has a "
+            "different limit, or does not speak Quorate's protocol"
         )
 
 
@@ -484,7 +484,7 @@ class Connection(asyncio.Protocol):
     def _check_peer(self) -> None:
         """End the connection if the other machine is gone."""
         if self._transport is not None and is_gone(self._transport):
-            self.abort(ConnectionLost(f"{self.peer_address} has not answered for long"))
+            self.abort(ConnectionLost(f"{self.peer_address} has stopped responding"))
         else:
             self._check_later()
 
@@ -533,8 +533,8 @@ class Connection(asyncio.Protocol):
 
     def _overflow(self) -> None:
         error = ConnectionLost(
-            f"{self.peer_address} does not read: {self.queued} bytes wait for it, over the "
-            f"bound of {self._limits.overflow_bytes}; the connection was dropped"
+            f"{self.peer_address} is not reading: {self.queued} bytes are queued for it, over the "
+            f"limit of {self._limits.overflow_bytes}; the connection was dropped"
         )
         logger.debug("%s", error)
         self.abort(error)

@@ -71,8 +71,8 @@ class Dialer:
         except TimeoutError as error:
             await _drop(connection)
             raise Unavailable(
-                f"{address} did not answer within {seconds:g} s: check that the node runs, "
-                "that the network lets you through, and that both sides agree on TLS"
+                f"{address} did not answer within {seconds:g} s: check that the node is running, "
+                "that no firewall blocks the connection, and that both sides agree on TLS"
             ) from error
         except (OSError, UnicodeError) as error:  # the latter: a host that no name can be
             await _drop(connection)
@@ -142,8 +142,8 @@ class _ClientHandshake:
             reason = _tls_refused(self._address, error.__cause__)
         else:
             reason = ConnectionLost(
-                f"{self._address} hung up during the handshake ({error}): look into the log "
-                "of that node; it may be stopping, expect TLS, or not trust your certificate"
+                f"{self._address} hung up during the handshake ({error}): see that node's log; "
+                "it may be stopping, expect TLS, or not trust your certificate"
             )
         reason.__cause__ = error
         self._resolve(reason)
@@ -184,8 +184,8 @@ async def _drop(connection: Connection) -> None:
 def _tls_refused(address: str, error: ssl.SSLError) -> HandshakeRefused:
     return HandshakeRefused(
         f"{address} and this side do not trust each other ({error}): check that both use TLS, "
-        "that both certificates come from the same authority and are not expired, and that "
-        "the other one's names the address"
+        "that both certificates come from the same certificate authority (CA) and have not "
+        "expired, and that the server's certificate is valid for this address"
     )
 
 
@@ -194,6 +194,6 @@ def _raise_unreachable(address: str, error: OSError | UnicodeError) -> NoReturn:
         raise _tls_refused(address, error) from error
     reason = getattr(error, "strerror", None) or error
     raise Unavailable(
-        f"{address} cannot be reached ({reason}): check that the node runs and that the "
-        "address is right"
+        f"{address} cannot be reached ({reason}): check that the node is running and that the "
+        "address is correct"
     ) from error

@@ -175,7 +175,7 @@ def check_hello(
         )
     is_client = hello.role is Role.CLIENT
     if hello.cluster_id != cluster_id and not (is_client and hello.cluster_id == 0):
-        reason = "" if is_client else ", and that both nodes began with the same peers and token"
+        reason = "" if is_client else ", and that both nodes started with the same peers and token"
         return Refusal(
             RefusalCode.CLUSTER,
             f"cluster {hello.cluster_id:x} was asked for, but this node belongs to cluster "

@@ -98,9 +98,9 @@ class Listener:
             self._listening.close()
             self._listening = None
         for connection in list(self._connections.in_handshake):
-            connection.abort(ConnectionLost("this node shuts down"))
+            connection.abort(ConnectionLost("this node is shutting down"))
         for connection in list(self._connections.open):
-            connection.close("this node shuts down")
+            connection.close("this node is shutting down")
         while everyone := [*self._connections.in_handshake, *self._connections.open]:
             await everyone[0].wait_lost()
 
@@ -133,7 +133,7 @@ class _ServerHandshake:
         book = self._connections
         book.in_handshake[connection] = None
         if book.closing:  # a TLS handshake may end after the listener did
-            connection.abort(ConnectionLost("this node shuts down"))
+            connection.abort(ConnectionLost("this node is shutting down"))
         elif len(book.in_handshake) > MAXIMUM_HANDSHAKES:
             connection.abort(ConnectionLost("too many connections are in their handshake"))
         return b""
@@ -182,13 +182,13 @@ class _ServerHandshake:
         if hello.role is Role.CLIENT and len(self._connections.open) >= self._connections.maximum:
             return Refusal(
                 RefusalCode.BUSY,
-                f"this node has {self._connections.maximum} connections, which is its limit: use "
+                f"this node has reached its limit of {self._connections.maximum} connections: use "
                 "another node, or raise the limit",
             )
         if hello.role is Role.CLIENT and is_guest(connection.socket):
             return Refusal(
                 RefusalCode.BUSY,
-                "this node has as many connections as its limit of open files allows: use another "
-                "node, or raise the limit (ulimit -n)",
+                "this node has reached its open file limit: use another node, or raise the limit "
+                "(ulimit -n)",
             )
         return self._connections.events.welcome(hello, connection)

@@ -58,7 +58,8 @@ class TlsConfig(msgspec.Struct, frozen=True):
     def _load(self, protocol: int) -> ssl.SSLContext:
         if not (self.certificate and self.key and self.authority):
             raise ConfigurationError(
-                "nodes and their clients need all three TLS files: certificate, key and authority"
+                "nodes and their clients need all three TLS files: certificate, key and "
+                "certificate authority (CA)"
             )
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -69,8 +70,8 @@ class TlsConfig(msgspec.Struct, frozen=True):
         except (OSError, ValueError) as error:
             raise ConfigurationError(
                 f"the TLS files {self.certificate}, {self.key} and {self.authority} cannot be "
-                f"used ({error}): they must be readable PEM files, and the key must be without "
-                "a password and fit the certificate"
+                f"used ({error}): they must be readable PEM files, and the key must have no "
+                "password and must match the certificate"
             ) from error
         return context
 
@@ -147,7 +148,7 @@ class ReloadingContext(ssl.SSLContext):
             self._current = self._make()
         except ConfigurationError as error:
             logger.warning(
-                "the changed TLS files can't be used, the old ones stay in use: %s", error
+                "the changed TLS files can't be used, so the old ones stay in use: %s", error
             )
         else:
             logger.info("TLS files were reloaded")

@@ -428,8 +428,8 @@ class Wal:
         """Refuse all later calls, and return the error to raise."""
         self._failure = error
         return StorageFailed(
-            f"the log in {self._directory} could not be written: {error}. What is on the disk "
-            "is unknown, so this node has to stop; look at the disk before you start it again"
+            f"the log in {self._directory} could not be written: {error}. What is on the disk is "
+            "unknown, so this node has to stop; check the disk before you start it again"
         )
 
     def _refuse_when_unusable(self) -> None:
@@ -509,6 +509,6 @@ def _storage_error(error: OSError, path: str) -> DiskFull | StorageFailed:
             f"no space left for the log at {path}: nothing was lost; free space on its disk"
         )
     return StorageFailed(
-        f"the log at {path} could not be opened or written: {error}; look at the disk, and at the "
+        f"the log at {path} could not be opened or written: {error}; check the disk, and at the "
         "files' owner"
     )

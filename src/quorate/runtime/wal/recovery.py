@@ -30,8 +30,9 @@ from quorate.runtime.wal.segment import SLICE_BYTES, Segment, segment_path, sequ
 
 WAY_OUT = (
     "Starting from it could lose acknowledged writes. Replace this member: remove it from the "
-    "cluster and add it anew with an empty directory, so that the others restore it. If no "
-    "quorum of the others is left, see `quorate recover`. If there are no others, restore a backup."
+    "cluster and add it again with an empty directory, so that the others restore it. If the "
+    "others no longer have a quorum, see `quorate recover`. If there are no others, restore a "
+    "backup."
 )
 
 
@@ -186,7 +187,7 @@ class _Replay:
         try:
             return batches.decode_checkpoint(body)
         except msgspec.DecodeError as error:
-            raise damaged(segment.path, offset, f"the checkpoint has no meaning: {error}") from None
+            raise damaged(segment.path, offset, f"the checkpoint is invalid: {error}") from None
 
     def read_batches(self, segment: Segment, image: bytes) -> None:
         """Apply the batches of a segment, up to the first bytes that are not a valid batch."""
@@ -213,7 +214,7 @@ class _Replay:
                 tail.apply(write, mark if mark is not None else GroupMark(write.group))
                 self.marks.apply((write,), segment.sequence, offset)
         except (msgspec.DecodeError, ValueError) as error:
-            raise damaged(segment.path, offset, f"the batch has no meaning: {error}") from None
+            raise damaged(segment.path, offset, f"the batch is invalid: {error}") from None
         self.chain = header.chain
         self.batch = header.batch
 
@@ -315,8 +316,8 @@ def _refuse_later(replay: _Replay, last: Segment, segment: Segment, image: bytes
         raise damaged(
             last.path,
             last.end,
-            f"batch {replay.batch + 1} is damaged or missing, for a later batch stands at "
-            f"offset {offset} of {segment.path}",
+            f"batch {replay.batch + 1} is damaged or missing, because a later batch is at offset "
+            f"{offset} of {segment.path}",
         )
 
 
@@ -325,7 +326,7 @@ def _refuse_marked(replay: _Replay, last: Segment, marks: Marks | None) -> None:
     if marks is not None and marks.salt == replay.salt and marks.batch > replay.batch:
         what = f"batch {replay.batch + 1} is damaged or missing, though it was synced"
         what += (
-            f" (to give up the writes up to batch {marks.batch}, delete the file {NAME} beside it)"
+            f" (to discard the writes up to batch {marks.batch}, delete the file {NAME} beside it)"
         )
         raise damaged(last.path, last.end, what)
 

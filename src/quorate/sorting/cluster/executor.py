@@ -201,5 +201,5 @@ def check_task(task: Served) -> Served:
         paths = [*task.sources, task.runs_path or SCHEME, task.output_path]
         assert len(task.sources) == len(task.segments)
     if not all(path.startswith(SCHEME) for path in paths):
-        raise InvalidRequest("it names files of this machine")
+        raise InvalidRequest("it refers to local files")
     return task

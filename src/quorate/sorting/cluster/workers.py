@@ -330,7 +330,7 @@ class ClusterWorkers:
             if time.monotonic() > deadline:
                 self._client.kv.revoke(self._state.job.lease)
                 raise ConfigurationError(
-                    f"no node of {self._client.url} takes part in sorts: start them with "
+                    f"no node of {self._client.url} is configured for sorting: start them with "
                     "--sort-root DIR"
                 )
             time.sleep(0.02)

@@ -143,7 +143,7 @@ def _check_types(kind: Columns, path: str, schema: pa.Schema) -> None:
         try:
             encode([pa.array([], schema.field(key.column).type)], [key])
         except UnsortableError as error:
-            raise FileFault(f"{path}: {key.column} is a {error}, which has no order") from error
+            raise FileFault(f"{path}: {key.column} is a {error}, which can't be sorted") from error
     for field in schema:
         try:
             nothing = pa.record_batch([pa.array([], field.type)], [field.name])

@@ -34,7 +34,7 @@ def unpack(task: Unpack) -> Unpacked | TaskFailed:
         # Errors of this machine's disk have a number, those of the libraries have none.
         if isinstance(error, OSError) and error.errno is not None:
             raise
-        return TaskFailed(Reason.INPUT, f"{task.path} can't be unpacked: {error}")
+        return TaskFailed(Reason.INPUT, f"{task.path} can't be decompressed: {error}")
     # An interrupted sort is found by its plan, which contains the times of the inputs.
     os.utime(part, ns=(task.modified_ns, task.modified_ns))
     part.replace(task.target)

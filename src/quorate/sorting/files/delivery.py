@@ -161,7 +161,7 @@ def _scratch_directory(address: str) -> Iterator[Path]:
         yield directory
     except BlockingIOError:
         raise ConfigurationError(
-            f"another sort is writing {without_password(address)}: wait for it, or name another "
+            f"another sort is writing {without_password(address)}: wait for it, or choose another "
             "output"
         ) from None
     finally:

@@ -89,9 +89,11 @@ class Workspace:
         # Replace the target of a link, not the link.
         self.output = Path(os.path.realpath(output))
         if files == 1 and self.output.is_dir():
-            raise ConfigurationError(f"the output {output} is a directory: name a file")
+            raise ConfigurationError(f"the output {output} is a directory: specify a file")
         if files > 1 and self.output.exists():
-            raise ConfigurationError(f"{output} exists: name a new directory for {files} files")
+            raise ConfigurationError(
+                f"{output} already exists: specify a new directory for {files} files"
+            )
         self._directory = self.output.with_name(f".{self.output.name}.sorting")
         self.runs_path = str(self._directory / "runs")
         self.output_path = str(self._directory / "output")
@@ -114,7 +116,7 @@ class Workspace:
         except BlockingIOError:
             os.close(descriptor)
             raise ConfigurationError(
-                f"another sort is writing {self.output}: wait for it, or name another output"
+                f"another sort is writing {self.output}: wait for it, or choose another output"
             ) from None
         return descriptor
 
@@ -186,8 +188,8 @@ class Workspace:
         free = shutil.disk_usage(self._directory).free
         if needed > free:
             raise DiskFull(
-                f"sorting {plan.size:,} bytes takes {needed:,} on the disk of {self.output}, "
-                f"which has {free:,} left: free some space, or name an output elsewhere"
+                f"sorting {plan.size:,} bytes needs {needed:,} on the disk of {self.output}, "
+                f"which has only {free:,} left: free some space, or write the output elsewhere"
             )
         by_bytes = not isinstance(plan.format, Keyed)
         _reserve(self.runs_path, runs_size if by_bytes else 0)
@@ -280,7 +282,9 @@ def manifest_of(output: Path) -> Path:
 def storage_error(error: OSError) -> DiskFull | SortFailed:
     """Return the exception for an error of the operating system."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return DiskFull(f"the disk is full: {error}; free some space, or name an output elsewhere")
+        return DiskFull(
+            f"the disk is full: {error}; free some space, or write the output elsewhere"
+        )
     return SortFailed(f"the sort failed: {error}")
 
 

@@ -53,7 +53,7 @@ def with_columns(kind: Csv, paths: Sequence[str]) -> Csv:
         if others.names == found.names and others.delimiter != found.delimiter:
             raise InvalidRequest(
                 f"{path} separates its fields by {_name_of(others.delimiter)}, but {paths[0]} by "
-                f"{_name_of(found.delimiter)}: sort them one by one"
+                f"{_name_of(found.delimiter)}: sort them separately"
             )
         if others.names != found.names:
             raise InvalidRequest(

@@ -45,16 +45,16 @@ ARROW: Final = re.compile(rb"ARROW1\0")
 UNSORTABLE: Final = {
     rb"PK\x03\x04": "a zip archive or a spreadsheet: unpack it (unzip -p FILE | quorate sort -), "
     "or save the sheet as CSV",
-    rb"\xd0\xcf\x11\xe0": "a spreadsheet or document of an older Office: save it as CSV",
+    rb"\xd0\xcf\x11\xe0": "a file in an older Office format: save it as CSV",
     rb".{257}ustar": "a tar archive: unpack it (tar -xOf FILE | quorate sort -)",
     rb"7z\xbc\xaf\x27\x1c": "a 7z archive: unpack it first",
     rb"Rar!\x1a": "a rar archive: unpack it first",
     rb"\x1f\x9d": "compressed with compress: unpack it (zcat FILE | quorate sort -)",
-    rb"SQLite format 3\0": "a database of SQLite: export a table as CSV",
+    rb"SQLite format 3\0": "a SQLite database: export a table as CSV",
     rb"Obj\x01": "an Avro file: convert it to Parquet",
     rb"ORC.{,99}\0": "an ORC file: convert it to Parquet",
-    rb"FEA1\0": "a file of Feather's first version: convert it to Parquet",
-    rb"\xff{4}.{4}\x10\0{3}": "a stream of Arrow: write it as a file of Arrow or Parquet",
+    rb"FEA1\0": "a Feather version 1 file: convert it to Parquet",
+    rb"\xff{4}.{4}\x10\0{3}": "an Arrow stream: write it as an Arrow or Parquet file",
     rb"%PDF-": "a PDF document",
     PARQUET.pattern: "a Parquet file: use --format parquet",
     ARROW.pattern: "an Arrow file: use --format arrow",
@@ -95,7 +95,7 @@ def content_of(path: str) -> Content:
             with open_plain(path, codec) as plain:
                 begin = plain.read(BEGIN_BYTES)
         except (OSError, ValueError, EOFError) as error:
-            raise InvalidRequest(f"{path} can't be unpacked: {error}") from error
+            raise InvalidRequest(f"{path} can't be decompressed: {error}") from error
     returns = b"\r" in begin and b"\n" not in begin
     return Content(codec, _encoding_of(begin), begin, returns)
 
@@ -136,7 +136,7 @@ def format_of_files(auto: Auto, paths: Sequence[str], contents: Sequence[Content
         if name != names[0]:
             raise ConfigurationError(
                 f"{paths[0]} seems to be {names[0]}, but {path} {name}: sort files of one format, "
-                "or name it with --format"
+                "or specify it with --format"
             )
     name = names[0] if names else "lines"
     if name == "lines":
@@ -149,8 +149,8 @@ def format_of_files(auto: Auto, paths: Sequence[str], contents: Sequence[Content
         return auto.lines or Lines(marked=True)
     if not auto.keys:
         raise ConfigurationError(
-            f"{paths[0]} has columns: name one to sort by with --key COLUMN, or add --format lines "
-            f"to sort its lines as a whole{_columns(contents[0])}"
+            f"{paths[0]} has columns: choose one to sort by with --key COLUMN, or add --format "
+            f"lines to sort its lines as a whole{_columns(contents[0])}"
         )
     if name in ("csv", "tsv"):
         delimiter = auto.delimiter or ("\t" if name == "tsv" else ",")
@@ -177,7 +177,7 @@ def _format_name(auto: Auto, path: str, content: Content) -> str:
     if found == "json":
         if not _is_json_lines(text):
             raise ConfigurationError(
-                f"{path} is one JSON document, not one for each line: convert it, for example with "
+                f"{path} is a single JSON document, not JSON Lines: convert it, for example with "
                 "jq -c '.[]', or add --format lines to sort its lines as text"
             )
         found = "jsonl"

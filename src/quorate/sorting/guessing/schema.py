@@ -173,7 +173,7 @@ def _members(text: str, column: str, path: str) -> list[Value]:
         value = _object_of(line).get(column)
         if isinstance(value, dict | list):
             held = "a list" if isinstance(value, list) else "an object"
-            raise ConfigurationError(f"{column} in {path} holds {held}, which has no order")
+            raise ConfigurationError(f"{column} in {path} holds {held}, which can't be sorted")
         if value is not None:
             values.append(value)
     return values
@@ -212,7 +212,7 @@ def _member_named(column: str, paths: Sequence[str]) -> str:
         if column_named(seen, column):
             return found
     raise ConfigurationError(
-        f"no row of {paths[0]} has a member named {column}: they have {', '.join(seen)}"
+        f"no row of {paths[0]} has a field named {column}: the fields are {', '.join(seen)}"
     )
 
 

@@ -128,8 +128,8 @@ def kind_of(texts: Collection[str], column: str, delimiter: str) -> Kind | None:
     if all(map(NUMBER.fullmatch, found)):
         if _may_group_by_points(found, delimiter):
             raise UnclearError(
-                f"{next(text for text in found if '.' in text)} in column {column} can be read in "
-                f"two ways: add :number to the key, or :{Kind.DECIMAL_COMMA} if the point "
+                f"{next(text for text in found if '.' in text)} in column {column} is "
+                f"ambiguous: add :number to the key, or :{Kind.DECIMAL_COMMA} if the point "
                 "separates thousands"
             )
         return Kind.NUMBER
@@ -161,8 +161,8 @@ def _number_kind(found: Collection[str], column: str, delimiter: str) -> Kind | 
         # Spreadsheets separate fields by semicolons where the comma is the decimal separator.
         return Kind.DECIMAL_COMMA
     raise UnclearError(
-        f"{marked} in column {column} can be read in two ways: add :number to the key if the comma "
-        f"separates thousands, or :{Kind.DECIMAL_COMMA}"
+        f"{marked} in column {column} is ambiguous: add :number to the key if the comma separates "
+        f"thousands, or :{Kind.DECIMAL_COMMA}"
     )
 
 
@@ -174,6 +174,6 @@ def _date_kind(found: Collection[str], column: str) -> Kind | None:
     if any("." in text.split()[0] for text in unclear):
         return Kind.DAY_FIRST
     raise UnclearError(
-        f"{unclear[0]} in column {column} can be read in two ways: add :{Kind.DAY_FIRST} or "
+        f"{unclear[0]} in column {column} is ambiguous: add :{Kind.DAY_FIRST} or "
         f":{Kind.MONTH_FIRST} to the key"
     )

@@ -39,7 +39,7 @@ def parse_line_key(text: str, flags: str) -> LineKey:
     found = DEFINITION.fullmatch(text)
     if found is None or found[1] == "0" or found[2] == "0" or found[4] == "0":
         raise ConfigurationError(
-            f"{text!r} is not a key for lines: write FIELD or FIELD,FIELD, such as 2 or 2,2n"
+            f"invalid key {text!r} for lines: expected FIELD or FIELD,FIELD, such as 2 or 2,2n"
         )
     letters = (found[3] + (found[6] or "")) or flags
     if unknown := set(letters) - set(FLAGS):
@@ -48,7 +48,7 @@ def parse_line_key(text: str, flags: str) -> LineKey:
             f"{', '.join(FLAGS)}"
         )
     if {"n", "V"} <= set(letters):
-        raise ConfigurationError("n and V exclude each other: both compare numbers")
+        raise ConfigurationError("n and V can't be combined: both compare numbers")
     return LineKey(
         field=int(found[1]),
         character=int(found[2] or 1),

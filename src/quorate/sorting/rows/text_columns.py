@@ -192,7 +192,7 @@ def _check_quotes(kind: Csv, padded: Bytes, opening: Places, closing: Places) ->
     if len(wrong):
         raise RowFault(
             int(wrong.min()),
-            "a quote stands inside a field: put the field in quotes and double those inside, or "
+            "a field contains a stray quote: put the field in quotes and double those inside, or "
             f"add {NO_QUOTES} if quotes are part of the text in this file",
         )
 
@@ -416,7 +416,7 @@ def _text_of(text: bytes, name: str) -> bytes | None:
     if text[:1] == b'"':
         return msgspec.json.decode(text, type=str).encode()
     if text[:1] in (b"{", b"["):
-        raise ValueError(f"{name} holds an object or a list, which has no order")
+        raise ValueError(f"{name} holds an object or a list, which can't be sorted")
     return None if text == b"null" else text
 
 

@@ -200,8 +200,8 @@ class Pool:
         connection.close()
         if attempt == ATTEMPTS:
             raise SortFailed(
-                f"{attempt} workers died of the same task, the last with exit code {code}; "
-                "-9 means that the machine ran out of memory, or that somebody killed the process"
+                f"{attempt} workers died on the same task, the last with exit code {code}; -9 "
+                "means that the machine ran out of memory, or that somebody killed the process"
             )
 
 

@@ -136,7 +136,7 @@ class Topics(Part):
             try:
                 items.append(await self._save(saving, name, committed.get(name, [])))
             except TopicGoneError:
-                saving.miss(f"the topic {name!r}", "it was deleted meanwhile")
+                saving.miss(f"the topic {name!r}", "it was deleted in the meantime")
             except UNREADABLE as error:
                 saving.miss(f"the topic {name!r}", error)
         return items
@@ -201,7 +201,8 @@ class Topics(Part):
         others = {each.name: len(each.shards) for each in await self._topics()}
         if others.pop(target, 0) and not selection.replace:
             raise InvalidRequest(
-                f"the cluster has a topic {target!r}: replace it, or restore under another name"
+                f"the cluster already has a topic {target!r}: replace it, or restore under "
+                "another name"
             )
         topics.check_partitions(len(saved.partitions), 0, sum(others.values()))
         async for _ in restoring.blocks.content(item):
@@ -299,5 +300,6 @@ def _committing(saving: Saving) -> set[tuple[int, int]]:
 
 def _in_use(name: str) -> InvalidRequest:
     return InvalidRequest(
-        f"a program sends to the topic {name!r}: stop it, and restore the topic again to replace it"
+        f"a program is sending to the topic {name!r}: stop it, and restore the topic again to "
+        "replace it"
     )

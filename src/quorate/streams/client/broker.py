@@ -47,7 +47,7 @@ class Broker(Protocol):
 
     async def recover(self, shard: int, *, force: bool) -> GroupRecovery | None:  # noqa: ARG002  a default
         """Bring a shard back from its best copy. None: it has not lost its majority."""
-        raise UnsupportedByEngine("only the topics of a Quorate cluster have copies to recover")
+        raise UnsupportedByEngine("only topics on a Quorate cluster can be recovered")
 
     async def write(
         self, shard: int, commands: Sequence[ClientCommand], *, retries: bool = True

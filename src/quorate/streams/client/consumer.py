@@ -55,11 +55,14 @@ class Consumer:
     def __init__(self, source: Destination, wanted: Subscription) -> None:
         check_start(wanted.start)
         if not all(map(isinstance, (wanted.group, wanted.ttl), (str | None, int | float))):
-            raise InvalidRequest("a group is a text, and its ttl a number of seconds")
+            raise InvalidRequest("group must be a string, and ttl a number of seconds")
         if not 0 < wanted.ttl < math.inf:
-            raise InvalidRequest(f"a ttl is a number of seconds above 0, not {wanted.ttl}")
+            raise InvalidRequest(f"the ttl must be a positive number of seconds, not {wanted.ttl}")
         if wanted.group is not None and wanted.partitions is not None:
-            raise InvalidRequest("a group shares out the partitions itself: name it, or them")
+            raise InvalidRequest(
+                "a group assigns partitions automatically: pass either a group or partitions, not "
+                "both"
+            )
         self.ready: deque[deque[Message[Any]]] = deque()
         """Decoded messages that the program has not got yet, in runs of one partition."""
         self.news = asyncio.Event()
@@ -305,7 +308,7 @@ class Consumer:
                     await self._membership.leave()
         except (Unavailable, OutcomeUnknown, TimeoutError) as error:
             text = "the group %r may deliver the last messages again: %s"
-            logger.warning(text, self._wanted.group, str(error) or "the cluster does not answer")
+            logger.warning(text, self._wanted.group, str(error) or "the cluster is not responding")
         except QuorateError:
             logger.debug("a consumer could not leave its group", exc_info=True)
         finally:

@@ -61,8 +61,8 @@ class Destination:
         if found.denied:
             where = "in Kafka" if self.context.kafka else f"on the keys under 'topics/{self.name}/'"
             raise PermissionDenied(
-                f"this user has no right to the topic {self.name!r}: grant it {where}, read to "
-                "consume and write to send"
+                f"this user has no permission for the topic {self.name!r}: grant read (to "
+                f"consume) or write (to send) {where}"
             )
         return self._remember(found.topics[0] if found.topics else None)
 
@@ -143,18 +143,18 @@ class Destination:
         """Return a message for a sender. Any thread may call it. Raises InvalidRequest."""
         data = None if value is None else self.codec.encode(value)
         if data is not None and type(data) is not bytes:
-            raise InvalidRequest(f"the codec has returned {type(data).__name__}, not bytes")
+            raise InvalidRequest(f"the codec returned {type(data).__name__}, not bytes")
         size = RECORD_BYTES + (len(data) if data else 0)
         if key is not None:
             key = key if type(key) is bytes else _as_bytes(key, "a key")
             size += len(key)
         elif data is None:
-            raise InvalidRequest("a message without a value deletes its key, so it needs one")
+            raise InvalidRequest("a message without a value is a tombstone, so it needs a key")
         encoded = _encode_headers(headers) if headers else ()
         for name, field in encoded:
             size += HEADER_FIELD_BYTES + len(utf8(name)) + len(field or b"")
         if partition is not None and (type(partition) is not int or partition < 0):
-            raise InvalidRequest(f"a partition is a number from 0 on, not {partition!r}")
+            raise InvalidRequest(f"partition must be a non-negative integer, not {partition!r}")
         time_ms = self._wall() // 1_000_000 if time is None else milliseconds(time)
         return key, data, encoded, time_ms, partition, size
 
@@ -174,7 +174,8 @@ class Destination:
         unlike += ["partitions"] if self._partitions not in (None, len(topic.shards)) else []
         if unlike:
             logger.warning(
-                "the topic %r exists with other settings (%s): configure() changes them",
+                "the topic %r already exists with different settings (%s): use configure() to "
+                "change them",
                 *(self.name, ", ".join(unlike)),
             )
 
@@ -184,7 +185,8 @@ def misfit(topic: TopicRecord, message: Outgoing) -> InvalidRequest | None:
     limit = topic.settings.batch_bytes - HEADER_BYTES
     if message[5] > limit:
         return LimitExceeded(
-            f"bytes of a message: {message[5]}, the limit of the topic {topic.name!r} is {limit}"
+            f"the message is {message[5]} bytes, but the limit of the topic {topic.name!r} is "
+            f"{limit}"
         )
     if message[4] is not None and message[4] >= len(topic.shards):
         return InvalidRequest(f"the topic {topic.name!r} has no partition {message[4]}")
@@ -196,7 +198,7 @@ def misfit(topic: TopicRecord, message: Outgoing) -> InvalidRequest | None:
 def milliseconds(time: object) -> int:
     """Return a time as Kafka counts it. One without a zone is local. Raises InvalidRequest."""
     if not isinstance(time, datetime) or time.year < 1970 or time.timestamp() < 0:
-        raise InvalidRequest(f"a time is a datetime from 1970 on, not {time!r}")
+        raise InvalidRequest(f"time must be a datetime in 1970 or later, not {time!r}")
     return int(time.replace(microsecond=0).timestamp()) * 1000 + time.microsecond // 1000
 
 
@@ -205,7 +207,7 @@ def _as_bytes(given: object, what: str) -> bytes:
         return utf8(given)
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
-    raise InvalidRequest(f"{what} is text or bytes, not {type(given).__name__}")
+    raise InvalidRequest(f"{what} must be text or bytes, not {type(given).__name__}")
 
 
 def _encode_headers(headers: Any) -> Headers:
@@ -213,6 +215,6 @@ def _encode_headers(headers: Any) -> Headers:
     encoded = []
     for pair in pairs if isinstance(headers, Mapping | list | tuple) else [headers]:
         if not isinstance(pair, tuple | list) or len(pair) != 2 or not isinstance(pair[0], str):
-            raise InvalidRequest(f"a header is a name and a value, not {pair!r:.60}")
+            raise InvalidRequest(f"a header must be a (name, value) pair, not {pair!r:.60}")
         encoded.append((pair[0], None if pair[1] is None else _as_bytes(pair[1], "a header")))
     return encoded

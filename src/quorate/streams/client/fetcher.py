@@ -21,7 +21,7 @@ AHEAD_BYTES: Final = 2 * 1024 * 1024
 """A shard is asked again when less of its batches waits."""
 WAIT_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.2
-_WAY_OUT: Final = "; go on with skip_lost=True, or seek() to a later offset"
+_WAY_OUT: Final = "; continue with skip_lost=True, or seek() to a later offset"
 
 logger = logging.getLogger("quorate.client")
 
@@ -184,7 +184,10 @@ class Fetcher:
     def _absorb(self, assignment: Assignment, result: Fetched) -> None:
         partition, offset = assignment.partition, assignment.fetched
         if result.code is Code.OUT_OF_RANGE:
-            text = f"the offsets {offset} to {result.start - 1} of {partition} were deleted unread"
+            text = (
+                f"the offsets {offset} to {result.start - 1} of {partition} were deleted before "
+                "they were read"
+            )
             error: QuorateError = Compacted(text + _WAY_OUT, result.start - 1)
             if offset > result.end:
                 text = f"{partition} ends at the offset {result.end}, before {offset}"

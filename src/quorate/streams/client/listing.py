@@ -236,4 +236,4 @@ async def offsets_elsewhere(context: StreamContext, group: str, topic: str) -> l
 
 def in_use(group: str) -> InvalidRequest:
     """Return the error for a change of a group that has consumers."""
-    return InvalidRequest(f"the group {group!r} has consumers: stop them first")
+    return InvalidRequest(f"the group {group!r} has active consumers: stop them first")

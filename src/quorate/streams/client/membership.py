@@ -94,7 +94,7 @@ class Membership:
             except (Unavailable, OutcomeUnknown, LeaseNotFound) as error:
                 if not waits and not isinstance(error, LeaseNotFound):
                     raise
-                logger.warning("the consumer group %r waits: %s", self._group, error)
+                logger.warning("the consumer group %r is waiting: %s", self._group, error)
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             self.on_step()
@@ -127,7 +127,7 @@ class Membership:
         ids = [each.key.removeprefix(self._members) for each in order]
         if self._id not in ids:
             self._token = 0
-            raise LeaseNotFound("this consumer was expelled, and joins again")
+            raise LeaseNotFound("this consumer was removed from its group, and is rejoining")
         keys = {int(e): k for k in found if (e := k.key.removeprefix(self._owners)).isdigit()}
         owners = {index: each.value for index, each in keys.items()}
         share = shares(ids, owners, len(topic.shards))[self._id]
@@ -156,8 +156,8 @@ class Membership:
     async def _join(self) -> None:
         if self._fetcher.assignments:
             logger.warning(
-                "this consumer has lost its place in the group %r, and joins again: the cluster "
-                "was away, or the event loop was blocked, for its ttl of %g s",
+                "this consumer was removed from the group %r, and is rejoining: the cluster was "
+                "unreachable, or the event loop was blocked, for its ttl of %g s",
                 *(self._group, self._ttl),
             )
         await self.leave()
@@ -179,8 +179,8 @@ class Membership:
                     "another group, or stop them and seek this one"
                 )
             raise InvalidRequest(
-                f"Kafka's clients are in the group {self._group!r}: the two kinds can take turns "
-                "with its offsets, but not share it"
+                f"the group {self._group!r} is in use by Kafka clients: Kafka and Quorate "
+                "consumers can share its offsets, but can't be members at the same time"
             )
         await self._wait_for_kafka()
         self._token = result.revision
@@ -341,8 +341,8 @@ def _namesake(source: Destination) -> str:
 
 def _offsets_elsewhere(source: Destination, group: str) -> InvalidRequest:
     return InvalidRequest(
-        f"the group {group!r} has offsets in {_namesake(source)}: use another group, or give these "
-        "offsets up with topic.seek() or client.drop_consumer_group()"
+        f"the group {group!r} has offsets in {_namesake(source)}: use another group, or discard "
+        "these offsets with topic.seek() or client.drop_consumer_group()"
     )
 
 

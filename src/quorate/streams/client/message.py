@@ -102,10 +102,12 @@ class Assignment:
         The consumer delivers them again unless that is committed. Raises InvalidRequest.
         """
         if self.owner is None:
-            raise InvalidRequest("a transaction consumes only for a group: consume(group=...)")
+            raise InvalidRequest(
+                "a transaction can only consume messages of a group: use consume(group=...)"
+            )
         if self.is_concurrent:
             raise InvalidRequest(
-                "work() ends messages out of order, so a transaction can't consume them: use "
+                "work() completes messages out of order, so a transaction can't consume them: use "
                 "consume() or batches()"
             )
         self.expect(last + 1)
@@ -153,8 +155,8 @@ class Message(msgspec.Struct, Generic[Value], eq=False, gc=False):
                 self._value = None if self.data is None else self.assignment.decode(self.data)
             except (ValueError, RecursionError) as error:
                 raise InvalidRequest(
-                    f"the message at offset {self.offset} of {self.assignment.partition} is not "
-                    f"of the topic's type: {error}"
+                    f"the message at offset {self.offset} of {self.assignment.partition} does not "
+                    f"match the topic's type: {error}"
                 ) from error
         found: Value = self._value
         return found

@@ -25,8 +25,8 @@ def check_start(start: object) -> None:
     numbers = (*start, *start.values()) if isinstance(start, Mapping) else (start,)
     if start not in ("earliest", "latest") and not all(type(e) is int and e >= 0 for e in numbers):
         raise InvalidRequest(
-            f'a position is "earliest", "latest", an offset, a datetime, or offsets by partition, '
-            f"not {start!r:.60}"
+            'a position must be "earliest", "latest", an offset, a datetime, or offsets by '
+            f"partition, not {start!r:.60}"
         )
 
 

@@ -273,7 +273,9 @@ class Sender:
             return
         error = error_of(lane.partition, code, outcome.message)
         if lane.doubted and code is Code.OUT_OF_SEQUENCE:
-            error = OutcomeUnknown(f"{lane.partition} has refused a batch that it may have already")
+            error = OutcomeUnknown(
+                f"{lane.partition} refused a batch that it may already have stored"
+            )
         failed, lane.doubted = [batch], max(lane.doubted - count, 0)
         while lane.doubted > 0 and lane.batches and not is_partial:
             failed.append(lane.batches.popleft())

@@ -91,7 +91,7 @@ class TableFeed:
 
     def __init__(self, destination: Destination, source: Source, table: str) -> None:
         if not destination.context.broker.capabilities.follow:
-            raise UnsupportedByEngine("follow() needs cursors, which Kafka's topics don't have")
+            raise UnsupportedByEngine("follow() needs cursors, which Kafka topics don't have")
         self._destination = destination
         self._encode = Destination(
             destination.context, destination.name, codec_for(bytes), 1, {}
@@ -113,7 +113,7 @@ class TableFeed:
                 try:
                     await self._follow(wait=wait)
                 except Compacted as error:
-                    logger.warning("%s is read again: %s", self._name, error)
+                    logger.warning("re-reading %s: %s", self._name, error)
                     await self._start(self._plan)
                 else:
                     return
@@ -122,7 +122,7 @@ class TableFeed:
             except (Unavailable, OutcomeUnknown) as error:
                 if not wait:
                     raise
-                logger.warning("the changes of %s wait: %s", self._name, error)
+                logger.warning("the changes of %s are delayed: %s", self._name, error)
                 await asyncio.sleep(STANDBY_SECONDS)
 
     async def _resume(self) -> None:
@@ -133,8 +133,9 @@ class TableFeed:
         others = sorted(infos[0].cursors.keys() - {self._name})
         if others and self._topic.settings.compact and self._name not in infos[0].cursors:
             raise InvalidRequest(
-                f"the compacted topic {self._topic.name!r} follows {others[0]}, whose rows would "
-                "be replaced by those with the same keys: use a topic for each table"
+                f"the compacted topic {self._topic.name!r} already follows {others[0]}, whose "
+                "rows would be replaced by those with the same keys: use a separate topic for "
+                "each table"
             )
         self._cursors = [each.cursors.get(self._name, b"") for each in infos]
         if not self._cursors[0]:

@@ -91,7 +91,7 @@ class Topic(Generic[Value]):
         """Return a producer for `async with`, which sends messages without waiting for each."""
         if compression not in compressions.BY_NAME:
             names = ", ".join(compressions.BY_NAME)
-            raise InvalidRequest(f"the compression is one of {names}, not {compression!r}")
+            raise InvalidRequest(f"compression must be one of {names}, not {compression!r}")
         return Producer(self.destination, compressions.BY_NAME[compression])
 
     async def consume(
@@ -136,7 +136,7 @@ class Topic(Generic[Value]):
     ) -> AsyncGenerator[list[Message[Value]], None]:
         """Iterate like `consume`, over lists of the messages that are there: at most `size`."""
         if size < 1:
-            raise InvalidRequest(f"a batch has at least one message, not {size}")
+            raise InvalidRequest(f"the batch size must be at least 1, not {size}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
         in_hand.enter(consumer := Consumer(self.destination, wanted))
         try:
@@ -167,12 +167,12 @@ class Topic(Generic[Value]):
         the error ends the work, and the group gets the message again.
         """
         if concurrency < 1 or tries < 1 or backoff < 0:
-            raise InvalidRequest("concurrency and tries are at least 1, and backoff at least 0")
+            raise InvalidRequest("concurrency and tries must be at least 1, and backoff at least 0")
         set_aside = None
         if dead_letters is not None:
             check_name(dead_letters)
             if dead_letters == self.name:
-                raise InvalidRequest("dead letters need a topic of their own")
+                raise InvalidRequest("dead letters need a separate topic")
             set_aside = partial(self._set_aside, dead_letters, group)
         wanted = Subscription(group, start, None, wait, skip_lost, ttl)
         consumer = Consumer(self.destination, wanted)
@@ -209,7 +209,9 @@ class Topic(Generic[Value]):
         up. Raises InvalidRequest unless the table exists and has a primary key.
         """
         if not hasattr(database, "poll_changes"):
-            raise InvalidRequest(f"a topic follows a client.database(...), not {database!r:.60}")
+            raise InvalidRequest(
+                f"a topic can only follow a client.database(...), not {database!r:.60}"
+            )
         await TableFeed(self.destination, database, table).run(wait=wait)
 
     async def seek(self, group: str, to: Start) -> None:
@@ -371,14 +373,16 @@ def settings_of(
     elif keep == "forever":
         changes["keep_ms"] = UNLIMITED
     elif keep is not None:
-        raise InvalidRequest(f'keep is a timedelta from 0 on, or "forever", not {keep!r}')
+        raise InvalidRequest(f'keep must be a non-negative timedelta or "forever", not {keep!r}')
     if keep_bytes == "forever" or (type(keep_bytes) is int and 0 <= keep_bytes < 1 << 63):
         changes["keep_bytes"] = UNLIMITED if keep_bytes == "forever" else keep_bytes
     elif keep_bytes is not None:
-        raise InvalidRequest(f'keep_bytes is a number from 0 on, or "forever", not {keep_bytes!r}')
+        raise InvalidRequest(
+            f'keep_bytes must be a non-negative number or "forever", not {keep_bytes!r}'
+        )
     if compact is not None:
         if not isinstance(compact, bool):
-            raise InvalidRequest(f"compact is True or False, not {compact!r}")
+            raise InvalidRequest(f"compact must be True or False, not {compact!r}")
         changes["compact"] = compact
     if message_bytes is not None:
         changes["batch_bytes"] = message_bytes

@@ -33,8 +33,8 @@ class _Bytes:
             return bytes(value)
         kind = type(value).__name__
         raise InvalidRequest(
-            f"the topic's values are bytes, not {kind}: name the type, "
-            f"client.topic(..., values={kind})"
+            f"the topic's values are bytes, not {kind}: pass the type, as in client.topic(..., "
+            f"values={kind})"
         )
 
     decode = bytes  # `Message.value` knows it, and makes no call
@@ -72,8 +72,8 @@ class _Json(ValueCodec[Any]):
 
     def _refusal(self, value: object, reason: str) -> InvalidRequest:
         return InvalidRequest(
-            f"{value!r:.{SHOWN}} can't be sent: the topic's values are JSON of the type "
-            f"{self._name} ({reason})"
+            f"{value!r:.{SHOWN}} can't be sent: the topic's values are JSON of type {self._name} "
+            f"({reason})"
         )
 
 
@@ -82,7 +82,7 @@ def utf8(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeError as error:
-        raise InvalidRequest(f"{text!r:.{SHOWN}} is no valid Unicode: {error}") from error
+        raise InvalidRequest(f"{text!r:.{SHOWN}} is not valid Unicode: {error}") from error
 
 
 def codec_for(values: Any) -> ValueCodec[Any]:
@@ -97,4 +97,4 @@ def codec_for(values: Any) -> ValueCodec[Any]:
     try:
         return _Json(values)
     except TypeError as error:
-        raise InvalidRequest(f"values can't be of the type {values!r}: {error}") from error
+        raise InvalidRequest(f"values can't be of type {values!r}: {error}") from error

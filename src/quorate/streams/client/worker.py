@@ -147,7 +147,7 @@ class Worker:
                             self._has_failed = True
                             raise
                         return await self._set_aside(message, error)
-                    logger.warning("%r is tried again in %g s: %r", message, pause, error)
+                    logger.warning("%r will be retried in %g s: %r", message, pause, error)
                 else:
                     return True
             await _pause(pause, message.assignment)
@@ -178,7 +178,7 @@ class Worker:
 
     async def _set_aside(self, message: Message[Any], error: Exception) -> bool:
         assert self._handling.set_aside is not None
-        logger.error("%r goes to the dead letters", message, exc_info=error)
+        logger.error("%r is moved to the dead letter topic", message, exc_info=error)
         while message.assignment.is_active:
             with suppress(Unavailable, OutcomeUnknown):
                 await self._handling.set_aside(message, error)

@@ -44,8 +44,9 @@ def parse_address(url: str) -> KafkaAddress:
     if scheme not in ("kafka", "kafka+tls") or not is_valid:
         # Not quoted, since a mistake may have put the password anywhere.
         raise InvalidRequest(
-            "streams is kafka://host:port,... or kafka+tls://user:password@host:port, perhaps "
-            f"with ?mechanism= and one of {', '.join(MECHANISMS)}"
+            "invalid streams URL: expected kafka://host:port,... or "
+            "kafka+tls://user:password@host:port, optionally with ?mechanism= and one of "
+            f"{', '.join(MECHANISMS)}"
         )
     if find_spec("aiokafka") is None:
         raise ConfigurationError("kafka:// needs aiokafka: pip install aiokafka")

@@ -93,7 +93,7 @@ class KafkaBroker(Broker):
         runs: list[tuple[bool, dict[Partition, tuple[Any, ...]]]] = []
         for each in commands:
             if not isinstance(each, Append | Trim) or getattr(each, "cursor", None):
-                raise UnsupportedByEngine("Kafka's topics have no cursors, and can't be loaded")
+                raise UnsupportedByEngine("Kafka topics have no cursors, and can't be loaded")
             place, trims = each.partition, isinstance(each, Trim)
             if not runs or runs[-1][0] != trims or place in runs[-1][1]:
                 runs.append((trims, {}))

@@ -95,7 +95,7 @@ class Connections:
             if connection is not None:
                 connection.close()
             if isinstance(error, _REFUSED):
-                raise Unauthenticated(f"{self._address.shown} refuses the login: {error}") from None
+                raise Unauthenticated(f"{self._address.shown} refused the login: {error}") from None
             if isinstance(error, errors.IncompatibleBrokerVersion | NotImplementedError):
                 raise UnsupportedByEngine(f"{self._address.shown}: {error}") from error
             if not isinstance(error, errors.KafkaError | OSError | EOFError):

@@ -158,7 +158,7 @@ class Catalog:
         members = host.store.configuration.identifiers
         if older := host.peers.older(members, SERVICE, 1):
             address = host.address_of(older[0])
-            raise InvalidRequest(f"topics need all nodes upgraded, and {address} is not")
+            raise InvalidRequest(f"topics require all nodes to be upgraded, and {address} is not")
         empty = TopicRecord(request.name, host.ports.randomness.bits(53), (), token=request.token)
         return await self._save(None, empty, request.partitions, request.settings)
 
@@ -188,7 +188,7 @@ class Catalog:
             raise Unavailable("the change of the topic was not saved: try again")
         await self._host.store.require_commit([put])
         if self.topic(new.name) != new:
-            raise QuotaExceeded("the store takes no new keys: see quorate status")
+            raise QuotaExceeded("the store is not accepting new keys: see quorate status")
         taken.update(added)
         self._load_of = term, self._load_key()[1]
         return new
@@ -199,7 +199,9 @@ class Catalog:
             host.store.configuration.identifiers, SERVICE, SETTINGS_VERSION
         ):
             address = host.address_of(older[0])
-            raise InvalidRequest(f"these settings need all nodes upgraded, and {address} is not")
+            raise InvalidRequest(
+                f"these settings require all nodes to be upgraded, and {address} is not"
+            )
         if host.settings.keep_formats:
             raise InvalidRequest("these settings need new formats: start without keep_formats")
 
@@ -247,7 +249,7 @@ class Catalog:
         marks = [Put(DELETED + b"%d/%d" % (shard, topic.id), b"") for shard in shards]
         await self._host.store.require_commit([Delete(TOPICS + topic.name.encode()), *marks])
         if self.topic(topic.name) is not None:
-            raise QuotaExceeded("the store takes no new keys: see quorate status")
+            raise QuotaExceeded("the store is not accepting new keys: see quorate status")
         # Offsets that stay after a crash have the old topic's id, so nobody uses them.
         own: dict[str, list[bytes]] = {}
         in_kafka: set[str] = set()

@@ -310,8 +310,8 @@ class Streams(GroupService[ShardReplica]):
     def remedy(self, name: str) -> str:  # noqa: ARG002  the same for all shards
         """Return what brings the topics of a shard back, or gives them up."""
         return (
-            "if its nodes are gone for good, run quorate topic recover for one of its topics; or "
-            "quorate topic drop for each, and restore them with quorate backup restore PLACE "
+            "if its nodes are permanently lost, run quorate topic recover for one of its topics; "
+            "or quorate topic drop for each, and restore them with quorate backup restore PLACE "
             "--topic NAME"
         )
 

@@ -188,7 +188,7 @@ class ShardLeader:
 
     def _admit(self, size: int) -> Refusal | None:
         if size > WRITE_BYTES_MAX:
-            message = f"bytes of a request: {size}, the limit is {WRITE_BYTES_MAX}"
+            message = f"the request is {size} bytes, but the limit is {WRITE_BYTES_MAX}"
             return Refusal(RefusalCode.LIMIT_EXCEEDED, message, WRITE_BYTES_MAX)
         if self._replica.log.is_full and not self._space.stand_in(self._replica.log.voters):
             return Refusal(RefusalCode.STORAGE, "the disk is full: delete a topic, or other data")

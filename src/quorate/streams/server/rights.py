@@ -48,8 +48,8 @@ def check_recovery(topics: Iterable[str], rights: Rights) -> None:
     for keys in map(_keys_of, topics):
         if not (rights.readable.covers(*keys) and rights.writable.covers(*keys)):
             raise permission_denied(
-                "a recovery needs the rights to read and write all topics of the shard: use the "
-                "role root"
+                "recovery requires read and write permission on all topics of the shard: use the "
+                "root role"
             )
 
 
@@ -65,7 +65,7 @@ def _check(name: str, rights: Rights, *, reads: bool, writes: bool = False) -> N
     lacks_write = writes and not rights.writable.covers(*keys)
     if lacks_write or (reads and not rights.readable.covers(*keys)):
         raise permission_denied(
-            f"no role of this user allows to {'write to' if lacks_write else 'read'} the topic "
+            f"this user has no permission to {'write to' if lacks_write else 'read'} the topic "
             f"{name!r}: grant the keys under {keys[0].decode()!r}"
         )
 

@@ -136,7 +136,7 @@ class SegmentFiles:
                         if parts:
                             return b"".join(parts), reached
                         if len(data) < block.size:
-                            raise self._damage(segment, "it is cut off")
+                            raise self._damage(segment, "it is truncated")
                         raise self._damage(segment, "a checksum is wrong", block.end)
                     # The first block may begin far before the offset.
                     size += len(data) if parts or len(data) >= 2 * BLOCK_BYTES else 0

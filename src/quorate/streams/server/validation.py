@@ -60,7 +60,7 @@ def _checked_append(command: Append, settings: TopicSettings, now_ms: int) -> Ap
 
 
 def _too_large(batch: bytes, settings: TopicSettings) -> Written:
-    message = f"bytes of a batch: {len(batch)}, the topic's limit is {settings.batch_bytes}"
+    message = f"the batch is {len(batch)} bytes, but the topic's limit is {settings.batch_bytes}"
     return Written(Code.TOO_LARGE, message=message)
 
 
@@ -103,7 +103,7 @@ def _are_recent(times: list[int], settings: TopicSettings, now_ms: int) -> bool:
 
 def _check_header(header: batches.Header, batch: bytes) -> Written | None:
     if header.magic != batches.MAGIC:
-        raise ValueError(f"it has the format {header.magic}, and only {batches.MAGIC} is taken")
+        raise ValueError(f"it uses format {header.magic}, but only {batches.MAGIC} is supported")
     if header.length + batches.PREFIX_BYTES < len(batch):
         raise ValueError("a request may have only one batch for each partition")
     if not batches.is_intact(batch):
@@ -111,10 +111,10 @@ def _check_header(header: batches.Header, batch: bytes) -> Written | None:
     if header.attributes & batches.COMPRESSION > ZSTD:
         return Written(Code.UNKNOWN_COMPRESSION, message="the batch has an unknown compression")
     if header.records > batches.RECORDS_MAX:
-        message = f"messages of a batch: {header.records}, the limit is {batches.RECORDS_MAX}"
+        message = f"the batch has {header.records} messages, but the limit is {batches.RECORDS_MAX}"
         return Written(Code.TOO_LARGE, message=message)
     if header.records < 1 or header.records != header.last_delta + 1:
-        raise ValueError("its count of records does not fit its offsets")
+        raise ValueError("its record count does not match its offsets")
     if header.attributes & batches.CONTROL:
         raise ValueError("only nodes write markers")
     if header.producer >= 0 and min(header.epoch, header.sequence) < 0:

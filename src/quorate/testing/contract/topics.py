@@ -134,18 +134,18 @@ class TopicsContract:
                 (3, {}, "needs a key"),
                 (3, {"key": 7}, "key must be bytes or text"),
                 (3, {"key": "k", "partition": 1}, "no partition 1"),
-                (3, {"key": "k", "headers": "ab"}, "a header is"),
-                (3, {"key": "k", "time": 1.5}, "a time is"),
+                (3, {"key": "k", "headers": "ab"}, "a header must be"),
+                (3, {"key": "k", "time": 1.5}, "time must be"),
             ]
             for count, options, error in mistakes:
                 with pytest.raises(InvalidRequest, match=error):
                     await topic.send(_Order("tea", count), **options)
             async with topic.producer() as producer:
-                with pytest.raises(LimitExceeded, match="bytes of a message"):
+                with pytest.raises(LimitExceeded, match="the limit of the topic"):
                     await producer.send(_Order("tea" * 400, 1), key="k")
                 await producer.send(_Order("tea", 1), key="k")
             assert await _values(other.topic(name, values=_Order)) == [_Order("tea", 1)]
-            with pytest.raises(InvalidRequest, match="can't name a topic"):
+            with pytest.raises(InvalidRequest, match="invalid topic name"):
                 client.topic("a/b")
 
         self.check(body)
@@ -207,7 +207,7 @@ class TopicsContract:
             async with aclosing(other.topic(name, values=int).batches(4, group=name)) as lists:
                 found = [[each.value for each in await anext(lists)] for _ in "12"]
                 assert found == [[3, 4, 5, 6], [7, 8, 9]]
-                with pytest.raises(InvalidRequest, match="has consumers"):
+                with pytest.raises(InvalidRequest, match="has active consumers"):
                     await topic.seek(name, "earliest")
             assert await _values(topic, group=name) == [7, 8, 9]
             await topic.seek(name, 8)
@@ -313,7 +313,7 @@ class TopicsContract:
                 await topic.send(b"new", partition=1)
                 assert (await waiting).value == b"new"
             assert (await _info(topic)).keep_bytes == 10**6
-            with pytest.raises(InvalidRequest, match="can't lose any"):
+            with pytest.raises(InvalidRequest, match="can't be reduced"):
                 await topic.configure(partitions=1)
 
         self.check(body)

@@ -74,7 +74,7 @@ class Transactions(Part):
             await self._commit_decided(saving, since)
             yield
             if (await read_key(self._store, HOLD))[1] != since:
-                raise MomentLostError("the store is full, and changes all the time") from None
+                raise MomentLostError("the store is full, and keeps changing") from None
             return
         release = partial(
             self._store.commit, when=[create_revision(HOLD) == since], then=[Delete(HOLD)]
@@ -87,7 +87,7 @@ class Transactions(Part):
                 await release()
             raise
         if not (await release()).succeeded:
-            raise MomentLostError("the cluster heard nothing of this backup for too long")
+            raise MomentLostError("this backup was out of contact with the cluster for too long")
         await self._check_held(since)
 
     async def save(self, saving: Saving) -> list[Item]:
@@ -132,8 +132,7 @@ class Transactions(Part):
                 await put_all(restoring.fence, [Put(*record) for record in _decode(block)])
             if item.count:
                 restoring.warnings.append(
-                    f"{item.count} transactions were open: a process that runs "
-                    "transactions.work() ends them"
+                    f"{item.count} transactions were open: run transactions.work() to finish them"
                 )
 
     async def _hold(self) -> int:
@@ -179,7 +178,7 @@ class Transactions(Part):
                             return
                         if event.kv.key.startswith(OPEN) and await self._matters(event):
                             raise MomentLostError(
-                                "clients of an older release commit transactions all the time: "
+                                "clients on an older release keep committing transactions: "
                                 "upgrade them"
                             )
         except (TimeoutError, Compacted) as error:

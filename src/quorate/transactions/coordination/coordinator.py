@@ -278,7 +278,7 @@ class Coordinator:
             decided = await ledger.end(when, [*then, *self._final(ledger, Phase.COMMITTING)])
         if not decided:
             raise TransactionConflict(
-                f"the transaction {ledger.shown} was undone: a condition does not hold any more"
+                f"the transaction {ledger.shown} was undone: a condition no longer holds"
             )
 
     async def decide(
@@ -379,7 +379,7 @@ class Coordinator:
             if not messages and ledger.parts[group[0].part].kind is PartKind.MESSAGE:
                 return
             if reason := await self._end_group(ledger, group):
-                remedy = "Remove the cause and `retry`, or end the part by hand and `skip` it"
+                remedy = "Fix the cause and `retry`, or finish the part manually and `skip` it"
                 await self.park(ledger, f"{reason[:800]}. {remedy}")
                 return
             if place < len(groups) and ledger.begun:
@@ -485,7 +485,9 @@ class Coordinator:
         rest.actions = lost.actions
         for number in sorted(rest.parts, reverse=True):
             if rest.parts[number].undo and (reason := await self._end(rest, Duty(number, True))):  # noqa: FBT003  its `undo`
-                logger.error("transaction %s: a late action may stay: %s", lost.shown, reason)
+                logger.error(
+                    "transaction %s: a late action may not be undone: %s", lost.shown, reason
+                )
 
     async def _adopt(self, found: Ledger, lost: Ledger, unsure: Mapping[int, Part]) -> None:
         try:
@@ -503,7 +505,7 @@ class Coordinator:
         """Wait until an action of this process has ended, and note a result that came late."""
         if action.is_running:
             logger.warning(
-                "transaction %s: part %d is ended once its action has returned",
+                "transaction %s: part %d will be finished once its action has returned",
                 *(ledger.shown, number),
             )
         self._awaited[action] = None
@@ -545,7 +547,7 @@ class Coordinator:
                     ledger.note(number, replace(part, error=reason))
                     return reason
                 logger.warning(
-                    "transaction %s: the %s failed and is repeated: %s",
+                    "transaction %s: the %s failed and will be retried: %s",
                     *(ledger.shown, call.operation, reason),
                 )
                 await self._show_failure(ledger, number, reason)
@@ -569,7 +571,7 @@ class Coordinator:
             except (TransactionLost, InvalidRequest):
                 raise
             except QuorateError as error:
-                logger.warning("the store does not answer: %s", error)
+                logger.warning("the store is not responding: %s", error)
                 await asyncio.sleep(STORE_PAUSE_SECONDS)
             else:
                 return

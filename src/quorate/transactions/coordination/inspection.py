@@ -49,7 +49,7 @@ class Inspection:
                 found = await self._by_name(transaction)
         if found is None:
             raise TransactionMissing(
-                f"there is no transaction {transaction!r}, or its time to be remembered is over"
+                f"there is no transaction {transaction!r}, or its record has expired"
             )
         return found
 
@@ -79,7 +79,7 @@ class Inspection:
                     await self._changes(found)
             except TimeoutError:
                 raise TimeoutError(
-                    f"the transaction {found.shown} has not ended within {seconds} seconds"
+                    f"the transaction {found.shown} did not finish within {seconds} seconds"
                 ) from None
             found = await self.find(found.id)
         if isinstance(found, Outcome):
@@ -90,8 +90,8 @@ class Inspection:
         if found.transaction.phase is Phase.COMMITTING:
             return decode_outcome(found.summary.result, planned=found.transaction.planned)
         raise TransactionUndone(
-            f"the transaction {transaction!r} failed ({found.summary.error}), and its undo waits "
-            f"for a person: see quorate transaction info {found.id}"
+            f"the transaction {transaction!r} failed ({found.summary.error}), and its undo needs "
+            f"manual resolution: see quorate transaction info {found.id}"
         )
 
     async def unfinished(self) -> list[TransactionInfo]:
@@ -107,7 +107,7 @@ class Inspection:
     async def finished(self, limit: int, id_prefix: str) -> list[TransactionInfo]:
         """Return the newest finished transactions. Raises InvalidRequest."""
         if limit < 1:
-            raise InvalidRequest(f"a limit is a positive number, not {limit}")
+            raise InvalidRequest(f"the limit must be a positive number, not {limit}")
         found = await history.latest(self._store, id_prefix, limit, self._now_ms())
         return [info.finished_info(*each) for each in found]
 

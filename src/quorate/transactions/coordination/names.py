@@ -42,7 +42,7 @@ async def holder_of(store: Store, name: str, now_ms: int) -> TransactionExists |
 
 def _committed(name: str, identifier: str, result: bytes, *, planned: bool) -> TransactionExists:
     return TransactionExists(
-        f"a transaction {name!r} was committed already",
+        f"a transaction {name!r} was already committed",
         committed=True,
         identifier=identifier,
         read_result=partial(decode_outcome, result, planned=planned),

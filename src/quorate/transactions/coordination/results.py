@@ -30,8 +30,8 @@ def encode_body(result: object) -> bytes:
     encoded = values.encode(result, "the result of the transaction")
     if len(encoded) > BYTES_MAX:
         raise LimitExceeded(
-            f"the result of a transaction has at most {BYTES_MAX:,} bytes, not {len(encoded):,}: "
-            "set an id, or the name of a file"
+            f"the result of a transaction can be at most {BYTES_MAX:,} bytes, not "
+            f"{len(encoded):,}: use an id or a file name instead"
         )
     return encoded
 
@@ -64,6 +64,6 @@ def decode_outcome(encoded: bytes, *, planned: bool) -> Any:
     if parts is None:
         raise LimitExceeded(
             f"the plan was committed, but results of more than {BYTES_MAX:,} bytes are not kept: "
-            "let its steps return ids, or names of files"
+            "let its steps return ids or file names"
         )
     return step_results(parts)

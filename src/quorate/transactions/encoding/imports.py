@@ -33,7 +33,7 @@ def find(path: str, what: str) -> Any:
             found = getattr(found, part)
     except (Exception, SystemExit) as error:  # an import runs the module
         raise InvalidRequest(
-            f"there is no {what} {path!r} in this process ({type(error).__name__}: {error})"
+            f"can't find the {what} {path!r} in this process ({type(error).__name__}: {error})"
         ) from error
     return found
 

@@ -115,12 +115,12 @@ def _built(_: int, data: memoryview) -> Any:
     cls = _class_at(path)
     kind = _kind(cls)
     if kind is None:
-        raise InvalidRequest(f"{path!r} is no class whose values can be stored")
+        raise InvalidRequest(f"{path!r} is not a class whose values can be stored")
     try:
         return kind.build(cls, state)
     except Exception as error:
         raise InvalidRequest(
-            f"the class {path!r} does not fit its stored value any more ({error!r})"
+            f"the class {path!r} no longer matches its stored value ({error!r})"
         ) from error
 
 
@@ -148,7 +148,7 @@ def _class_at(path: Any) -> Any:
         return origin[tuple(arguments)]
     found = find(path, "class")
     if not isinstance(found, type):
-        raise InvalidRequest(f"{path!r} is no class")
+        raise InvalidRequest(f"{path!r} is not a class")
     return found
 
 
@@ -183,7 +183,7 @@ def _member(cls: Any, state: Any) -> Any:
     name = state["$name"]
     member = cls[name] if name in cls.__members__ else cls(state["$value"])
     if name not in cls.__members__ and member.name != name:  # combined flags are no members
-        raise TypeError(f"the member {name} is gone: after a rename, keep it as an alias")
+        raise TypeError(f"the member {name} no longer exists: after a rename, keep it as an alias")
     return member
 
 
@@ -269,7 +269,7 @@ def _check_not_renamed(
     for new in list(state)[stored : stored + 1]:
         for name in state:
             if name not in fields and not hasattr(cls, name) and not name.startswith("_"):
-                raise TypeError(f"the field {name} is gone, and {new} may be its new name")
+                raise TypeError(f"the field {name} no longer exists, and {new} may be its new name")
 
 
 def _has_default(attribute: Any) -> bool:

@@ -186,7 +186,7 @@ def engine_of(alias: str) -> Engine:
     if alias not in connections.settings:
         raise InvalidRequest(
             f"Django has no database {alias[:40].rpartition('@')[2]!r}: enlist one of "
-            f"{', '.join(connections.settings)}, or an engine of SQLAlchemy"
+            f"{', '.join(connections.settings)}, or a SQLAlchemy engine"
         )
     _route()
     settings, key = repr(connections.settings[alias]), (os.getpid(), alias)
@@ -209,8 +209,8 @@ def own_connection(alias: str) -> Any:
     if own.in_atomic_block and not is_lent:
         raise InvalidRequest(
             f"Django's database {alias!r} can't be enlisted inside transaction.atomic(), whose "
-            "changes would be committed apart. Put atomic() after enlist(), mark the view with "
-            "non_atomic_requests if ATOMIC_REQUESTS is set, and test with TransactionTestCase"
+            "changes would be committed separately. Put atomic() after enlist(), mark the view "
+            "with non_atomic_requests if ATOMIC_REQUESTS is set, and test with TransactionTestCase"
         )
     return own
 

@@ -137,7 +137,8 @@ class Engines:
         found = self._find(database)
         if found is None:
             raise InvalidRequest(
-                f"this process has no engine for {database}: `client.transactions.add` it"
+                f"this process has no engine for {database}: register one with "
+                "`client.transactions.add`"
             )
         return found.engine
 
@@ -149,14 +150,14 @@ class Engines:
         found: Any = django_support().engine_of(engine) if isinstance(engine, str) else engine
         if not hasattr(found, "dialect") or not hasattr(found, "url"):
             raise InvalidRequest(
-                "a database takes part by an engine or a session of SQLAlchemy, by its alias in "
-                f"Django, or as client.database(...), not by a {type(found).__name__}. A map is "
-                "changed by a step with an undo"
+                "expected a SQLAlchemy engine or session, a Django database alias or "
+                f"client.database(...), not a {type(found).__name__}. To change a map, use a step "
+                "with an undo"
             )
         blocking = getattr(found, "sync_engine", found)
         name = name or blocking.get_execution_options().get(NAME_OPTION, "")
         if is_own(name):
-            raise InvalidRequest(f"the name {name!r} is one for a database of the cluster")
+            raise InvalidRequest(f"the name {name!r} is reserved for databases of the cluster")
         # Copies from `execution_options` have the same pool, and may be made for each request.
         key = getattr(blocking, "_proxied", blocking)
         while hasattr(key, "_proxied"):
@@ -213,7 +214,7 @@ class Engines:
             != identity.instance
         ):
             raise InvalidRequest(
-                f"two databases have the name {name}: give each its own, by the engine's "
+                f"two databases have the name {name}: give each a unique name with the engine's "
                 f"execution option {NAME_OPTION}, or QUORATE_NAME in Django"
             )
         known.identified = identity.name
@@ -280,8 +281,8 @@ def django_support() -> Any:
     """Return the module for Django. Raises InvalidRequest if this is no program of Django."""
     if not is_django_configured():
         raise InvalidRequest(
-            "a text stands for a database only as an alias of Django, whose settings are not "
-            "loaded: use an engine of SQLAlchemy, from create_engine or create_async_engine"
+            "a string is treated as a Django database alias, but Django's settings are not "
+            "loaded: pass a SQLAlchemy engine from create_engine or create_async_engine"
         )
     from quorate.transactions.enlisting import django
 

@@ -242,7 +242,7 @@ class Enlistments:
                 enlisted.django.use_own_thread()
         elif enlisted.undo != undo:
             raise InvalidRequest(
-                f"Django's database {alias!r} is enlisted with undo={enlisted.undo} already"
+                f"Django's database {alias!r} is already enlisted with undo={enlisted.undo}"
             )
         return self.django_connection(alias)
 
@@ -287,8 +287,9 @@ class Enlistments:
                 for waiter, holder in ((found[one], found[other]) for one, other in pairs):
                     if not holder.undo or holder.owner is waiter.owner:
                         logger.error(
-                            "deadlock in %s: a transaction waits for a lock of its own other "
-                            "connection, so its statement is cancelled. Use one connection",
+                            "deadlock in %s: a transaction is waiting for a lock that another of "
+                            "its own connections holds, so its statement is cancelled. Use one "
+                            "connection",
                             database,
                         )
                         await cancel_statement(waiter.connection)

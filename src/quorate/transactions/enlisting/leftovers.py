@@ -56,7 +56,7 @@ class Leftovers(Generic[Row]):
         try:
             await self._sweep(database)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
-            logger.warning("can't look for old rows of transactions in %s: %s", database, error)
+            logger.warning("can't look for old transaction rows in %s: %s", database, error)
 
     async def sweep_if_due(self, database: str) -> None:
         """Do what `sweep` does, unless that was done in the last hour."""
@@ -82,5 +82,5 @@ class Leftovers(Generic[Row]):
             try:
                 await self._delete(database, list(rows), is_closing)
             except Exception as error:  # noqa: BLE001  drivers have errors of their own
-                logger.warning("old rows of transactions stay in %s: %s", database, error)
+                logger.warning("can't delete old transaction rows in %s: %s", database, error)
         return list(gathered)

@@ -47,6 +47,6 @@ async def lock_rows(
             if pause is None:
                 raise TransactionConflict(
                     f"a local commit of the transaction {ledger.shown} was rolled back: another "
-                    "one has changed the same rows, and has not ended"
+                    "unfinished transaction has changed the same rows"
                 )
             await asyncio.sleep(pause)

@@ -60,8 +60,8 @@ class UndoableBranches:
         """
         if isinstance(engine, Database):
             raise InvalidRequest(
-                f"the database {engine.name!r} takes part without undo=True, or by an engine of "
-                "SQLAlchemy"
+                f"enlist the database {engine.name!r} without undo=True, or through a SQLAlchemy "
+                "engine"
             )
         database = self._engines.add(engine)
         name = await self._engines.part_name(ledger.id, next_number())

@@ -25,14 +25,12 @@ class Consumed:
         """Add messages. Raises InvalidRequest and TransactionConflict."""
         for each in messages if isinstance(messages, list | tuple) else [messages]:
             if not isinstance(each, Message):
-                raise InvalidRequest(
-                    f"a transaction consumes a message, or a list of them, not {each!r:.60}"
-                )
+                raise InvalidRequest(f"expected a message or a list of messages, not {each!r:.60}")
             if each.assignment.owner is not None and each.offset < each.assignment.done:
                 raise TransactionConflict(
-                    f"the group has consumed the offset {each.offset} of "
-                    f"{each.assignment.partition} already: a message is done when the next one is "
-                    "asked for, so take several from batches()"
+                    f"the group has already consumed offset {each.offset} of "
+                    f"{each.assignment.partition}: a message counts as consumed once you ask for "
+                    "the next one, so use batches() to take several"
                 )
             first, last = self._ranges.get(each.assignment, (each.offset, each.offset))
             offsets = min(first, each.offset), max(last, each.offset)
@@ -68,8 +66,8 @@ class Consumed:
                 return f"this consumer of the group {group!r} has lost {partition}"
             if not (await store.commit(when=[assignment.is_before(first + 1)])).succeeded:
                 return (
-                    f"the group {group!r} has consumed the offset {first} of {partition} already, "
-                    "or the topic was deleted"
+                    f"the group {group!r} has already consumed offset {first} of {partition}, or "
+                    "the topic was deleted"
                 )
             if not (await store.commit(when=assignment.leaves_no_gap(first))).succeeded:
                 return f"the transaction for an earlier message of {partition} has not committed"

@@ -80,7 +80,9 @@ class Lanes:
                     if not await self._goes(key, lane):
                         break
             except QuorateError as error:
-                logger.warning("messages of the order %r wait for the store: %s", order, error)
+                logger.warning(
+                    "messages with the order %r are waiting for the store: %s", order, error
+                )
                 await asyncio.sleep(RETRY_SECONDS)
         del self._lanes[order]
 

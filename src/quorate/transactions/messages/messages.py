@@ -47,7 +47,7 @@ def message_to(
     """Return a message as a part. Raises InvalidRequest if the receiver does not take it."""
     if isinstance(target, Queue):
         if len(arguments) != 1 or not isinstance(arguments[0], str | bytes):
-            raise InvalidRequest("a queue takes one text or bytes")
+            raise InvalidRequest("a queue takes a single str or bytes value")
         receiver = QUEUE + target.place().decode()
         arguments = [arguments[0].encode() if isinstance(arguments[0], str) else arguments[0]]
     else:
@@ -58,7 +58,7 @@ def message_to(
         PartKind.MESSAGE,
         PartState.DONE,
         confirm=receiver,
-        arguments=values.encode(list(as_sent([target], arguments)), "what a message has"),
+        arguments=values.encode(list(as_sent([target], arguments)), "the content of a message"),
         order=order,
         exact=True,
         timeout=timeout,

@@ -57,15 +57,19 @@ class Outbox:
     ) -> None:
         """Encode a message with its key and headers. Raises InvalidRequest."""
         if len(arguments) != 1:
-            raise InvalidRequest("a topic takes one value; name the others: key=..., headers=...")
+            raise InvalidRequest(
+                "a topic takes one value; pass the rest by keyword: key=..., headers=..."
+            )
         if destination.context.store is not self._store:
-            raise InvalidRequest("a transaction sends only to the topics of its own client")
+            raise InvalidRequest("a transaction can only send to the topics of its own client")
         message = destination.encode(arguments[0], *fields, None, None)
         if not destination.context.broker.capabilities.exactly_once_sends:
             headers = [*message[2], (ID_HEADER, f"{self._id}-{number}")]
             message = destination.encode(arguments[0], fields[0], headers, None, None)
         if message[5] > (limit := self._store.limits_value_bytes - 2 * PART_RESERVE_BYTES):
-            raise LimitExceeded(f"bytes of a message: {message[5]}, a transaction takes {limit}")
+            raise LimitExceeded(
+                f"the message is {message[5]} bytes, but the limit in a transaction is {limit}"
+            )
         run = self.note_receiver(order, destination.name)
         self._pending.append(_Pending(number, destination, message, order, run))
 

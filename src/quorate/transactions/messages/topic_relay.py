@@ -63,7 +63,7 @@ class TopicRelay:
             ):
                 raise error_of(partition, outcome.code, outcome.message)
         logger.warning(
-            "transaction %s: the topic %r was deleted, and these messages with it",
+            "transaction %s: the topic %r was deleted, so these messages are dropped",
             *(call.transaction, name),
         )
 

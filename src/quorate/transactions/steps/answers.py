@@ -73,7 +73,7 @@ def redirected(url: str, location: str) -> str:
     target = urljoin(url, location)
     if not location or urlsplit(target).scheme not in {"https", urlsplit(url).scheme}:
         why = f"{shown_url(url)} answered with a redirect to {shown_url(location)!r}"
-        raise failure(f"{why}, which is no address of a service, or drops TLS", None)
+        raise failure(f"{why}, which is not a service address, or drops TLS", None)
     return target
 
 
@@ -125,11 +125,11 @@ def _number(text: str) -> float | Decimal:
 
 
 def _refuse(constant: str) -> None:
-    raise ValueError(f"{constant} is no JSON")
+    raise ValueError(f"{constant} is not valid JSON")
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError("an object has a name twice")
+        raise ValueError("an object has a duplicate key")
     return found

@@ -57,7 +57,9 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
-            raise InvalidRequest(f"a call is tried once or more, with pauses from 0 on: {self}")
+            raise InvalidRequest(
+                f"a call needs at least one attempt, and its pauses can't be negative: {self}"
+            )
 
     @renamed(chance="randomness")
     def pauses(self, randomness: Randomness) -> Iterator[float]:
@@ -131,7 +133,7 @@ def is_blocking(target: Function | str) -> bool:
 def check_timeout(seconds: float | None) -> None:
     """Raise InvalidRequest unless this is a timeout, or None."""
     if seconds is not None and not seconds > 0:
-        raise InvalidRequest(f"a timeout is a positive number of seconds, not {seconds}")
+        raise InvalidRequest(f"the timeout must be a positive number of seconds, not {seconds}")
 
 
 class Caller:

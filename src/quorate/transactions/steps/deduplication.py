@@ -71,21 +71,24 @@ def earlier_result(rows: Rows, run: Run, known: Container[str]) -> tuple[str | N
     `known` are the participants of this process. Raises ServiceRefused if it must not act.
     """
     if Operation.UNDO in rows:
-        raise ServiceRefused(f"{run.function} comes too late: its step is undone already")
+        raise ServiceRefused(f"{run.function} was called too late: its step was already undone")
     acted = _acted(rows, run, known)
     if rows and not any(key.startswith(f"{ACT}:") for key in rows):
         return (rows[ACT],)
     earlier = next((each for each in acted.values() if each.slot == run.slot), None)
     if earlier is None:
         if Operation.CONFIRM in rows:
-            raise ServiceRefused(f"{run.function} comes too late: its step is confirmed already")
+            raise ServiceRefused(
+                f"{run.function} was called too late: its step was already confirmed"
+            )
         return None
     # A service may add the time or a random id to what it has got.
     is_same_request = bool(run.request) and run.request == earlier.request
     if not is_same_request and run.digest != earlier.digest:
         raise ServiceRefused(
-            f"{run.function} has acted for this request with other arguments. Each attempt of a "
-            "step must send the same requests to a route, in the same order, by transaction_auth"
+            f"{run.function} has already run for this request with different arguments. Each "
+            "attempt of a step must send the same requests to a route, in the same order, using "
+            "transaction_auth"
         )
     return (rows[ACT] if earlier.is_first else earlier.result,)
 

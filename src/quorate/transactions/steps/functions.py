@@ -50,7 +50,9 @@ def step(name: str, *, formerly: Sequence[str] = ()) -> Callable[[AnyFunction], 
         for each in (name, *formerly):
             # A program that also imports itself has each function twice.
             if _origin(_by_name.get(each, function)) != _origin(function):
-                raise InvalidRequest(f"{shown(_by_name[each])} is the step {each!r} already")
+                raise InvalidRequest(
+                    f"{shown(_by_name[each])} is already registered as the step {each!r}"
+                )
         _by_name.update(dict.fromkeys((name, *formerly), function))
         _paths[function] = f"{_origin(function)[0]}{NAMED}{name}"
         return function
@@ -66,9 +68,9 @@ def path_of(function: Function) -> str:
     path = (_paths.get(function) or import_path(function)) if _is_hashable(function) else None
     if path is None or not callable(function):
         raise InvalidRequest(
-            f"{shown(function)} can't be called by another process, which has to finish the "
-            "transaction if this one dies: use a function at the top level of a module, as it is "
-            "imported from there. Methods of objects, partials and lambdas are none"
+            f"{shown(function)} can't be called by another process, which must finish the "
+            "transaction if this one dies: use a function that can be imported from the top level "
+            "of a module, not a bound method, partial or lambda"
         )
     return path
 
@@ -90,7 +92,7 @@ def error_at(path: str) -> type[Exception]:
     """Return the class of errors with an import path. Raises InvalidRequest if there is none."""
     found = find(path, "class")
     if not isinstance(found, type) or not issubclass(found, Exception):
-        raise InvalidRequest(f"{path!r} is no class of errors")
+        raise InvalidRequest(f"{path!r} is not an exception class")
     return found
 
 
@@ -142,7 +144,7 @@ def check_parameters(
         name, kind = marked.removeprefix(UNTYPED), _parameter_type(function, place)
         if name in _signature(function).parameters and name != _parameter_name(function, place):
             raise InvalidRequest(
-                f"{name!r} was parameter {place + 1} of {shown(function)}, and is not any more"
+                f"{name!r} was parameter {place + 1} of {shown(function)}, but no longer is"
             )
         if name == marked and place in arguments and not _is_of(arguments[place], kind):
             raise InvalidRequest(
@@ -159,7 +161,9 @@ def with_results(part: Part, parts: Mapping[int, Part]) -> Part:
     for place, number in part.planned.results:
         if parts[number].result:
             arguments[place] = values.decode(parts[number].result)
-    return msgspec.structs.replace(part, arguments=values.encode(arguments, "what a function gets"))
+    return msgspec.structs.replace(
+        part, arguments=values.encode(arguments, "an argument of the function")
+    )
 
 
 def arguments_for(function: Function | str, part: Part, unknown: Container[int] = ()) -> list[Any]:
@@ -225,8 +229,8 @@ def check_call(function: Function, count: int, *, with_result: bool) -> None:
         _signature(function).bind(*[None] * count, **({RESULT: None} if with_result else {}))
     except TypeError as error:
         raise InvalidRequest(
-            f"{shown(function)} does not take {count} arguments ({error}): the action, and what "
-            "commits or undoes it, get the same ones"
+            f"{shown(function)} does not take {count} arguments ({error}): the action and the "
+            "functions that commit or undo it all get the same arguments"
         ) from None
 
 

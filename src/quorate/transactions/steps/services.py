@@ -166,7 +166,9 @@ class Services:
 def body_for(url: str, arguments: Sequence[object]) -> bytes:
     """Return the JSON that a service gets. Raises InvalidRequest if there is none."""
     if len(arguments) > 1:
-        raise InvalidRequest(f"{shown_url(url)} gets one argument as JSON, not {len(arguments)}")
+        raise InvalidRequest(
+            f"{shown_url(url)} takes one argument, sent as JSON, not {len(arguments)}"
+        )
     return to_json(arguments[0] if arguments else None, f"what {shown_url(url)} gets").encode()
 
 

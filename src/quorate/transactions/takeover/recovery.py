@@ -180,7 +180,7 @@ class Recovery:
             except TransactionLost:
                 search.add(found)  # the other process may only have parked it
             except (QuorateError, msgspec.DecodeError) as error:
-                logger.warning("transaction %s is taken over later: %s", found.id, error)
+                logger.warning("transaction %s will be taken over later: %s", found.id, error)
                 if isinstance(error, Unavailable | OutcomeUnknown):
                     await asyncio.sleep(STORE_PAUSE_SECONDS)
                     search.add(found)
@@ -327,5 +327,5 @@ async def _outlast(duty: Callable[[], Awaitable[None]]) -> None:
         except InvalidRequest:
             raise
         except QuorateError as error:
-            logger.warning("the store does not answer: %s", error)
+            logger.warning("the store is not responding: %s", error)
             await asyncio.sleep(STORE_PAUSE_SECONDS)

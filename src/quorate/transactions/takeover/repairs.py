@@ -55,7 +55,7 @@ class Repairs:
         """Undo an open transaction, or commit a plan whose steps are all done."""
         ledger = await self._read(identifier)
         if ledger.transaction.phase is not Phase.OPEN:
-            raise InvalidRequest(f"the transaction {ledger.shown} is decided already")
+            raise InvalidRequest(f"the transaction {ledger.shown} is already decided")
         if not commit:
             await self._undo(ledger, "an operator rolled it back")
             return
@@ -64,12 +64,14 @@ class Repairs:
             why = (
                 "some of its steps are not done: run a worker"
                 if ledger.transaction.planned
-                else "only its process knows the rest of its body, and has its keys and open "
-                "branches: wait for it"
+                else (
+                    "only its own process can run the rest of it, and holds its keys and open "
+                    "branches: wait for it"
+                )
             )
             raise InvalidRequest(
-                f"a commit would keep a part of the transaction {ledger.shown}, since {why}, or "
-                "roll it back"
+                f"a commit would apply only part of the transaction {ledger.shown}, since {why}, "
+                "or roll it back"
             )
         ledger.summarize(result=results.encode_steps(ledger.parts))
         await self._hand_over(ledger, Phase.COMMITTING, "")

@@ -298,7 +298,7 @@ def _decoded(item: KeyValue) -> Transaction | None:
     try:
         return decode_transaction(item.value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        logger.warning("the key %r is no record of a transaction: %s", item.key, error)
+        logger.warning("the key %r is not a transaction record: %s", item.key, error)
         return None
 
 

@@ -82,7 +82,8 @@ class Tree(Part):
             raise _not_saved(source)
         if not selection.replace and (found := await first_in_use(self._router, target)):
             raise InvalidRequest(
-                f"the cluster has the znode {found!r}: replace it, or restore under another path"
+                f"the cluster already has the znode {found!r}: replace it, or restore under "
+                "another path"
             )
         await self._load(restoring, restoring.items[0], source, target, replace=selection.replace)
 

@@ -57,7 +57,9 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
     if f"{path}/".startswith(f"{RESERVED}/"):
         raise InvalidRequest(f"{RESERVED} describes the ensemble itself, and is not copied")
     if (found := await first_in_use(target.router, path)) and not replace:
-        raise InvalidRequest(f"the cluster has the znode {found!r}: replace it, or delete it first")
+        raise InvalidRequest(
+            f"the cluster already has the znode {found!r}: replace it, or delete it first"
+        )
     context = None if tls is None else ReloadingContext.for_client(tls)
     servers = Servers(tuple(addresses), real_ports(), context, None)
     digests = [f"{user}:{password}".encode() for user, password in logins]

@@ -87,7 +87,7 @@ class TreeRouter:
 
     async def recover(self, *, force: bool) -> GroupRecovery | None:
         """Do what `recover_group` says."""
-        remedy = "give it up with quorate znode delete --recursive /, and restore a backup"
+        remedy = "discard it with quorate znode delete --recursive /, and restore a backup"
         return await recover_group(
             self._pool, RecoverTree, NAME, title="the tree of znodes", remedy=remedy, force=force
         )
@@ -109,8 +109,8 @@ class TreeRouter:
             answers = (await self._pool.call_all(AskStatus, until=until)).values()
             if not any(isinstance(each, Status) and SERVICE in each.services for each in answers):
                 raise UnsupportedByEngine(
-                    f"{status.name} runs quorate {status.version}, which has no znodes: upgrade "
-                    "the nodes"
+                    f"{status.name} runs quorate {status.version}, which does not support znodes: "
+                    "upgrade the nodes"
                 )
         self._is_supported = True
 

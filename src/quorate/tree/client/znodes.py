@@ -55,7 +55,7 @@ class Znodes:
         """
         check_path(path)
         if limit is not None and limit < 1:
-            raise InvalidRequest(f"a limit is at least 1, not {limit}")
+            raise InvalidRequest(f"the limit must be at least 1, not {limit}")
         names: list[str] = []
         while True:
             wanted = NAMES_PER_PAGE if limit is None else min(limit - len(names), NAMES_PER_PAGE)
@@ -75,10 +75,12 @@ class Znodes:
         check_path(path)
         encoded = data.encode() if isinstance(data, str) else data
         if len(encoded) > DATA_BYTES_MAX:
-            raise LimitExceeded(f"a znode has up to {DATA_BYTES_MAX} bytes, not {len(encoded)}")
+            raise LimitExceeded(
+                f"a znode can hold at most {DATA_BYTES_MAX} bytes, not {len(encoded)}"
+            )
         expected = ANY_VERSION if version is None else version
         if expected != wrapped(expected):
-            raise InvalidRequest(f"a version has 32 bits, so no znode has {version}")
+            raise InvalidRequest(f"invalid version {version}: znode versions are 32-bit integers")
         await self._router.write_once(lambda number: PutZnode(number, path, encoded, expected))
 
     async def delete(self, path: str, *, recursive: bool = False) -> int:
@@ -110,8 +112,8 @@ def check_path(path: str) -> None:
     """Raise InvalidRequest unless ZooKeeper accepts a path."""
     if not is_valid(path):
         raise InvalidRequest(
-            f"{path!r:.200} is not the path of a znode: write it like /app/config, without an "
-            "empty name, . or .., or control characters"
+            f"invalid znode path {path!r:.200}: expected an absolute path such as /app/config, "
+            "without empty names, . or .., or control characters"
         )
 
 

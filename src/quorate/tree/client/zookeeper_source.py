@@ -208,8 +208,8 @@ def _check(seen: _Seen) -> None:
 def _denied(path: str, permission: str) -> PermissionDenied:
     what = "the hashes in the ACL of " if permission == "admin" else ""
     return PermissionDenied(
-        f"nothing was copied: ZooKeeper does not show {what}the znode {path!r}. Add a digest login "
-        f"that has the permission {permission} on it, or that of ZooKeeper's super user"
+        f"nothing was copied: ZooKeeper denies access to {what}the znode {path!r}. Add a digest "
+        f"login that has the permission {permission} on it, or that of ZooKeeper's superuser"
     )
 
 

@@ -57,15 +57,15 @@ PINS_MAX: Final = 16
 """Of one connection."""
 NOT_PINNED: Final = Refusal(
     RefusalCode.UNAVAILABLE,
-    f"the connection that pinned the znodes has ended, or was silent for {SILENCE_SECONDS:g} s",
+    f"the connection that pinned the znodes has ended, or was idle for {SILENCE_SECONDS:g} s",
 )
 GIVE_UP_POLLS: Final = 20
 GIVE_UP_POLL_SECONDS: Final = 0.1
 PATH_BYTES_MAX: Final = 4096
 REMEDY: Final = (
-    "if its copies don't come back, run quorate znode recover, which keeps the best one; or give "
-    "it up with quorate znode delete --recursive /, and restore it with quorate backup restore "
-    "PLACE --znode /"
+    "if its copies don't come back, run quorate znode recover, which keeps the best one; or "
+    "discard it with quorate znode delete --recursive /, and restore it with quorate backup "
+    "restore PLACE --znode /"
 )
 
 
@@ -307,7 +307,10 @@ def _check_limits(request: TreeRequest) -> None:
         if isinstance(request, PutZnode | PublishZnodes) and len(request.path) > PATH_BYTES_MAX:
             raise limit_exceeded("characters in a path", len(request.path), PATH_BYTES_MAX)
         if not is_valid(request.path):
-            raise invalid(f"{request.path[:200]!r} is no path of a znode: it is like /app/config")
+            raise invalid(
+                f"invalid znode path {request.path[:200]!r}: expected an absolute path such as "
+                "/app/config"
+            )
     if isinstance(request, PutZnode) and len(request.data) > DATA_BYTES_MAX:
         raise limit_exceeded("bytes in a znode", len(request.data), DATA_BYTES_MAX)
 

@@ -25,7 +25,7 @@ def check_request(request: TreeRequest, rights: Rights) -> None:
     if not is_allowed:
         verb = "read" if isinstance(request, ReadZnode) else "write"
         raise permission_denied(
-            f"no role of this user allows to {verb} the znode {request.path!r}: grant the keys "
+            f"this user has no permission to {verb} the znode {request.path!r}: grant the keys "
             f"under {_keys_of(request.path)[0].decode()!r}"
         )
 

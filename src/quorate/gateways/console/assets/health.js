@@ -14,7 +14,7 @@ export function Health({ health }) {
         ${health.last_backup_ms ? `Its last backup is from ${new Date(health.last_backup_ms).toLocaleString()}.` : "It has no backup."}</span></p>
     ${problems.length > 0 && html`<ul class="problems">${problems.map((each) => html`<li class=${each.unavailable ? "bad" : ""}>${each.text}</li>`)}</ul>`}
     ${notes.map((each) => html`<p class="note">${each}</p>`)}
-    ${health.nodes.filter((each) => each.healed).map((each) => html`<p class="note">${each.name} has healed damage since its start (${number(each.healed)} in all). Check its disks.</p>`)}
+    ${health.nodes.filter((each) => each.healed).map((each) => html`<p class="note">${each.name} has repaired damaged data since it started (${number(each.healed)} in total). Check its disks.</p>`)}
     <div class="result"><table class="services">
       <thead><tr><th>Data</th><th>In all</th><th>Unavailable</th><th>Under-replicated</th><th>Nodes that may fail</th></tr></thead>
       <tbody>${services.filter((each) => each.total).map((each) => html`<tr key=${each.name}>

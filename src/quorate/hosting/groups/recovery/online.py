@@ -117,7 +117,7 @@ class OnlineRecovery(Generic[ReplicaT]):
         alive = list(filter(host.peers.is_alive, host.store.configuration.identifiers))
         if older := host.peers.older(alive, HOSTING, RECOVERY_VERSION):
             raise InvalidRequest(
-                f"a recovery needs the new release on all nodes: upgrade "
+                "a recovery requires all nodes to run the new release: upgrade "
                 f"{host.address_of(older[0])} first"
             )
         return await self._surveys.run(place.group, alive, min(seconds, ELECTION_SECONDS))
