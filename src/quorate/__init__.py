@@ -1,8 +1,8 @@
 """Locks, keys, maps, SQL databases, files, streams and transactions for distributed programs.
 
-`AsyncClient(url)` and `Client(url)` offer the same. The URL selects the engine: `memory:` in this
-process, `file:PATH` in a directory, `quorate://host:port,...` on a cluster of Quorate nodes, or
-`postgresql://`, `etcd://` and `zookeeper://` on these servers.
+`AsyncClient(url)` and `Client(url)` have the same API. The URL selects the engine: `memory:` keeps
+the data in this process, `file:PATH` in a directory, and `quorate://host:port,...` on a Quorate
+cluster. `postgresql://`, `etcd://` and `zookeeper://` use those servers.
 """
 
 from __future__ import annotations

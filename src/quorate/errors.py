@@ -9,23 +9,23 @@
     │   ├── Compacted               the requested revision was compacted away
     │   ├── FutureRevision          the requested revision does not exist yet
     │   ├── LeaseNotFound           the lease expired, was revoked or never existed
-    │   ├── LeaseExists             a lease with this id exists already
+    │   ├── LeaseExists             a lease with this id already exists
     │   ├── QuotaExceeded           the store is full: compact, delete, or raise the quota
     │   ├── MembershipRefused       the membership change would be unsafe
     │   ├── Unauthenticated         no valid certificate, password or token
     │   ├── PermissionDenied        the user's roles do not allow it
     │   ├── AccountRefused          a change of users or roles is not possible
     │   ├── StatementFailed         SQLite refused a statement of a database
-    │   ├── FileRefused             a file or directory does not allow it
+    │   ├── FileRefused             a file operation was refused
     │   │   ├── PathMissing         there is no such file or directory
-    │   │   ├── PathExists          there is one already
+    │   │   ├── PathExists          the path already exists
     │   │   ├── PathIsDirectory     a file is needed
     │   │   ├── PathNotDirectory    a directory is needed
     │   │   ├── DirectoryNotEmpty   only an empty directory can be removed or replaced
-    │   │   ├── DirectoryQuotaExceeded  the top directory has no space for this
-    │   │   └── FileChanged         the file is not the expected version any more
-    │   ├── Alarmed                 an alarm stops the store until it is disarmed
-    │   └── NotLeader               another node leads; clients find it by themselves
+    │   │   ├── DirectoryQuotaExceeded  the top directory's quota is exceeded
+    │   │   └── FileChanged         the file no longer has the expected version
+    │   ├── Alarmed                 an alarm blocks the store until it is disarmed
+    │   └── NotLeader               another node is the leader; clients find it automatically
     ├── Unavailable                 no answer in time; nothing was changed
     │   └── NoInstance              the service has no instance at the moment
     ├── OutcomeUnknown              no answer in time; the write may have happened
@@ -38,28 +38,28 @@
     │   └── StaleToken              a resource has already seen a newer fencing token
     ├── TransactionError
     │   ├── TransactionExists       a transaction with this name was committed, or is open
-    │   ├── TransactionConflict     it was undone, since others have changed what it relies on
-    │   ├── TransactionLost         another process has taken it over, and ends it
-    │   ├── TransactionMissing      there is no such transaction, or it is forgotten
+    │   ├── TransactionConflict     it was undone because of a conflicting concurrent change
+    │   ├── TransactionLost         another process has taken it over, and will finish it
+    │   ├── TransactionMissing      there is no such transaction, or its record has expired
     │   ├── TransactionUndone       it failed or was cancelled, and so has no result
     │   ├── ServiceRefused          a service refused its part
-    │   ├── ServiceFailed           a service failed, and may have acted
+    │   ├── ServiceFailed           a service failed; the call may have taken effect
     │   ├── BranchRefused           a database can't commit its branch, and has rolled it back
     │   ├── BranchInUse             another connection still uses the branch: try again soon
     │   ├── BranchLost              a branch that had to be committed was rolled back or lost
-    │   └── RowChanged              a row can't be put back, since others have changed it
+    │   └── RowChanged              a row can't be restored, because others have changed it
     ├── StorageError
-    │   ├── DiskFull                no space: new writes are refused, none is lost
+    │   ├── DiskFull                no space: new writes are refused, no data is lost
     │   ├── StorageFailed           a write or sync failed: the node stops
     │   │   └── TableDamaged        an entry of a node's table does not match its checksum
-    │   ├── LogDamaged              the log is damaged before its end: the node does not start
+    │   ├── LogDamaged              the log is damaged in the middle: the node does not start
     │   ├── SnapshotDamaged         a snapshot does not match its checksum
     │   ├── FileDamaged             no node has a good copy of a part of a file
     │   └── SortFailed              a sort failed without output; its inputs are unchanged
     └── TransportError
         ├── HandshakeRefused        other cluster, other protocol version, or not trusted
         ├── FrameInvalid            the received bytes are not a valid frame
-        └── ConnectionLost          the connection ended
+        └── ConnectionLost          the connection was lost
 
 Every message says what happened, to what, and what to do. `may_have_happened` is true for errors
 after which a write can still take effect.
@@ -74,7 +74,7 @@ class QuorateError(Exception):
     """Base class of all errors that Quorate raises."""
 
     may_have_happened: bool = False
-    """Whether the failed call may have taken effect all the same."""
+    """Whether the call may have taken effect even though it failed."""
     detail: int = 0
     """A number that a node has sent with its refusal, for Quorate's own code."""
 
@@ -123,7 +123,7 @@ class LeaseNotFound(Refused):
 
 
 class LeaseExists(Refused):
-    """A lease with this id exists already."""
+    """A lease with this id already exists."""
 
 
 class QuotaExceeded(Refused):
@@ -139,7 +139,7 @@ class Unauthenticated(Refused):
 
 
 class PermissionDenied(Refused):
-    """None of the user's roles allows this."""
+    """The user's roles do not allow this."""
 
 
 class AccountFault(enum.IntEnum):
@@ -186,7 +186,7 @@ class StatementFailed(Refused):
 
 
 class FileRefused(Refused):
-    """A file or directory does not allow the request; nothing was changed."""
+    """Base class of errors about a file or directory; nothing was changed."""
 
 
 class PathMissing(FileRefused, FileNotFoundError):
@@ -194,7 +194,7 @@ class PathMissing(FileRefused, FileNotFoundError):
 
 
 class PathExists(FileRefused, FileExistsError):
-    """There is a file or directory with this name already."""
+    """A file or directory with this name already exists."""
 
 
 class PathIsDirectory(FileRefused, IsADirectoryError):
@@ -210,15 +210,15 @@ class DirectoryNotEmpty(FileRefused, OSError):
 
 
 class DirectoryQuotaExceeded(FileRefused, OSError):
-    """The quota of the top directory has no space for this: remove files, or raise the quota."""
+    """This would exceed the top directory's quota: remove files, or raise the quota."""
 
 
 class FileChanged(FileRefused):
-    """The file is not the expected version any more."""
+    """The file no longer has the expected version."""
 
 
 class Alarmed(Refused):
-    """An alarm stops the store: see `quorate alarm list`."""
+    """An alarm is blocking the store: see `quorate alarm list`."""
 
 
 class NotLeader(Refused):
@@ -244,13 +244,13 @@ class NoInstance(Unavailable):
 
 
 class OutcomeUnknown(QuorateError):
-    """No node answered in time; the write happened once or not at all."""
+    """No node answered in time; the write may or may not have been applied, but not twice."""
 
     may_have_happened = True
 
 
 class ChangeUnknown(OutcomeUnknown):
-    """A change of a serial map may have happened: `await users.resolve(error)` finds out."""
+    """A change to a serial map may have been applied: find out with `users.resolve(error)`."""
 
     def __init__(self, message: str, cell: bytes, caller: int, number: int) -> None:
         super().__init__(message)
@@ -272,9 +272,9 @@ class LockTimeout(LockError, TimeoutError):
 
 
 class WaitTimeout(LockTimeout):
-    """The wait for an element of a queue, a barrier, a latch or a rate limit has timed out.
+    """Waiting for a queue element, a barrier, a latch or a rate limiter timed out.
 
-    It is a `LockTimeout`, because earlier releases raised that.
+    It is a subclass of `LockTimeout`, because earlier releases raised that.
     """
 
 
@@ -307,7 +307,7 @@ class TransactionError(QuorateError):
 
 
 class TransactionExists(TransactionError):
-    """A transaction with this name exists. `committed` reports whether it was committed already.
+    """A transaction with this name already exists. `committed` tells whether it has committed.
 
     `id` is that transaction's id.
     """
@@ -327,7 +327,7 @@ class TransactionExists(TransactionError):
 
     @property
     def result(self) -> Any:
-        """What the committed one gave to `set_result`, or its plan's results; otherwise None.
+        """The value that it passed to `set_result`, or the results of its plan; otherwise None.
 
         Raises InvalidRequest if this process can't import the result's classes.
         """
@@ -335,21 +335,21 @@ class TransactionExists(TransactionError):
 
 
 class TransactionUndone(TransactionError):
-    """The transaction has no result, since it failed or was cancelled. The text says why."""
+    """The transaction failed or was cancelled, so it has no result. The message says why."""
 
 
 class TransactionConflict(TransactionError):
-    """The transaction was undone, because others have changed what it relies on: try it again."""
+    """The transaction was undone because of a conflicting concurrent change: retry it."""
 
 
 class TransactionLost(TransactionError):
-    """Another process has taken the transaction over, and ends it."""
+    """Another process has taken over the transaction, and will finish it."""
 
     may_have_happened = True
 
 
 class TransactionMissing(TransactionError):
-    """There is no such transaction, or the store does not remember it any more."""
+    """There is no such transaction, or its record has expired."""
 
 
 class ServiceRefused(TransactionError):
@@ -357,11 +357,11 @@ class ServiceRefused(TransactionError):
 
 
 class ServiceFailed(TransactionError):
-    """A service failed, or gave no answer: it may have acted."""
+    """A service failed or did not respond; the call may have taken effect."""
 
     may_have_happened = True
     retry_after: float | None = 0.0
-    """The seconds that it has asked to wait. None if another try would fail in the same way."""
+    """How many seconds the service asked to wait. None if a retry would fail in the same way."""
 
 
 class BranchRefused(TransactionError):
@@ -375,14 +375,14 @@ class BranchInUse(TransactionError):
 class BranchLost(TransactionError):
     """A prepared branch that had to be committed was rolled back or lost by its database.
 
-    The other branches may be committed, so a person has to decide what to do.
+    The other branches may be committed, so this needs manual resolution.
     """
 
 
 class RowChanged(TransactionError):
-    """An automatic undo found a row that others have changed, and undid nothing.
+    """An automatic undo found rows that others have changed since, and undid nothing.
 
-    `rows` are the names of these rows. A person has to decide what they should be.
+    `rows` identifies these rows. The conflict needs manual resolution.
     """
 
     def __init__(self, message: str, rows: Sequence[str] = ()) -> None:
@@ -395,7 +395,7 @@ class StorageError(QuorateError):
 
 
 class DiskFull(StorageError):
-    """The disk is full: new writes are refused, and none is lost."""
+    """The disk is full: new writes are refused, and no data is lost."""
 
 
 class StorageFailed(StorageError):
@@ -403,7 +403,7 @@ class StorageFailed(StorageError):
 
 
 class LogDamaged(StorageError):
-    """The log is damaged before its end: opening it would lose acknowledged writes."""
+    """The log is damaged in the middle: opening it would lose acknowledged writes."""
 
 
 class SnapshotDamaged(StorageError):
@@ -411,7 +411,7 @@ class SnapshotDamaged(StorageError):
 
 
 class TableDamaged(StorageFailed):
-    """An entry of a node's table, which holds maps or lists chunks, does not match its checksum."""
+    """An entry in a node's table of map data or file chunks does not match its checksum."""
 
 
 class FileDamaged(StorageError):
@@ -435,4 +435,4 @@ class FrameInvalid(TransportError):
 
 
 class ConnectionLost(TransportError):
-    """The connection ended."""
+    """The connection was lost."""

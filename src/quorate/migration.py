@@ -4,7 +4,8 @@ Invariants: each change after the start is applied to the target after the copy 
 order. So both stores are equal when the writers of the source have stopped. The progress is a key
 of the target, written in the same commits as the data. So a killed migration can continue.
 
-It works between any two engines. What one of them can't give or take is left out, and reported.
+It works between any two engines. Anything that one of them does not support is left out, and
+reported.
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     leases: int
     revision: int
     tokens_rise: bool
-    """Whether the target's fencing tokens are higher than all of the source."""
+    """Whether the target's fencing tokens are higher than all of the source's."""
     source_digest: str
     target_digest: str
     passwords_needed: tuple[str, ...]
@@ -123,9 +124,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 class Migration:
     """Copies `source`, which has the name `name`, to `target`.
 
-    `told` is called with the number of copied keys, the number of all keys, and how many revisions
-    are missing. Keys that begin with one of `left_out` are neither copied nor compared. `rest`
-    moves what these stand for, once the writers have stopped, and returns whether all is equal.
+    `told` is a progress callback, which gets the number of copied keys, the total number of keys,
+    and how many revisions the copy is behind. Keys that begin with one of `left_out` are neither
+    copied nor compared. Once the writers have stopped, `rest` moves the data that those keys refer
+    to, and returns whether both sides are equal.
     """
 
     def __init__(

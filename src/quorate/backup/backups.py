@@ -22,10 +22,10 @@ BackupInfos: TypeAlias = list[BackupInfo]
 
 @checked
 class Backups:
-    """The backups in one place. `backup` is always an id, or the beginning of one.
+    """The backups in one location. A `backup` argument is a backup's id, or a prefix of it.
 
-    `on_progress` gets the name of a step, its bytes so far, and their total (0: unknown). All
-    methods raise StorageFailed and ConfigurationError if the place can't be used.
+    `on_progress` is called with the name of a step, the bytes done so far, and the total (0 if
+    unknown). All methods raise StorageFailed or ConfigurationError if the location can't be used.
     """
 
     def __init__(
@@ -44,11 +44,12 @@ class Backups:
         partial: bool = False,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Save everything, while programs go on writing. This needs the role root.
+        """Back up everything while the cluster stays in use. This requires the root role.
 
-        Only blocks that the last backup lacks are stored, or all with `full`. Then backups before
-        the last `keep` whole ones are deleted. If the cluster can't give some data, the rest is
-        saved, and Unavailable is raised; with `partial`, the result's `missing` tells it instead.
+        Only blocks that are not in the latest backup are stored, unless you pass `full`.
+        Afterwards, backups older than the last `keep` complete ones are deleted. If some data is
+        unavailable, the rest is saved and Unavailable is raised. With `partial`, it is listed in
+        the result's `missing` instead.
         """
         if keep is not None and keep < 1:
             raise InvalidRequest(f"you must keep at least 1 backup, not {keep}")
@@ -62,16 +63,17 @@ class Backups:
         return info
 
     async def list(self) -> BackupInfos:
-        """Return the backups, the oldest first. Those that broke off are not among them."""
+        """Return the backups, oldest first. Interrupted backups are not included."""
         async with self._repository() as repository:
             return await repository.infos()
 
     async def verify(
         self, backup: str | None = None, *, on_progress: OnProgress | None = None
     ) -> BackupInfo:
-        """Read all of a backup (default: the last one), and check it. This needs no cluster.
+        """Read and check an entire backup (default: the latest). This needs no cluster.
 
-        Raises SnapshotDamaged unless it is whole, and InvalidRequest if there is no such backup.
+        Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
+        such backup.
         """
         async with self._repository() as repository:
             info = (await repository.find(backup))[-1]
@@ -84,10 +86,10 @@ class Backups:
     async def restore(
         self, backup: str | None = None, *, on_progress: OnProgress | None = None
     ) -> BackupInfo:
-        """Restore everything into this cluster, which must be new. The default is the last backup.
+        """Restore a backup (default: the latest) into this cluster, which must be empty.
 
-        If it is interrupted, call it again. Raises InvalidRequest if the cluster has data, or if
-        the choice of the backup is in doubt, and SnapshotDamaged.
+        If it is interrupted, call it again. Raises InvalidRequest if the cluster has data or it is
+        unclear which backup to use, and SnapshotDamaged if the backup is damaged.
         """
         async with self._repository() as repository:
             restore = Restore(self._cluster(), repository, on_progress or _ignore)
@@ -102,10 +104,10 @@ class Backups:
         backup: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Restore one database, which appears at once.
+        """Restore one database atomically.
 
-        `to` gives another name. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there, or if the backup lacks it.
+        Pass `to` to restore under another name. Raises InvalidRequest if the backup does not
+        contain it, or if the name is in use and `replace` is false.
         """
         return await self._restore_one(
             "databases", _selection(name, to, replace=replace), backup, on_progress
@@ -120,10 +122,10 @@ class Backups:
         backup: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Restore the maps of one name, of whatever kind. Entries appear one by one.
+        """Restore the maps of all kinds with this name. Entries appear one by one.
 
-        `to` gives another name. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there, or if the backup lacks it.
+        Pass `to` to restore under another name. Raises InvalidRequest if the backup does not
+        contain it, or if the name is in use and `replace` is false.
         """
         return await self._restore_one(
             "maps", _selection(name, to, replace=replace), backup, on_progress
@@ -140,8 +142,8 @@ class Backups:
     ) -> BackupInfo:
         """Restore one topic with its groups' offsets. Stop its producers and consumers first.
 
-        `to` gives another name. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there, or if the backup lacks it.
+        Pass `to` to restore under another name. Raises InvalidRequest if the backup does not
+        contain it, or if the name is in use and `replace` is false.
         """
         return await self._restore_one(
             "topics", _selection(name, to, replace=replace), backup, on_progress
@@ -156,10 +158,11 @@ class Backups:
         backup: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Restore one znode with all below it, which appear at once.
+        """Restore one znode and its descendants atomically.
 
-        `to` gives another path. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there and that has no ephemerals, or if the backup lacks it.
+        Pass `to` to restore under another path. Raises InvalidRequest if the backup does not
+        contain it, or if the path is in use and `replace` is false. A subtree with ephemeral znodes
+        can't be replaced.
         """
         return await self._restore_one(
             "znodes", _selection(path, to, replace=replace), backup, on_progress
@@ -174,10 +177,10 @@ class Backups:
         backup: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Restore one file or directory, which appears at once.
+        """Restore one file or directory atomically.
 
-        `to` gives another path. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there, or if the backup lacks it.
+        Pass `to` to restore under another path. Raises InvalidRequest if the backup does not
+        contain it, or if the path is in use and `replace` is false.
         """
         return await self._restore_one(
             "files", _selection(path, to, replace=replace), backup, on_progress
@@ -192,10 +195,10 @@ class Backups:
         backup: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Restore the keys with a prefix, but for those with a lease. They appear one by one.
+        """Restore the keys with a prefix, except those with a lease. They appear one by one.
 
-        `to` gives another prefix. Raises InvalidRequest if that is in use, unless it may `replace`
-        what is there, or if the backup lacks it.
+        Pass `to` to restore under another prefix. Raises InvalidRequest if the backup has no such
+        keys, or if the prefix is in use and `replace` is false.
         """
         return await self._restore_one(
             "keys", _selection(prefix, to, replace=replace), backup, on_progress

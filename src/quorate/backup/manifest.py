@@ -25,30 +25,30 @@ class BackupContent(msgspec.Struct, frozen=True):
 
 
 class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """One backup in a place."""
+    """Information about one backup."""
 
     id: str
     time_ms: int
-    """Its moment, in Unix milliseconds."""
+    """When it was taken, in Unix milliseconds."""
     series: str = ""
-    """The same for all backups of a cluster, and of the clusters that are restored from them."""
+    """An id shared by all backups of a cluster, and of the clusters restored from them."""
     revision: int = 0
-    """The store's revision at its moment."""
+    """The store's revision when it was taken."""
     contents: tuple[BackupContent, ...] = ()
     store_bytes: int = 0
-    """What its keys count for the store's quota."""
+    """How much its keys count towards the store's quota, in bytes."""
     new_bytes: int = 0
-    """How much it has added to its place."""
+    """How many bytes it added to the backup location."""
     missing: tuple[str, ...] = ()
-    """What the cluster could not give, with the reasons; at most 100."""
+    """The data that was unavailable during the backup, with reasons; at most 100 entries."""
     damage: tuple[str, ...] = ()
-    """What can't be read from its place, as far as this was checked; at most 100."""
+    """What can't be read from the backup, as far as it was checked; at most 100 entries."""
     warnings: tuple[str, ...] = ()
-    """What went wrong in its save or restore, without harm to the data."""
+    """Problems during the save or restore that did not affect the data."""
     keep_failed: bool = False
-    """Whether its save could not delete the backups beyond `keep`, or free their space."""
+    """Whether deleting the backups beyond `keep`, or freeing their space, failed."""
     elsewhere: tuple[tuple[str, str], ...] = ()
-    """The parts that it lacks because another system has their data, each with that one's URL."""
+    """The parts that are not included because another system stores them, with its URL."""
 
     @property
     def whole(self) -> bool:
@@ -57,7 +57,7 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def time(self) -> datetime:
-        """Its moment."""
+        """When it was taken."""
         return datetime.fromtimestamp(self.time_ms / 1000, UTC)
 
 

@@ -1,4 +1,4 @@
-"""The clients: `AsyncClient` for asyncio and `Client` for threads. Both can do the same."""
+"""The clients: `AsyncClient` for asyncio, and the blocking `Client`. Both have the same API."""
 
 from __future__ import annotations
 

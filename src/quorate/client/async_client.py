@@ -78,18 +78,19 @@ logger: logging.Logger = logging.getLogger("quorate.client")
 @checked
 @checked_when_made
 class AsyncClient:
-    """A client of the store behind `url`. Create it inside a running event loop.
+    """An async client for the store at `url`. Create it inside a running event loop.
 
-    Without `url` it takes QUORATE_URL, or else the cluster of `quorate dev`. It logs in with
-    `credentials`, by default QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10
-    seconds) limits each request with its retries and failovers, but not the wait for a lock or a
-    job. Close the client when done, or use it in an `async with`: that revokes its leases.
-    With `streams="kafka://host:9092"`, its topics are in that Kafka. With `files="s3://bucket/x"`,
-    `hdfs://host/path` or `file:/shared/directory`, the bytes of its files are there. With
-    `maps="cassandra://host/keyspace"` or `mongodb://host/database`, its maps are there. The
-    defaults are QUORATE_STREAMS, QUORATE_FILES and QUORATE_MAPS; an empty text means the store's
-    own nodes.
-    Only simulations set `ports`.
+    `url` defaults to QUORATE_URL, or else to the cluster of `quorate dev`. `credentials` default to
+    QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10 seconds) limits each request,
+    including retries and failovers, but not the wait for a lock or a job.
+
+    Close the client when you are done, or use it in an `async with`. Closing revokes its leases.
+
+    You can keep some data in other systems: topics with `streams="kafka://host:9092"`; file
+    contents with `files="s3://bucket/x"`, `hdfs://host/path` or `file:/shared/directory`; and maps
+    with `maps="cassandra://host/keyspace"` or `mongodb://host/database`. These default to
+    QUORATE_STREAMS, QUORATE_FILES and QUORATE_MAPS, and an empty string selects the store's own
+    nodes. `ports` is only for simulations.
     """
 
     def __init__(  # noqa: PLR0913  all but the URL are keywords
@@ -160,7 +161,7 @@ class AsyncClient:
 
     @property
     def store(self) -> Store:
-        """The store that the client uses, for recipes that you write yourself."""
+        """The underlying store, for writing your own recipes."""
         return self._store
 
     @property
@@ -173,10 +174,10 @@ class AsyncClient:
         return self._store.accounts
 
     def follow_connection(self, listener: Callable[[bool], None]) -> None:
-        """Call a function with True once a server answers, and with False when none does any more.
+        """Register a callback that gets True on connecting, and False when no server responds.
 
-        The log tells the same, as `quorate.client`. The function must be quick, and can't call this
-        client.
+        The same events are logged to `quorate.client`. The callback must return quickly, and must
+        not call this client.
         """
         if isinstance(self._store, HasConnection):
             self._store.connection.follow(listener)
@@ -194,17 +195,17 @@ class AsyncClient:
         return Semaphore(self._context, name, permits, ttl=ttl)
 
     def read_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> ReadLock:
-        """Return the read side of a read-write lock: many may hold it at once."""
+        """Return the read side of a read-write lock, which many readers can hold at once."""
         return ReadLock(self._context, name, ttl=ttl)
 
     def write_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> WriteLock:
-        """Return the write side of a read-write lock: one holds it, and no reader."""
+        """Return the write side of a read-write lock, which excludes all other holders."""
         return WriteLock(self._context, name, ttl=ttl)
 
     def election(
         self, name: str, value: bytes | str = b"", *, ttl: float = DEFAULT_TTL_SECONDS
     ) -> Election:
-        """Return a leader election. Everybody can read the leader's `value`."""
+        """Return a leader election. Any client can read the leader's `value`."""
         text = value.encode() if isinstance(value, str) else value
         return Election(self._context, name, ttl=ttl, value=text)
 
@@ -221,7 +222,7 @@ class AsyncClient:
         return Latch(self._store, name, count, self._context.turns)
 
     def barrier(self, name: str) -> Barrier:
-        """Return a barrier. While it is closed, everybody who calls `wait()` waits."""
+        """Return a barrier. While it is closed, calls to `wait()` block."""
         return Barrier(self._context, name)
 
     def double_barrier(
@@ -240,8 +241,9 @@ class AsyncClient:
     ) -> Queue:
         """Return a queue. If a worker dies, another gets its element after `ttl` seconds.
 
-        An element on which `tries` workers failed or died is set aside; 0 means never. After its
-        second failure it waits for `backoff` seconds, and then twice as long each time.
+        An element is set aside after `tries` workers have failed or died on it; 0 means never.
+        After its second failure it is delayed by `backoff` seconds, and the delay doubles each
+        time.
         """
         return Queue(self._context, name, ttl=ttl, tries=tries, backoff=backoff)
 
@@ -254,11 +256,11 @@ class AsyncClient:
         return Registry(self._context, self._randomness, name, ttl=ttl)
 
     def rate_limiter(self, name: str, rate: float, burst: int = 1) -> RateLimiter:
-        """Return a rate limit for all clients together: `rate` a second, up to `burst` at once."""
+        """Return a rate limiter for all clients: `rate` per second, up to `burst` at once."""
         return RateLimiter(self._context, name, rate, burst)
 
     def config(self, name: str, default: Value) -> Config[Value]:
-        """Return a shared configuration. It has `default`, and its type, until it is written."""
+        """Return a shared configuration. `default` sets its type and its initial value."""
         return Config(self._store, name, default)
 
     @overload
@@ -291,7 +293,7 @@ class AsyncClient:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
         With a `near_cache`, most reads come from this process's memory. Raises
-        `UnsupportedByEngine` if the engine has none.
+        `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.dht.client.codecs import codec_for
 
@@ -301,22 +303,22 @@ class AsyncClient:
     def merging_map(self, name: str) -> lazy.MergingMap[lazy.Key]:
         """Return a distributed map of counters, sets and registers that merge concurrent changes.
 
-        Raises `UnsupportedByEngine` if the engine has none.
+        Raises `UnsupportedByEngine` if the engine does not support this.
         """
         return self.maps.merging_map(name)
 
     async def list_maps(self) -> list[lazy.MapInfo]:
         """Return the maps that have entries and that the user may read, with their kinds.
 
-        Raises `UnsupportedByEngine` if the engine has none, and InvalidRequest while a node runs an
-        older release.
+        Raises `UnsupportedByEngine` if the engine does not support this, and InvalidRequest while a
+        node runs an older release.
         """
         return await self.maps.list()
 
     def database(self, name: str) -> lazy.Database:
         """Return a SQL database, kept by several nodes. Its first write creates it.
 
-        Raises `UnsupportedByEngine` if the engine has none.
+        Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.sql.client.database import Database
 
@@ -325,7 +327,7 @@ class AsyncClient:
     async def list_databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
 
-        Raises `UnsupportedByEngine` if the engine has none.
+        Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.sql.client.listing import list_databases
 
@@ -372,12 +374,13 @@ class AsyncClient:
         compact: bool | None = None,
         message_bytes: int | None = None,
     ) -> lazy.Topic[Any]:
-        """Return a topic. `values` is bytes, str, a type that becomes JSON, or a codec.
+        """Return a topic. `values` is bytes, str, a type to encode as JSON, or a codec.
 
-        The other arguments count when the first message creates it. By default it has one
-        partition, keeps all messages, and takes those of up to 1 MiB. It deletes messages older
-        than `keep`, the oldest beyond `keep_bytes` in a partition, and with `compact` those whose
-        key has a later one. Raises `UnsupportedByEngine` if the engine has none.
+        The other arguments apply when the first message creates the topic. By default it has one
+        partition, keeps all messages, and accepts messages of up to 1 MiB. `keep` limits the age of
+        messages, and `keep_bytes` the size of each partition. With `compact`, only the latest
+        message of each key is kept. Raises `UnsupportedByEngine` if the engine does not support
+        topics.
         """
         from quorate.streams.client.topic import settings_of
 
@@ -394,7 +397,7 @@ class AsyncClient:
         return await self.list_topics()
 
     async def list_consumer_groups(self, name: str | None = None) -> list[lazy.GroupInfo]:
-        """Return the consumer groups, or the one with a name, with their offsets and their lag."""
+        """Return all consumer groups, or only the named one, with their offsets and lag."""
         return await self.streams.groups(name)
 
     @deprecated("use list_consumer_groups", category=None)
@@ -405,7 +408,7 @@ class AsyncClient:
     async def drop_consumer_group(self, name: str) -> bool:
         """Delete a group's offsets, and return whether it had any.
 
-        Raises InvalidRequest while it has consumers.
+        Raises InvalidRequest while it has active consumers.
         """
         return await self.streams.delete_group(name)
 
@@ -462,15 +465,16 @@ class AsyncClient:
     ) -> lazy.DistributedTransaction:
         """Return a transaction over services, databases and the store, for `async with`.
 
-        With a `name`, it is committed once only. `timeout` (seconds) limits the body, and `keep`
-        says how long it is remembered after its end. It joins the transaction in whose body the
-        caller runs, unless `join` is false; one with a name can't, and raises InvalidRequest.
+        A transaction with a `name` commits at most once. `timeout` (seconds) limits the block, and
+        `keep` sets how long the transaction is remembered after it finishes. Inside another
+        transaction, it joins that one unless `join` is false. A named transaction can't join
+        another, and raises InvalidRequest.
         """
         return self.transactions.begin(name, timeout=timeout, join=join, keep=keep)
 
     @property
     def transactions(self) -> lazy.Transactions:
-        """Ends what dead processes have left, and shows and repairs transactions."""
+        """Runs plans and workers, and inspects and repairs transactions."""
         if self._transactions is None:
             from quorate.transactions import Transactions
 
@@ -486,7 +490,7 @@ class AsyncClient:
 
     @property
     def files(self) -> lazy.Files:
-        """The files. Raises `UnsupportedByEngine` without nodes and without `files=`."""
+        """The file API. Raises `UnsupportedByEngine` if there are no nodes and no `files=`."""
         if self._files is None and self._objects is not None:
             self._check_open()
             from quorate.files.objects.files import ObjectFiles
@@ -505,7 +509,7 @@ class AsyncClient:
 
     @property
     def znodes(self) -> lazy.Znodes:
-        """The tree of ZooKeeper's clients. Raises `UnsupportedByEngine` unless it is a cluster."""
+        """The znode tree. Raises `UnsupportedByEngine` unless the URL is quorate:// or file:."""
         if self._znodes is None:
             self._check_open()
             if self._scheme not in ("quorate", "file"):
@@ -521,7 +525,7 @@ class AsyncClient:
     def backups(
         self, place: str | PathLike[str], *, storage_options: Mapping[str, Any] | None = None
     ) -> lazy.Backups:
-        """Return the backups in a directory, or at a URL of fsspec with its `storage_options`."""
+        """Return the backups in a directory, or at an fsspec URL with `storage_options`."""
         from quorate.client._backup_parts import cluster_of
 
         if self._objects is not None:

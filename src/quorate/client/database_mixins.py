@@ -32,9 +32,9 @@ class DatabaseBody(Generic[TransactionT]):
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
         timeout: float | None = None,
     ) -> Iterator[Result]:
-        """Iterate over the rows of a query like `stream`, but get up to 2,000 at once.
+        """Iterate over the rows of a query like `stream`, in batches of up to 2,000.
 
-        There is at least one result, so that you know the columns also if there are no rows.
+        There is always at least one batch, so you get the columns even if there are no rows.
         """
 
         async def each() -> AsyncGenerator[list[Result], None]:
@@ -48,13 +48,14 @@ class DatabaseBody(Generic[TransactionT]):
         return iterate(self._portal, each())
 
     def transaction(self) -> TransactionT:
-        """Return a transaction over several calls."""
+        """Return an interactive transaction, which can span several calls."""
         raise NotImplementedError
 
     def run(self, function: Callable[[TransactionT], Returned]) -> Returned:
         """Call a function with a transaction, and commit it. Return the function's result.
 
-        If the transaction is lost, for example with its node, the function is called again.
+        If the transaction is lost, for example because its node failed, the function is called
+        again.
         """
         tries = Tries(time.monotonic, self._wrapped.timeout)
         while True:

@@ -22,9 +22,9 @@ AT_ONCE: Final = 1000
 class EventStream:
     """The events of a watch: `async for event in stream`.
 
-    `async with` closes it at the end. Its body begins when every later change will be seen. No
-    event is missed between two loops, nor after a deadline that has passed. With a `timeout` a loop
-    ends after so many seconds without an event, and another one goes on where it ended.
+    Use `async with` to close it afterwards. Once the block starts, every later change will be seen.
+    No event is missed between two loops, or after a deadline expires. With a `timeout`, a loop ends
+    after that many seconds without an event, and the next loop resumes where it stopped.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class EventStream:
         return self._watch.revision
 
     async def started(self) -> None:
-        """Wait until every later change will be seen. Raises Unavailable if no node answers."""
+        """Wait until the watch is established. Raises Unavailable if no node answers."""
         started = getattr(self._watch, "started", None)
         if started is None:
             return

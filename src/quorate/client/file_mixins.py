@@ -76,10 +76,10 @@ class FilesBody:
         encoding: str = "utf-8",
         newline: str | None = None,
     ) -> IO[Any]:
-        """Open a file like Python's own `open`, with the same modes.
+        """Open a file like the built-in `open`, with the same modes.
 
-        What is written appears when the file is closed, and not at all if an error ends its
-        `with`. A file that is only read stays the same version.
+        Writes become visible when the file is closed, and are discarded if its `with` block raises.
+        A file that is opened for reading keeps showing the same version.
         """
         kind = "".join(sorted(mode.replace("b", "").replace("t", "")))
         if kind not in ("r", "w", "x", "a", "+r", "+w", "+x", "+a") or len(mode) > len(kind) + 1:

@@ -97,9 +97,10 @@ class AsyncKV:
         revision: int = 0,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> RangeResult:
-        """Return the keys in [start, end), or those with a prefix, in order: one page of them.
+        """Return one page of the keys in [start, end), or of those with a prefix, in order.
 
-        `items` returns all pages. With a prefix and a `start`, the page begins at `start`.
+        Use `items` to iterate over all pages. With both a prefix and `start`, the page begins at
+        `start`.
         """
         query = msgspec.structs.replace(_range(start, end, prefix), limit=limit, revision=revision)
         return await self._store.range(query, consistency=consistency)
@@ -109,8 +110,8 @@ class AsyncKV:
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield all keys in [start, end), or all with a prefix, in order.
 
-        They are as they were at the beginning. If the iteration takes longer than the store keeps
-        old versions, the rest is as it is then.
+        You see a snapshot from the start of the iteration. If the iteration outlasts the store's
+        history, the remaining keys are read at a newer revision.
         """
         async for page in self.pages(start, end, prefix=prefix):
             for item in page:
@@ -176,7 +177,7 @@ class AsyncKV:
         then: Sequence[Operation] = (),
         otherwise: Sequence[Operation] = (),
     ) -> CommitResult:
-        """Do `then` if all conditions in `when` hold, else `otherwise`, in one atomic step."""
+        """Atomically run `then` if all conditions in `when` hold, or else `otherwise`."""
         return await self._store.commit(when=when, then=then, otherwise=otherwise)
 
     async def enqueue(self, prefix: Text, value: Text, *, lease: int = 0) -> Enqueued:
@@ -195,7 +196,7 @@ class AsyncKV:
     ) -> EventStream:
         """Watch a key, the keys in [key, end) or a prefix, from now on or from a past revision.
 
-        With a `timeout`, a loop over the events ends after so many seconds without one.
+        With a `timeout`, a loop over the events ends after that many seconds without one.
         """
         first = to_bytes(key if prefix is None else prefix)
         last = None if end is None else to_bytes(end)

@@ -18,17 +18,19 @@ __all__ = ["KV", "Client", "Events", "SyncAccounts"]
 
 
 class Client(ClientBase):
-    """A blocking client of the store behind `url`. It is thread safe.
+    """A blocking client for the store at `url`. It is thread-safe.
 
-    Without `url` it takes QUORATE_URL, or else the cluster of `quorate dev`. It logs in with
-    `credentials`, by default QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10
-    seconds) limits each request with its retries and failovers, but not the wait for a lock or a
-    job. Close the client when done, or use it in a `with`: that revokes its leases.
-    With `streams="kafka://host:9092"`, its topics are in that Kafka. With `files="s3://bucket/x"`,
-    `hdfs://host/path` or `file:/shared/directory`, the bytes of its files are there. With
-    `maps="cassandra://host/keyspace"` or `mongodb://host/database`, its maps are there. The
-    defaults are QUORATE_STREAMS, QUORATE_FILES and QUORATE_MAPS; an empty text means the store's
-    own nodes.
+    `url` defaults to QUORATE_URL, or else to the cluster of `quorate dev`. `credentials` default to
+    QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10 seconds) limits each request,
+    including retries and failovers, but not the wait for a lock or a job.
+
+    Close the client when you are done, or use it in a `with`. Closing revokes its leases.
+
+    You can keep some data in other systems: topics with `streams="kafka://host:9092"`; file
+    contents with `files="s3://bucket/x"`, `hdfs://host/path` or `file:/shared/directory`; and maps
+    with `maps="cassandra://host/keyspace"` or `mongodb://host/database`. These default to
+    QUORATE_STREAMS, QUORATE_FILES and QUORATE_MAPS, and an empty string selects the store's own
+    nodes.
     """
 
     def __init__(

@@ -19,8 +19,8 @@ from quorate.store.types import Event
 class Events:
     """The events of a watch, for a `for` loop; also a context manager that closes it.
 
-    From its beginning on no event is missed, also not between two loops. With a `timeout` a loop
-    ends after so many seconds without an event, and another one goes on where it ended.
+    Once it has started, no event is missed, even between two loops. With a `timeout`, a loop ends
+    after that many seconds without an event, and the next loop resumes where it stopped.
     """
 
     def __init__(self, portal: Portal, stream: EventStream) -> None:

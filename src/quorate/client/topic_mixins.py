@@ -25,11 +25,11 @@ from quorate.streams.client.values import Value
 
 
 class SyncProducer(Generic[Value]):
-    """Sends the messages of each partition once and in order, also through failovers.
+    """Sends messages exactly once and in order for each partition, even across failovers.
 
-    Use it in a `with`, whose end waits for all messages. After an error it sends nothing more, so
-    each partition has a beginning of its messages, without a gap. Every call raises that error:
-    OutcomeUnknown if the last of them may have been appended.
+    Use it in a `with` block, which waits for all messages at the end. After an error it sends
+    nothing more, so each partition has a prefix of its messages, with no gaps. Every later call
+    raises that error, which is OutcomeUnknown if the last messages may have been appended.
     """
 
     def __init__(self, portal: Portal, topic: Topic[Value], wrapped: Producer[Value]) -> None:
@@ -50,7 +50,7 @@ class SyncProducer(Generic[Value]):
         time: datetime | None = None,
         partition: int | None = None,
     ) -> None:
-        """Queue a message like that of `Topic.send`. It waits only while 8 MiB are unconfirmed."""
+        """Queue a message, as for `Topic.send`. Waits only while 8 MiB are unacknowledged."""
         message = self._encode(value, key, headers, time, partition)
         if not self._wrapped.takes(message, self._queued_bytes) or not self._portal.is_open:
             self._portal.call(lambda: self._wrapped.prepare(message))
@@ -68,7 +68,7 @@ class SyncProducer(Generic[Value]):
         self._portal.call(self._wrapped.flush)
 
     def close(self) -> None:
-        """Wait for all messages like `flush`, and take no more."""
+        """Wait for all messages like `flush`, and stop accepting new ones."""
         atexit.unregister(self._close_at_exit)
         self._portal.run(self._hand_over)
         self._portal.call(self._wrapped.close)
@@ -119,7 +119,7 @@ class TopicBody(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> Iterator[Message[Value]]:
-        """Iterate over the messages, as `Topic.consume` says. A thread keeps the membership."""
+        """Iterate over the messages; see `Topic.consume`. A thread keeps the membership alive."""
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
         with self._consumer(wanted) as consumer:
             while self._portal.call(consumer.advance):
@@ -136,7 +136,7 @@ class TopicBody(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> Iterator[list[Message[Value]]]:
-        """Iterate like `consume`, over lists of the messages that are there: at most `size`."""
+        """Iterate like `consume`, in lists of up to `size` messages that are available."""
         if type(size) is not int or size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size!r}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
@@ -145,12 +145,13 @@ class TopicBody(Generic[Value]):
                 yield consumer.take(size)
 
     def follow(self, database: Any, table: str, *, wait: bool = True) -> None:
-        """Append the rows of a table, and then each of their changes exactly once, as JSON.
+        """Stream a table into the topic as JSON: first its rows, then each change exactly once.
 
-        The key has the primary key, the value `op`, `before` and `after`. It goes on where any
-        follower has stopped, and several may run at once. If the database does not keep those
-        changes any more, it appends all rows again. Without `wait` it returns when it has caught
-        up. Raises InvalidRequest unless the table exists and has a primary key.
+        A message's key holds the primary key, and its value holds `op`, `before` and `after`. It
+        resumes where the last follower stopped, and several followers may run at once. If the
+        database no longer has the changes since then, all rows are appended again. Without `wait`,
+        it returns once it has caught up. Raises InvalidRequest unless the table exists and has a
+        primary key.
         """
         source = getattr(database, "_wrapped", database)
         self._portal.call(lambda: self._wrapped.follow(source, table, wait=wait))

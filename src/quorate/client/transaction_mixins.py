@@ -77,21 +77,22 @@ class DistributedTransactionBody:
     def enlist(self, engine: str, *, undo: bool = False) -> Any: ...
 
     def enlist(self, engine: Any, *, undo: bool = False) -> Any:
-        """Let a database take part, and return what the program works with.
+        """Add a database to the transaction, and return a connection or session for it.
 
         | `engine` | returns |
         |---|---|
-        | an engine of SQLAlchemy | a connection |
-        | a session or a `sessionmaker` | a session, which is flushed at the end of the body |
-        | the alias of a database in Django | its connection, on which the body's queries run |
-        | `client.database(...)` | a transaction of it |
+        | a SQLAlchemy engine | a connection |
+        | a session or a `sessionmaker` | a session, which is flushed at the end of the block |
+        | a Django database alias | its connection, on which the block's queries run |
+        | `client.database(...)` | a transaction on that database |
 
-        PostgreSQL, MariaDB and MySQL commit in two phases: don't commit by yourself. Raises
-        ConfigurationError if the database can't do that.
+        PostgreSQL, MariaDB and MySQL use two-phase commit, so don't commit yourself. Raises
+        ConfigurationError if the database does not support that.
 
-        With `undo`, also for SQLite, its commits take effect at once, so that no locks are held in
-        the database until the end of the body. If the transaction is undone, so are they. Until
-        then, other transactions of this kind can't change the same rows.
+        With `undo`, which also works for SQLite, local commits take effect immediately, so the
+        database holds no locks while the block runs. If the transaction is undone, these changes
+        are undone too. Until it finishes, other transactions with `undo` can't change the same
+        rows.
         """
         own = django_support().own_connection(engine) if isinstance(engine, str) else None
         database = getattr(engine, "_wrapped", engine)
@@ -115,11 +116,11 @@ class DistributedTransactionBody:
         order: str = "",
         timeout: float | None = None,
     ) -> None:
-        """Call a function or a service, or send to a queue or a topic, once this has committed.
+        """After the commit, call a function or a service, or send to a queue or a topic.
 
-        The body does not wait for it. It is repeated like an undo, so a function or service may
-        get a message twice, with the same key. Those with the same `order` are sent one after the
-        other, in the order of their commits. `timeout` (seconds) limits each try of a call.
+        The block does not wait for delivery. Delivery is retried like an undo, so a function or
+        service may get a message twice, with the same key. Messages with the same `order` are sent
+        one after the other, in commit order. `timeout` (seconds) limits each attempt of a call.
 
         A topic gets its value exactly once, with `key` and `headers`.
         """
@@ -127,6 +128,6 @@ class DistributedTransactionBody:
         self._portal.run(lambda: send(key=key, headers=headers, order=order, timeout=timeout))
 
     def add(self, counter: Any, amount: int = 1) -> None:
-        """Add to a shared counter in the moment in which the transaction commits."""
+        """Add to a shared counter, atomically with the commit."""
         wrapped = getattr(counter, "_wrapped", counter)
         self._portal.run(lambda: self._wrapped.add(wrapped, amount))

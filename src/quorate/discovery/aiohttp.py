@@ -19,11 +19,11 @@ class ViewResolver(AbstractResolver):
 
         aiohttp.TCPConnector(resolver=ViewResolver({"api.quorate": view}), use_dns_cache=False)
 
-    Then `http://api.quorate/` goes to the next instance in turn, at its own port, or to another one
-    if it can't be connected to. Switch off the connector's cache, or it keeps each answer for 10
-    seconds. Each new connection goes to the next instance, but open connections are used again. If
-    the service has no instance, the request raises `aiohttp.ClientConnectorDNSError`. The default
-    of `fallback` is aiohttp's usual resolver.
+    Then `http://api.quorate/` goes to the instances in round-robin order, each at its own port, and
+    skips those that refuse the connection. Switch off the connector's cache, or it keeps each
+    answer for 10 seconds. Each new connection goes to the next instance, but open connections are
+    reused. If the service has no instance, the request raises
+    `aiohttp.ClientConnectorDNSError`. The default of `fallback` is aiohttp's usual resolver.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class ViewResolver(AbstractResolver):
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
-        """Return the addresses of a service's instances. The next one in turn comes first.
+        """Return the addresses of a service's instances. They are rotated in round-robin order.
 
         Raises OSError if there is none, as aiohttp expects.
         """

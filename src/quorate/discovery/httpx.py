@@ -1,7 +1,7 @@
 """Sends the requests of httpx clients to the instances of a service.
 
 If an instance can't be connected to, the next one gets the request, whatever its method, since
-nothing was sent. A request that fails later is not repeated, since it may have been processed.
+nothing was sent. A request that fails later is not retried, since it may have been processed.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ class AsyncViewTransport(httpx.AsyncBaseTransport):
 
         httpx.AsyncClient(mounts={"all://api": AsyncViewTransport(view)})
 
-    Then `http://api/` goes to the next instance in turn. An instance that can't be connected to is
-    reported down to the view. The Host header and the name in the certificate are still those of
-    the service. If the service has no instance, a request raises `httpx.ConnectError`.
+    Then `http://api/` goes to the instances in round-robin order. An instance that can't be
+    connected to is reported down to the view. The Host header and the name in the certificate are
+    still those of the service. If the service has no instance, a request raises
+    `httpx.ConnectError`.
 
     `transport` sends the requests, by default a new `httpx.AsyncHTTPTransport`. Use it for this
-    service alone, since it reuses connections to an address whatever host name they were opened
-    for.
+    service alone, since it reuses connections to an address regardless of the host name they were
+    opened for.
     """
 
     def __init__(
@@ -61,7 +62,7 @@ class AsyncViewTransport(httpx.AsyncBaseTransport):
 
 
 class ViewTransport(httpx.BaseTransport):
-    """The same for an `httpx.Client`, with a view of the blocking `quorate.Client`."""
+    """Like `AsyncViewTransport`, for an `httpx.Client` and a view of the blocking `Client`."""
 
     def __init__(self, service: Provider, transport: httpx.BaseTransport | None = None) -> None:
         self._service = service

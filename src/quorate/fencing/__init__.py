@@ -1,7 +1,7 @@
 """Protects files, databases and HTTP services from clients that lost their lock.
 
-A client that was stopped for longer than its lease may still write when it wakes up. Only the
-resource itself can refuse this. `held.token` rises with each holder of a lock, so the resource
+A client that was paused for longer than its lease may still write when it wakes up. Only the
+resource itself can refuse this. `held.token` increases with each holder of a lock, so the resource
 refuses every token that is lower than the highest one it has seen. The guard for SQLAlchemy is in
 `quorate.fencing.sqlalchemy`, since it needs that package.
 """

@@ -41,7 +41,7 @@ class Fence(Protocol):
         """Accept a token and remember it. Lower tokens are refused from now on.
 
         Raises StaleToken if a higher token was accepted before, and InvalidRequest for an invalid
-        resource or token. After any other error, the token was not accepted either.
+        resource or token. Any other error also means that the token was not accepted.
         """
 
 

@@ -18,12 +18,12 @@ from quorate.fencing.fence import check_names
 
 
 def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
-    """Replace a file by `data`, atomically and durably, unless the token is stale.
+    """Atomically and durably replace a file with `data`, unless the token is stale.
 
     Blocks the thread while another process or thread writes this file with this function. Raises
     StaleToken if a higher token was accepted before, ConfigurationError if the file with the token
-    is damaged, and OSError for errors of the disk. Even then the file is complete, either the old
-    or the new one.
+    is damaged, and OSError for disk errors. Even then the file is complete, either the old or the
+    new one.
     """
     target = Path(path).resolve()
     check_names(target.name, token)

@@ -170,10 +170,10 @@ class SqlFence:
     def check(self, cursor: Cursor, resource: str, token: int) -> None:
         """Accept a token for the rest of the open transaction. Call it before the protected writes.
 
-        Until the transaction ends, checks of the same resource in others wait. Raises StaleToken if
-        a higher token was accepted before: roll back, and stop. Raises InvalidRequest outside a
-        transaction. After an error of the driver (a deadlock, a serialization failure, a busy
-        database), the token was not accepted: roll back, and try the transaction again.
+        Until the transaction ends, other transactions that check the same resource wait. Raises
+        StaleToken if a higher token was accepted before: roll back, and stop. Raises InvalidRequest
+        outside a transaction. After an error of the driver (a deadlock, a serialization failure, a
+        busy database), the token was not accepted: roll back, and try the transaction again.
         """
         check_names(resource, token)
         cursor.execute(self._statements.lift, self._parameters(resource=resource, token=token))

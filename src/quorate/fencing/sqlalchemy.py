@@ -1,6 +1,6 @@
-"""Refuses stale fencing tokens in transactions of SQLAlchemy.
+"""Rejects stale fencing tokens in SQLAlchemy transactions.
 
-It needs the package sqlalchemy.
+It requires the sqlalchemy package.
 """
 
 from __future__ import annotations
@@ -42,10 +42,11 @@ class SqlAlchemyFence:
     def check(self, connection: Connection | Session, resource: str, token: int) -> None:
         """Accept a token for the rest of the open transaction. Call it before the protected writes.
 
-        Until the transaction ends, checks of the same resource in others wait. Raises StaleToken if
-        a higher token was accepted before: roll back, and stop. Raises InvalidRequest for a
-        connection in autocommit. After an error of SQLAlchemy (a deadlock, a serialization failure,
-        a busy database), the token was not accepted: roll back, and try the transaction again.
+        Until the transaction ends, other transactions that check the same resource wait. Raises
+        StaleToken if a higher token was accepted before: roll back, and stop. Raises InvalidRequest
+        for a connection in autocommit. After an error of SQLAlchemy (a deadlock, a serialization
+        failure, a busy database), the token was not accepted: roll back, and try the transaction
+        again.
         """
         check_names(resource, token)
         connection, dialect = _opened(connection)

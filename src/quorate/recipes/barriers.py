@@ -24,7 +24,7 @@ from quorate.store.types import (
 
 @checked
 class Barrier:
-    """While the barrier is up, `wait` blocks. Every client may raise and lift it."""
+    """While the barrier is up, `wait` blocks. Any client can raise or lift it."""
 
     def __init__(self, workshop: ClaimContext, name: str) -> None:
         if not name:
@@ -60,8 +60,9 @@ class Barrier:
 class DoubleBarrier:
     """Several parties enter together and leave together. Each party needs its own object.
 
-    Use a name for one meeting only: a party that came back at once would be taken for one that has
-    not left yet. A party that dies no longer counts after its `ttl`, so that the others can leave.
+    Use each name for only one round: a party that came back immediately would be mistaken for one
+    that has not left yet. A party that dies stops counting after its `ttl`, so that the others can
+    leave.
     """
 
     def __init__(
@@ -82,9 +83,8 @@ class DoubleBarrier:
         """Wait until all parties have arrived.
 
         Raises WaitTimeout if that takes more than `timeout` seconds, and LockLost if this party's
-        lease ended meanwhile. A party whose call failed or was
-        cancelled no longer counts, and may try again. Raises InvalidRequest while another call of
-        this object is entering.
+        lease expired in the meantime. A party whose call failed or was cancelled no longer counts,
+        and may try again. Raises InvalidRequest while another call of this object is entering.
         """
         if self._is_entering:
             raise InvalidRequest(
@@ -107,7 +107,7 @@ class DoubleBarrier:
     async def leave(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have left.
 
-        Raises WaitTimeout if that takes more than `timeout` seconds. This party has left then, too.
+        Raises WaitTimeout if that takes more than `timeout` seconds. This party has left even then.
         """
         await self._own.remove()
         await in_time(self._until_empty(), deadline(timeout), "not all parties left")

@@ -83,9 +83,10 @@ class HeldLock(Hold):
         self.name = name
 
     def check(self) -> None:
-        """Raise LockLost if the lock may be lost.
+        """Raise LockLost if the lock may have been lost.
 
-        After a release, only the end of the lease counts: a fence knows that the token is old.
+        After a release, this raises only once the lease has ended: it is up to a fence to reject
+        the old token.
         """
         if self.lost or not self.lease.proven:
             raise LockLost(
@@ -98,7 +99,7 @@ class Claimant(NamedTuple):
     """A client that holds a lock, or waits for it."""
 
     client: str
-    """The host and process id, as "web-1/4711". Empty for clients that tell none."""
+    """The host and process id, such as "web-1/4711". Empty if the client did not report them."""
     token: int
     """The fencing token. Those of waiting clients are higher than the holder's."""
     key: bytes
@@ -288,8 +289,8 @@ class Claim(abc.ABC):
     """The base class of locks. `async with` cancels its body if the lock is lost.
 
     Any number of tasks and threads may use one object: each acquires the lock for itself. `ttl`
-    (seconds) is how long others wait if the holder dies. Its key has `value`, or else the client's
-    host and process id.
+    (seconds) is how long others wait if the holder dies. The lock's key holds `value`, which
+    defaults to the client's host and process id.
     """
 
     kind: ClassVar[str]
@@ -356,9 +357,9 @@ class Claim(abc.ABC):
     async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  a deadline of the claim, with an error of its own
         """Wait for the lock and return it.
 
-        Raises LockTimeout if others have it for `timeout` seconds; with 0 it does not wait for
-        them. Raises Unavailable if the store does not answer. If the call fails or is cancelled,
-        its place in the queue is removed.
+        Raises LockTimeout if it is not free within `timeout` seconds; with 0 it tries only once.
+        Raises Unavailable if the store does not answer. If the call fails or is cancelled, its
+        place in the queue is removed.
         """
         self._check_free()
         until = deadline(timeout)
@@ -390,9 +391,9 @@ class Claim(abc.ABC):
     async def release(self) -> None:
         """Release the lock. Raises LockNotHeld if nobody holds it through this object.
 
-        Like a `threading.Lock`, another task than the holder may release it. Raises LockLost if
+        As with a `threading.Lock`, a task other than the holder may release it. Raises LockLost if
         the store has lost the grant in a failover. If another error is raised, the lock may still
-        be taken. It is then released in the background, or when its lease ends.
+        be held. It is then released in the background, or when its lease ends.
         """
         held = self.held
         if held is None:
@@ -400,11 +401,11 @@ class Claim(abc.ABC):
         await self._release(held)
 
     async def holder(self) -> Claimant | None:
-        """Return the client that holds the lock, or None. Of several holders, the first one."""
+        """Return the client that holds the lock, or None. If there are several, the first."""
         return next(iter(await self.queue()), None)
 
     async def queue(self) -> list[Claimant]:
-        """Return all clients that hold the lock or wait for it, the first to come first."""
+        """Return all clients that hold the lock or are waiting for it, in order of arrival."""
         everybody = Range(self._start, self._end)
         items, _ = await read_range(self._store, everybody)
         claims = sorted(filter(self._is_claim, items), key=lambda item: item.create_revision)

@@ -55,11 +55,11 @@ class Config(Generic[Value]):
         return self._version(await self._store.get(self._key, revision=revision))
 
     async def set(self, value: Value) -> int:
-        """Write a value, whatever the old one is, and return the revision."""
+        """Write a value unconditionally, and return the revision."""
         return await self._store.put(self._key, self._encode(value))
 
     async def update(self, change: Callable[[Value], Value]) -> Version[Value]:
-        """Replace the value by `change(value)`.
+        """Replace the value with `change(value)`.
 
         If another client writes first, `change` is called again with the new value.
         """
@@ -81,8 +81,9 @@ class Config(Generic[Value]):
     def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
         """Iterate over the current version, and then each new one.
 
-        If versions follow each other quickly, some may be skipped, but not the last. A loop ends
-        after `timeout` seconds without a new version, and another one goes on where it ended.
+        If versions follow each other quickly, some may be skipped, but never the latest. A loop
+        ends after `timeout` seconds without a new version, and the next loop resumes where it
+        stopped.
         """
         return Changes(singly(self._changes()), timeout)
 

@@ -41,7 +41,7 @@ class Counter:
         return int(found.value) if found is not None else 0
 
     async def change(self, amount: int) -> tuple[Compare, Put]:
-        """Return what adds `amount` in a commit of your own, and the condition for it."""
+        """Return a condition and an operation that add `amount`, for use in your own commit."""
         found = await self._store.get(self._key)
         seen = found.mod_revision if found is not None else 0
         number = (int(found.value) if found is not None else 0) + amount
@@ -60,7 +60,7 @@ class Counter:
 
 @checked
 class Sequence:
-    """Unique ids. They rise within each client, which takes them from the cluster in batches.
+    """Unique ids that increase within each client, which reserves them in batches.
 
     The unused ids of a batch are lost, so there are gaps.
     """
@@ -205,9 +205,9 @@ class RateLimiter:
     async def acquire(self, tokens: int = 1, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  how long a turn may be away
         """Take tokens, and wait until they are available. Earlier callers come first.
 
-        Raises WaitTimeout at once, and takes none, if this would take longer than `timeout`
-        seconds. A call that is cancelled while it waits returns its tokens, unless others wait
-        behind it.
+        Raises WaitTimeout immediately, without taking any, if this would take longer than `timeout`
+        seconds. A call that is cancelled while it waits returns its tokens, unless others are
+        waiting behind it.
         """
         patience = None if timeout is None else int(timeout * SECOND)
         taken = await self._take(tokens, patience)

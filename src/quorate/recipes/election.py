@@ -30,9 +30,9 @@ class Leader(NamedTuple):
 
 @checked
 class Election(Lock):
-    """An election. Clients may take part, or only observe it.
+    """A leader election. Clients can run for leader, or only observe.
 
-    `acquire` (or `async with`) takes part, and `release` resigns.
+    `acquire` (or `async with`) waits to become the leader, and `release` resigns.
     """
 
     kind = "election"
@@ -70,8 +70,8 @@ class Election(Lock):
     def observe(self, *, timeout: float | None = None) -> AsyncGenerator[Leader | None, None]:
         """Iterate over the current leader, and then each new one, or None while there is none.
 
-        If leaders change quickly, some may be skipped, but not the last. A loop ends after
-        `timeout` seconds without a new leader, and another one goes on where it ended.
+        If leaders change quickly, some may be skipped, but never the latest. A loop ends after
+        `timeout` seconds without a new leader, and the next loop resumes where it stopped.
         """
         return Changes(singly(self._observe()), timeout)
 

@@ -60,7 +60,7 @@ class Membership:
 
     @property
     def lost(self) -> bool:
-        """Whether the membership may have ended, so that others may not see it any more."""
+        """Whether the membership may have ended, so that others may no longer see it."""
         return not self._own.proven
 
     async def update(self, data: bytes | str) -> None:
@@ -110,7 +110,7 @@ class Group:
 
     @asynccontextmanager
     async def join(self, data: bytes | str = b"") -> AsyncIterator[Membership]:
-        """Be a member while the body runs.
+        """Join the group for the duration of the block.
 
         If leaving raises an error, others may still see the member for a while. It is removed in
         the background, or when its lease ends.
@@ -133,8 +133,8 @@ class Group:
     def watch(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
         """Iterate over all current members as joined, and then each change.
 
-        A loop ends after `timeout` seconds without a change, and another one goes on where it
-        ended.
+        A loop ends after `timeout` seconds without a change, and the next loop resumes where it
+        stopped.
         """
         return Changes(singly(self._changes({})), timeout)
 
@@ -172,7 +172,7 @@ class Group:
 
     @asynccontextmanager
     async def view(self) -> AsyncIterator[View]:
-        """Provide a view of the group for the body. It is complete from the beginning."""
+        """Provide a live view of the group, which is populated before the block starts."""
         view = View()
         async with self.follow(view.take):
             yield view

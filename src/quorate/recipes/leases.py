@@ -83,12 +83,12 @@ class SharedLease:
 
     @property
     def remaining(self) -> float:
-        """How long the lease certainly lives without a renewal, in seconds."""
+        """How long the lease is guaranteed to last without a renewal, in seconds."""
         return max((self._trusted_until - self._clock.monotonic()) / SECOND, 0.0)
 
     @property
     def proven(self) -> bool:
-        """Whether the lease certainly lives now."""
+        """Whether the lease is guaranteed to be valid now."""
         return not self.lost.is_set() and self._clock.monotonic() < self._trusted_until
 
     def renewed(self, sent_at: int, ttl: float) -> None:
@@ -128,9 +128,9 @@ class Hold:
 
     @property
     def lost(self) -> bool:
-        """Whether it may be lost: its lease was not renewed in time, or its key was deleted.
+        """Whether it may have been lost: its lease was not renewed in time, or its key is gone.
 
-        After the release: whether that was so before.
+        After a release, this tells whether it had been lost before the release.
         """
         return self._deleted or (not self.released and not self.lease.proven)
 
@@ -141,11 +141,11 @@ class Hold:
 
     @property
     def remaining(self) -> float:
-        """How long it is certainly held without a renewal, in seconds."""
+        """How long it is guaranteed to be held without a renewal, in seconds."""
         return 0.0 if self._deleted or self.released else self.lease.remaining
 
     async def wait_lost(self) -> None:
-        """Wait until it may be lost, or was released."""
+        """Wait until it may have been lost, or is released."""
         while not self.lost and not self.released:
             self._over = self._over or asyncio.Event()
             await self._over.wait()

@@ -186,9 +186,9 @@ class SharedClaim(Claim):
     async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  as in Claim
         """Wait for the lock and return it.
 
-        Raises LockTimeout if others have it for `timeout` seconds; with 0 it does not wait for
-        them. Raises Unavailable if the store does not answer. If the call fails or is cancelled,
-        its place in the queue is removed.
+        Raises LockTimeout if it is not free within `timeout` seconds; with 0 it tries only once.
+        Raises Unavailable if the store does not answer. If the call fails or is cancelled, its
+        place in the queue is removed.
         """
         self._check_free()
         async with self._turns.admitted(self._start, deadline(timeout)) as left:
@@ -251,8 +251,8 @@ class SharedClaim(Claim):
 class Semaphore(SharedClaim):
     """A lock that `permits` clients can hold at once.
 
-    All clients must name the same number: while others hold it or wait for it with another one,
-    `acquire` raises InvalidRequest. After a `resize`, the new number counts for all clients.
+    All clients must use the same number: `acquire` raises InvalidRequest while others hold it or
+    wait for it with a different number. After a `resize`, the new number applies to all clients.
     """
 
     kind = "semaphore"
@@ -390,11 +390,12 @@ class Holds(dict[tuple[str, object], "_CountedLock"]):
 
 @checked
 class ReentrantLock:
-    """A named lock that its owner may take several times, and must release as often.
+    """A named lock that its owner can acquire repeatedly, and must release as many times.
 
-    The owner is a task, or a thread with the blocking client. A child task is another owner. All
-    objects of one client with the same name are the same lock, and any number of tasks may use
-    them. `ttl` (seconds) is how long others wait if the holder dies; that of the first hold counts.
+    The owner is a task, or a thread with the blocking client. A child task is a different owner.
+    All objects of one client with the same name are the same lock, and any number of tasks may use
+    them. `ttl` (seconds) is how long others wait if the holder dies; the value of the outermost
+    acquisition applies.
     """
 
     def __init__(
@@ -414,7 +415,7 @@ class ReentrantLock:
         return await Lock(self._workshop, self._name).holder()
 
     async def queue(self) -> list[Claimant]:
-        """Return all clients that hold the lock or wait for it, the first to come first."""
+        """Return all clients that hold the lock or are waiting for it, in order of arrival."""
         return await Lock(self._workshop, self._name).queue()
 
     @property

@@ -75,8 +75,8 @@ _PLACE: Final = re.compile(rb"[0-9a-f]{2}/([0-9a-f]{10,16})")
 class Element(Hold):
     """An element that this client is working on: its value and its fencing token.
 
-    `tries` is how often it was taken, this time included. Without a `claim`, which is its key, it
-    is held for as long as the lease.
+    `tries` is how many times it has been taken, including this time. Without a `claim`, which is
+    its key, it is held for as long as the lease.
     """
 
     value: bytes
@@ -104,7 +104,7 @@ class Element(Hold):
         del lease.holds[b""]  # else the client would look for this key, and call it deleted
 
     def check(self) -> None:
-        """Raise LockLost unless this client certainly has the element now."""
+        """Raise LockLost unless this client is guaranteed to still hold the element."""
         if self.lost:
             raise LockLost(
                 f"the element with token {self.token} may be lost: stop working on it, another "
@@ -126,11 +126,12 @@ class _Taken(NamedTuple):
 
 @checked
 class Queue:
-    """A queue, first in, first out. Elements with a lower priority number come first.
+    """A first-in, first-out queue. Elements with a lower priority number come first.
 
-    An element on which `tries` workers failed or died is set aside: see `failed`. 0 means never.
-    After its first failure an element is free at once. After the second it waits for `backoff`
-    seconds, and then twice as long each time, up to 100 times as long.
+    An element is set aside after `tries` workers have failed or died on it (see `failed`); 0 means
+    never. After its first failure, an element is available again immediately. After the second, it
+    is delayed by `backoff` seconds, and the delay then doubles each time, up to 100 times
+    `backoff`.
     """
 
     def __init__(
@@ -185,7 +186,7 @@ class Queue:
         await self._store.enqueue(self.place(priority), text, lease=lease)
 
     def place(self, priority: int = PRIORITY) -> bytes:
-        """Return how the keys of elements with a priority begin."""
+        """Return the key prefix of the elements with this priority."""
         return self._elements + b"%02x/" % priority
 
     async def size(self) -> int:
@@ -199,13 +200,13 @@ class Queue:
 
     @asynccontextmanager
     async def take(self, *, timeout: float | None = None) -> AsyncIterator[Element]:  # noqa: ASYNC109  as with a lock
-        """Wait for an element, and process it in the body. It is finished when the body ends.
+        """Wait for an element and process it in the block. It is done when the block ends.
 
-        If the body raises an exception, the element returns to its old position, and is free after
-        its backoff. Raises LockLost at the end if another client may have the element: then it is
-        not finished here. Raises WaitTimeout if no element was free within `timeout` seconds. If
-        the store does not answer at the end, its error is raised, and the element is finished in
-        the background, or is free again when the lease ends.
+        If the block raises, the element returns to its old position, and is available again after
+        its backoff. Raises LockLost at the end if another client may have taken the element, which
+        is then not marked as done. Raises WaitTimeout if no element was available within `timeout`
+        seconds. If the store does not respond at the end, its error is raised; the element is then
+        marked as done in the background, or becomes available again when the lease ends.
         """
         taken = await self._take(timeout)
         try:
@@ -231,7 +232,7 @@ class Queue:
         ]
 
     async def retry(self, element: str) -> bool:
-        """Put an element that was set aside back to its old position. False if there is none."""
+        """Requeue a set-aside element at its old position. Return False if there is none."""
         found = await self._store.get(self._failed + element.encode())
         if found is None:
             return False

@@ -42,7 +42,7 @@ logger: logging.Logger = logging.getLogger("quorate.registry")
 
 @checked
 class Registry:
-    """One service by its name. Instances register here, and clients find them."""
+    """The registry of one service. Instances register here, and clients discover them."""
 
     def __init__(
         self,
@@ -101,8 +101,8 @@ class Registry:
     def watch(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
         """Iterate over all current instances as joined, and then each change.
 
-        A loop ends after `timeout` seconds without a change, and another one goes on where it
-        ended.
+        A loop ends after `timeout` seconds without a change, and the next loop resumes where it
+        stopped.
         """
         return Changes(singly(self._changes()), timeout)
 
@@ -120,7 +120,7 @@ class Registry:
 
     @asynccontextmanager
     async def view(self) -> AsyncIterator[InstanceView]:
-        """Provide a view of the instances for the body. It is complete from the beginning."""
+        """Provide a live view of the instances, which is populated before the block starts."""
         view = InstanceView(self._name, self._workshop.clock, self._randomness)
         async with self._group.follow(view.follow):
             yield view
@@ -137,7 +137,7 @@ class Registration:
 
     @property
     def registered(self) -> bool:
-        """Whether others certainly see the instance: its lease lives, and its check passes."""
+        """Whether the instance is guaranteed to be visible: lease valid and check passing."""
         return self._kept.taken
 
     @property
@@ -262,7 +262,7 @@ class InstanceTable:
 
 
 class InstanceView:
-    """The instances of a service, updated in the background. Queries need no request.
+    """The instances of a service, updated in the background. Reading it is a local operation.
 
     While the store can't be reached, it answers with the last known instances.
     """
@@ -286,7 +286,7 @@ class InstanceView:
         return [known[identifier] for identifier in sorted(known)]
 
     def pick(self) -> Instance:
-        """Return the next instance in turn, each as often as its weight says. Raises NoInstance."""
+        """Return the next instance, by weighted round robin. Raises NoInstance."""
         best, most, total = None, -math.inf, 0
         for instance in self._pickable():
             total += instance.weight

@@ -25,7 +25,7 @@ SYSTEMS: Final = re.compile(r"(dask|ray|spark)(://[^/]+)?")
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """A cluster of Quorate nodes that sort. `credentials` are those of a `Client`."""
+    """A Quorate cluster to sort on. `credentials` are the same as for a `Client`."""
 
     url: str
     tls: TlsConfig | None = None

@@ -45,7 +45,7 @@ class Lines(msgspec.Struct, frozen=True, tag="lines"):
 
 
 class LineKey(msgspec.Struct, frozen=True):
-    """A part of a line to sort by, as in `sort -k` of coreutils.
+    """A part of a line to sort by, as in GNU `sort -k`.
 
     Fields and characters are counted from 1. The key ends with the last character of the last
     field, or with the line if these are 0.
@@ -63,10 +63,10 @@ class LineKey(msgspec.Struct, frozen=True):
 
 
 class OrderedLines(msgspec.Struct, frozen=True, tag="ordered-lines"):
-    """Lines of text in the order that the options of coreutils' `sort` describe.
+    """Lines of text, ordered according to the options of GNU `sort`.
 
-    Fields are separated by one character, or by blanks if there is none. Lines with equal keys are
-    compared as a `whole`, in `reverse` order if wanted, or else keep their order.
+    Fields are separated by one character, or by blanks if none is given. With `whole`, lines with
+    equal keys are compared as a whole (descending with `reverse`); otherwise they keep their order.
     """
 
     keys: tuple[LineKey, ...] = ()
@@ -85,8 +85,8 @@ class OrderedLines(msgspec.Struct, frozen=True, tag="ordered-lines"):
 class Kind(enum.StrEnum):
     """The type of the values in a column of text.
 
-    Numbers can have separators of thousands, a currency or a percent sign. Without another type,
-    their decimal separator is a point. Dates begin with the year, unless the type says otherwise.
+    Numbers can have thousands separators, a currency or a percent sign. Without another type, their
+    decimal separator is a point. Dates begin with the year, unless the type says otherwise.
     """
 
     INTEGER = "integer"
@@ -143,7 +143,7 @@ class Csv(msgspec.Struct, frozen=True, tag="csv"):
 
     Rows are copied unchanged. An empty field is a null, `""` an empty text. `columns` are the names
     in the first file. All other files must have the same columns. Without a `header` line, they are
-    numbered from 1. If `quotes` is False, quotes are part of the text, as in files of databases.
+    numbered from 1. If `quotes` is False, quotes are part of the text, as in many database exports.
     """
 
     keys: tuple[Key, ...]
@@ -180,7 +180,7 @@ class _Keyed(msgspec.Struct, frozen=True):
 
 
 class JsonLines(_Keyed, frozen=True, tag="jsonl"):
-    """One JSON object per line, sorted by some of its members. A missing member is a null.
+    """One JSON object per line, sorted by some of its fields. A missing field is a null.
 
     Lines are copied unchanged.
     """

@@ -72,7 +72,7 @@ class Permission(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @classmethod
     def on_directory(cls, name: str, access: Access) -> Permission:
-        """Return a permission on a top directory (a bucket of S3), and on all that is in it.
+        """Return a permission on a top directory (an S3 bucket) and everything in it.
 
         The directory need not exist. Raises InvalidRequest for other paths, and for `Access.WRITE`.
         """
@@ -87,19 +87,18 @@ class Permission(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def on_transactions(cls, prefix: str, access: Access) -> Permission:
         """Return a permission to see, or also to run and end, transactions by their names.
 
-        An empty prefix means all, also those without a name. Raises InvalidRequest for
-        `Access.WRITE`.
+        An empty prefix means all, including unnamed ones. Raises InvalidRequest for `Access.WRITE`.
         """
         return cls(_reading(access), TRANSACTIONS + prefix.encode())
 
     @property
     def directory(self) -> str | None:
-        """The top directory of a permission by `on_directory`; else None."""
+        """The top directory, if this permission came from `on_directory`; otherwise None."""
         return self._after(DIRECTORIES) or None
 
     @property
     def transactions(self) -> str | None:
-        """The prefix of a permission by `on_transactions`; else None."""
+        """The prefix, if this permission came from `on_transactions`; otherwise None."""
         return self._after(TRANSACTIONS)
 
     def _after(self, beginning: bytes) -> str | None:
@@ -126,8 +125,8 @@ class Role(msgspec.Struct, array_like=True, frozen=True, gc=False):
 class AccountList(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The users and roles that a caller may see.
 
-    `complete` is false if that is only the caller itself and its roles, as for all users but root.
-    `revision` counts the changes of accounts.
+    `complete` is false if the list has only the caller and its roles, as it does for all users but
+    root. `revision` increases with each change to the accounts.
     """
 
     enabled: bool
@@ -170,10 +169,10 @@ class Accounts(Protocol):
         """Change a user's password and end its logins."""
 
     async def grant_role(self, user: str, role: str) -> None:
-        """Give a user a role."""
+        """Grant a role to a user."""
 
     async def revoke_role(self, user: str, role: str) -> None:
-        """Take a role from a user."""
+        """Revoke a role from a user."""
 
     async def add_role(self, name: str) -> None:
         """Add a role without permissions."""

@@ -34,7 +34,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
     key_bytes: int = 4096
     value_bytes: int = 3 * MEBIBYTE // 2
-    """The same as etcd's limit of a request, so that every value of an etcd fits."""
+    """The same as etcd's request size limit, so that every value from etcd fits."""
     operations_per_commit: int = 1024
     commit_depth: int = 8
     commit_bytes: int = 4 * MEBIBYTE
@@ -53,7 +53,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """The features that an engine supports; others it refuses with `UnsupportedByEngine`."""
+    """The features that an engine supports. Others raise `UnsupportedByEngine`."""
 
     engine: str
     past_revisions: bool = True
@@ -85,8 +85,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 class Watch(Protocol):
     """An open watch: iterate over its batches, and close it at the end.
 
-    Batches come in order of revision, without loss or retry, even after a reconnect.
-    Iteration raises `Compacted` if the revisions it needs were compacted away.
+    Batches come in order of revision, without gaps or duplicates, even after a reconnect. Iteration
+    raises `Compacted` if the revisions it needs were compacted away.
     """
 
     @property

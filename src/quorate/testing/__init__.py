@@ -1,8 +1,8 @@
-"""Runs users' own code against a simulated cluster with faults, for their tests.
+"""Tests your own code against a simulated cluster with randomized fault injection.
 
 A service is an `async def` that takes an `AsyncClient`. It runs in its own simulated process, next
-to a cluster that runs the real code. Time is virtual, so waiting costs nothing. The seed decides
-all faults, so the same seed repeats a failure.
+to a cluster that runs the real code. Time is virtual, so waiting costs nothing. The seed determines
+all faults, so the same seed reproduces a failure.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ALL: Final = tuple(FaultKind)
 
 
 class SimulationFailed(AssertionError):  # noqa: N818  a test's failure, as pytest names it
-    """A service raised an error, or the cluster broke a guarantee. The message names the seed."""
+    """A service raised an error, or a guarantee was violated. The message includes the seed."""
 
 
 def simulate(
@@ -37,7 +37,8 @@ def simulate(
 
     Each service gets its own client. A service that still runs at the end is cancelled; one that a
     fault has killed (`FaultKind.CLIENT_KILL`) is restarted. Raises SimulationFailed if a service
-    raises an error, or the cluster breaks a guarantee. It names the seed, which repeats the run.
+    raises an error, or the cluster violates a guarantee. The message includes the seed, which
+    reproduces the run.
     """
     results = []
     for seed in seeds:

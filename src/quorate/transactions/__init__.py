@@ -1,7 +1,7 @@
 """Transactions over services and databases: everything happens, or nothing does.
 
-Nothing has to be deployed for them. What is decided is a commit of the store, and any process that
-runs `client.transactions.work()` ends what a dead one has left.
+There is no coordinator to deploy. The decision is a commit in the store, and any process that runs
+`client.transactions.work()` finishes the transactions of processes that crashed.
 """
 
 from quorate.aliases import install_aliases

@@ -16,7 +16,7 @@ IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 
 
 class Operation(StrEnum):
-    """What a call is for."""
+    """The purpose of a call."""
 
     ACT = "act"
     CONFIRM = "confirm"
@@ -24,7 +24,7 @@ class Operation(StrEnum):
 
 
 class Call(NamedTuple):
-    """A call in the name of a transaction."""
+    """A call made on behalf of a transaction."""
 
     transaction: str
     """The transaction's id."""
@@ -33,12 +33,12 @@ class Call(NamedTuple):
 
     @property
     def key(self) -> str:
-        """The same text for each retry of the call, and for no other call."""
+        """An idempotency key: the same for each retry of this call, and unique to it."""
         return f"{self.transaction}/{self.part}/{self.operation}"
 
     @property
     def headers(self) -> dict[str, str]:
-        """What notifies a service about the call."""
+        """The HTTP headers that identify the call to a service."""
         return {
             TRANSACTION: self.transaction,
             PART: str(self.part),

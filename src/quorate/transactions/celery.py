@@ -1,7 +1,7 @@
-"""Lets tasks of Celery know for which call of a transaction they were sent.
+"""Propagates the current transaction call to Celery tasks.
 
-Call `follow()` once where tasks are sent, and where they run. Then `current_call()` returns the
-call in a task, also if the task is run again.
+Call `follow()` once in the process that sends tasks, and once in the one that runs them. Inside a
+task, `current_call()` then returns the call, even if the task is retried.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _running: Final[dict[str, ExitStack]] = {}
 
 
 def follow() -> None:
-    """Connect to Celery's signals. Doing so again changes nothing."""
+    """Connect to Celery's signals. It is safe to call this more than once."""
     before_task_publish.connect(_sent, dispatch_uid=NAME)
     task_prerun.connect(_begins, dispatch_uid=NAME)
     task_postrun.connect(_ends, dispatch_uid=NAME)

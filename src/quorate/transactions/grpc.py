@@ -1,4 +1,4 @@
-"""Interceptors of gRPC that tell servers for which call of a transaction they are called.
+"""gRPC interceptors that propagate the current transaction call to servers.
 
     grpc.intercept_channel(channel, CLIENT)
     grpc.server(threads, interceptors=[ServerInterceptor()])
@@ -58,7 +58,7 @@ ASYNC_CLIENT: Final[list[Any]] = [
 
 
 class ServerInterceptor(grpc.ServerInterceptor):
-    """Lets the methods of a server know the call of each request."""
+    """Makes `current_call()` available in the methods of a gRPC server."""
 
     def intercept_service(self, continuation: Callable[..., Any], details: Any) -> Any:
         """Return the method that answers a request."""
@@ -66,7 +66,7 @@ class ServerInterceptor(grpc.ServerInterceptor):
 
 
 class AsyncServerInterceptor(grpc.aio.ServerInterceptor):
-    """Lets the methods of a server of `grpc.aio` know the call of each request."""
+    """Makes `current_call()` available in the methods of a `grpc.aio` server."""
 
     async def intercept_service(self, continuation: Callable[..., Any], details: Any) -> Any:
         """Return the method that answers a request."""

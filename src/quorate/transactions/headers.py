@@ -1,4 +1,4 @@
-"""Tells services for which call of a transaction they are called, and reads that in services.
+"""Propagates the current transaction call to HTTP services in request headers.
 
 The functions for clients import no HTTP library: httpx, requests and aiohttp accept plain
 functions. In a service, `current_call()` returns the call while the request is served.
@@ -56,10 +56,10 @@ Response = TypeVar("Response")
 
 
 def transaction_headers(route: str = "", content: bytes | None = b"") -> dict[str, str]:
-    """Return the headers for a request that belongs to the call that runs now. Empty without one.
+    """Return the headers that identify the current call; empty outside of a call.
 
-    If a step sends several requests, say where each one goes and what it contains. Then it gets a
-    key of its own. `content` is None for a stream.
+    If a step sends several requests, pass each one's destination and content, so that each gets its
+    own idempotency key. `content` is None for a stream.
     """
     attempt = find_attempt()
     if attempt is None:
@@ -82,9 +82,9 @@ async def transaction_client_middleware(
 
 
 def call_in(headers: Mapping[str, str]) -> Call | None:
-    """Return the call that headers tell of, by their names in lower case. None without one.
+    """Return the call that these headers (with lowercase names) identify, or None.
 
-    Raises InvalidRequest if they are incomplete or wrong.
+    Raises InvalidRequest if they are incomplete or invalid.
     """
     found = [headers.get(name.lower(), "") for name in HEADERS]
     if not any(found):
@@ -102,7 +102,7 @@ def call_in(headers: Mapping[str, str]) -> Call | None:
 
 
 class TransactionMiddleware:
-    """Lets an ASGI application, such as one of FastAPI, know the call of each request."""
+    """Makes `current_call()` available in an ASGI application, such as FastAPI."""
 
     def __init__(self, app: Application) -> None:
         self._app = app
@@ -123,7 +123,7 @@ class TransactionMiddleware:
 
 
 class WsgiTransactionMiddleware:
-    """Lets a WSGI application, such as one of Flask or Django, know the call of each request."""
+    """Makes `current_call()` available in a WSGI application, such as Flask or Django."""
 
     def __init__(self, app: WsgiApplication) -> None:
         self._app = app
@@ -145,9 +145,10 @@ class WsgiTransactionMiddleware:
 
 
 def serving(headers: Mapping[str, str]) -> AbstractContextManager[None]:
-    """Let `current_call` return the call that headers tell of, in the body of a `with`.
+    """Make `current_call` return the call that the headers identify, inside a `with` block.
 
-    This is for servers that have no middleware here. Raises InvalidRequest for wrong headers.
+    Use it in servers for which there is no middleware here. Raises InvalidRequest for invalid
+    headers.
     """
     call = call_in(headers)
     return nullcontext() if call is None else attempting(call, headers.get(REQUEST.lower(), ""))

@@ -24,9 +24,9 @@ class TransactionInfo(msgspec.Struct, frozen=True):
     parked: str
     """Why it needs manual resolution, or empty."""
     ended: datetime | None = None
-    """When it has finished."""
+    """When it finished."""
     error: str = ""
-    """Why it is undone, or that an operator has forgotten it. `unfinished` leaves it empty."""
+    """Why it was undone, or a note that an operator ran `forget`. `unfinished` leaves it empty."""
 
 
 class PartInfo(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class PartInfo(msgspec.Struct, frozen=True):
     state: str
     action: str
     error: str
-    """Why it failed, or could not be ended until now."""
+    """Why it failed, or why it could not be finished so far."""
 
 
 class Misfit(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class Misfit(msgspec.Struct, frozen=True):
     name: str
     phase: str
     reason: str
-    """Which part needs what, and the remedy."""
+    """Which part can't be finished, and how to fix that."""
 
 
 def unfinished_info(identifier: str, transaction: Transaction, error: str = "") -> TransactionInfo:

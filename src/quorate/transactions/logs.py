@@ -1,4 +1,4 @@
-"""Names the transaction in the program's logs."""
+"""Adds the current transaction to your log records."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from quorate.transactions.transaction import current_transaction
 
 
 class TransactionFilter(logging.Filter):
-    """Gives each log record a `transaction`: the name or id of the open one, or an empty text.
+    """Adds a `transaction` attribute to each log record: the open one's name or id, or "".
 
-    Add it to a handler, and write `%(transaction)s` into its format.
+    Add it to a handler, and use `%(transaction)s` in the handler's format.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Name the transaction, and let every record pass."""
+        """Set the attribute, and accept every record."""
         transaction = current_transaction()
         record.transaction = "" if transaction is None else transaction.name or transaction.id
         return True

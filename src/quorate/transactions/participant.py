@@ -1,7 +1,7 @@
-"""`@participant`: lets a function of a service take part in the transactions of others.
+"""`@participant` lets a service's function take part in its callers' transactions.
 
-The function changes the service's own database. A table in the same database remembers its calls,
-so that a retry takes no effect, and an action that comes after its undo is refused.
+The function changes the service's own database. A table in the same database records its calls, so
+that a retry has no effect, and an action that arrives after its undo is refused.
 """
 
 from __future__ import annotations
@@ -65,17 +65,17 @@ def participant(
     name: str = "",
     keep: timedelta = KEPT,
 ) -> Callable[[Function], Callable[..., Any]]:
-    """Let a function act, and let `undo` and `confirm` end what it did.
+    """Turn a function into an idempotent action, with optional `undo` and `confirm` functions.
 
-    All three get a connection in a transaction of the service's database, then the arguments. They
-    are async functions if the engine is one. `engine` may be the alias of a database in Django.
+    All three get a connection with an open transaction on the service's database, followed by the
+    arguments. They must be async if the engine is. `engine` may be a Django database alias.
 
-    The decorated function is called without the connection, in the same way for all three:
-    `current_call()` says which one is meant. A retry returns the first result again, which has to
-    have a form in JSON. It raises ServiceRefused for an action that comes after its undo. Outside
-    of a transaction, the function just acts.
+    You call the decorated function without the connection, in the same way for all three:
+    `current_call()` determines which one runs. A retry returns the first result again, so the
+    result must be JSON serializable. An action that arrives after its undo raises ServiceRefused.
+    Outside of a transaction, the function simply runs.
 
-    Calls are remembered for the time `keep`, under the function's import path, or under `name`.
+    Calls are remembered for the duration `keep`, under `name` or the function's import path.
     """
 
     def decorate(function: Function) -> Callable[..., Any]:

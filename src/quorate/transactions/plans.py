@@ -67,7 +67,7 @@ class _OwnStep(Step):
 
 
 class Plan:
-    """The steps of a transaction, and which of them need the results of others."""
+    """A durable workflow: the steps of a transaction, and the dependencies between them."""
 
     def __init__(self) -> None:
         self.parts: dict[int, Part] = {}
@@ -83,12 +83,12 @@ class Plan:
         timeout: float | None = None,
         retry: Retry = DEFAULT_RETRY,
     ) -> Step:
-        """Add a call of a function or a service. It begins when the steps that it needs are done.
+        """Add a call to a function or a service, which starts once its dependencies are done.
 
-        These are the ones among its arguments, and those in `after`. `undo` and `confirm` get the
-        same arguments: see `DistributedTransaction.run`. Without `retry`, a step that fails is
-        tried five times, and for one to two minutes if a service is away. Raises InvalidRequest for
-        what another process could not run.
+        Its dependencies are the steps among its arguments, and those in `after`. `undo` and
+        `confirm` get the same arguments: see `DistributedTransaction.run`. Without `retry`, a
+        failing step is tried five times, or for one to two minutes if a service is unreachable.
+        Raises InvalidRequest if another process could not run the step.
         """
         if len(self.parts) == STEPS_MAX:
             raise InvalidRequest(f"a plan can have at most {STEPS_MAX:,} steps")

@@ -123,8 +123,9 @@ class TransactionContext(NamedTuple):
 class DistributedTransaction:
     """A transaction over services, databases and the store. Use it with `async with`.
 
-    Leaving the body commits it, an exception undoes it. With a `name`, it is committed once only:
-    entering another one with that name raises `TransactionExists`, and its body does not run.
+    It commits when the block ends, and is undone if the block raises. With a `name`, it commits at
+    most once: entering another transaction with that name raises `TransactionExists`, and its block
+    does not run.
     """
 
     def __init__(
@@ -177,12 +178,12 @@ class DistributedTransaction:
 
     @property
     def id(self) -> str:
-        """The transaction's id, which no other one has."""
+        """The transaction's unique id."""
         return self._ledger.id
 
     @property
     def name(self) -> str:
-        """The transaction's name, or an empty text."""
+        """The transaction's name, or an empty string."""
         return self._ledger.transaction.name
 
     def is_in(self, store: Store) -> bool:
@@ -195,7 +196,7 @@ class DistributedTransaction:
 
     @property
     def is_open(self) -> bool:
-        """Whether it can get further parts."""
+        """Whether more parts can still be added."""
         return self._state is _State.OPEN
 
     async def run(
@@ -209,12 +210,12 @@ class DistributedTransaction:
     ) -> Any:
         """Call a function, or POST to a service's URL, and return the result.
 
-        If the transaction does not commit, `undo` is called with the same arguments, also if the
-        action has failed, or if nobody knows whether it has acted. If the transaction commits,
-        `confirm` is called. After a failure or a crash, both may be called again, also by another
-        process. They get what the action returned if they have a parameter `result`. `timeout`
-        (seconds) limits each try of all three. Without `retry`, a function is tried once, and a
-        service for one to two minutes.
+        If the transaction does not commit, `undo` is called with the same arguments, even if the
+        action failed or its outcome is unknown. If the transaction commits, `confirm` is called.
+        After a failure or a crash, either may be called again, possibly by another process. If they
+        have a parameter named `result`, it receives the action's return value. `timeout` (seconds)
+        limits each attempt of all three. Without `retry`, a function is tried once, and a service
+        for one to two minutes.
 
         Raises InvalidRequest, before the action runs, for functions and arguments that another
         process could not use.
@@ -316,21 +317,22 @@ class DistributedTransaction:
     async def enlist(self, engine: str, *, undo: bool = False) -> Any: ...
 
     async def enlist(self, engine: Any, *, undo: bool = False) -> Any:
-        """Let a database take part, and return what the program works with.
+        """Add a database to the transaction, and return a connection or session for it.
 
         | `engine` | returns |
         |---|---|
-        | an engine of SQLAlchemy | a connection |
-        | a session or a `sessionmaker` | a session, which is flushed at the end of the body |
-        | the alias of a database in Django | its connection, on which the body's queries run |
-        | `client.database(...)` | a transaction of it |
+        | a SQLAlchemy engine | a connection |
+        | a session or a `sessionmaker` | a session, which is flushed at the end of the block |
+        | a Django database alias | its connection, on which the block's queries run |
+        | `client.database(...)` | a transaction on that database |
 
-        PostgreSQL, MariaDB and MySQL commit in two phases: don't commit by yourself. Raises
-        ConfigurationError if the database can't do that.
+        PostgreSQL, MariaDB and MySQL use two-phase commit, so don't commit yourself. Raises
+        ConfigurationError if the database does not support that.
 
-        With `undo`, also for SQLite, its commits take effect at once, so that no locks are held in
-        the database until the end of the body. If the transaction is undone, so are they. Until
-        then, other transactions of this kind can't change the same rows.
+        With `undo`, which also works for SQLite, local commits take effect immediately, so the
+        database holds no locks while the block runs. If the transaction is undone, these changes
+        are undone too. Until it finishes, other transactions with `undo` can't change the same
+        rows.
         """
         self._check_open()
         async with self._in_time():
@@ -391,11 +393,11 @@ class DistributedTransaction:
         order: str = "",
         timeout: float | None = None,
     ) -> None:
-        """Call a function or a service, or send to a queue or a topic, once this has committed.
+        """After the commit, call a function or a service, or send to a queue or a topic.
 
-        The body does not wait for it. It is repeated like an undo, so a function or service may
-        get a message twice, with the same key. Those with the same `order` are sent one after the
-        other, in the order of their commits. `timeout` (seconds) limits each try of a call.
+        The block does not wait for delivery. Delivery is retried like an undo, so a function or
+        service may get a message twice, with the same key. Messages with the same `order` are sent
+        one after the other, in commit order. `timeout` (seconds) limits each attempt of a call.
 
         A topic gets its value exactly once, with `key` and `headers`.
         """
@@ -418,27 +420,27 @@ class DistributedTransaction:
             self._changes.append(Put(lane_key(message.order, self.id, number), b""))
 
     def consume(self, messages: Message[Any] | Sequence[Message[Any]]) -> None:
-        """Move a group past a message, or a list of `batches()`, in the moment of the commit.
+        """Mark a message, or a list from `batches()`, as consumed, atomically with the commit.
 
-        If the transaction is undone, the consumer delivers them again. If it has lost their
-        partition to another one, leaving the body raises TransactionConflict.
+        If the transaction is undone, the messages are delivered again. If the consumer has lost
+        their partition to another consumer, leaving the block raises TransactionConflict.
         """
         self._check_open()
         self._consumed.add(messages)
 
     def put(self, key: bytes | str, value: bytes | str) -> None:
-        """Write a key of `client.kv` in the moment in which the transaction commits."""
+        """Write a key of `client.kv`, atomically with the commit."""
         self._check_open()
         self._changes.append(Put(_as_bytes(key), _as_bytes(value)))
 
     def delete(self, key: bytes | str) -> None:
-        """Delete a key of `client.kv` in the moment in which the transaction commits."""
+        """Delete a key of `client.kv`, atomically with the commit."""
         self._check_open()
         self._changes.append(Delete(_as_bytes(key)))
 
     @property
     def files(self) -> lazy.FileTransaction:
-        """Files that appear in the moment in which the transaction commits.
+        """Files that are published atomically with the commit.
 
         Raises UnsupportedByEngine if the client has neither nodes nor `files=`.
         """
@@ -448,7 +450,7 @@ class DistributedTransaction:
         return self._files
 
     def add(self, counter: Counter, amount: int = 1) -> None:
-        """Add to a shared counter in the moment in which the transaction commits."""
+        """Add to a shared counter, atomically with the commit."""
         self._check_open()
         self._counters[counter] = self._counters.get(counter, 0) + amount
 
@@ -771,9 +773,9 @@ class DistributedTransaction:
 
 
 def current_transaction() -> DistributedTransaction | None:
-    """Return the open transaction in whose body this code runs, or None.
+    """Return the open transaction that this code is running in, or None.
 
-    Tasks and threads that the body starts know it as well, until it ends.
+    Tasks and threads that its block starts also see it, until it ends.
     """
     transaction: DistributedTransaction | None = open_transaction()
     return transaction

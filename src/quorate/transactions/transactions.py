@@ -115,10 +115,10 @@ class Transactions:
         return DistributedTransaction(self._context, name, timeout=timeout, keep=keep, outer=outer)
 
     def keep(self, *, named: float | None = None, unnamed: float | None = None) -> None:
-        """Set for how many seconds this client's transactions are remembered after their end.
+        """Set how many seconds this client's transactions are remembered after they finish.
 
-        `named` (a day) is for those with names and for started plans, `unnamed` (ten minutes) for
-        the others. Raises InvalidRequest.
+        `named` (default: a day) applies to named transactions and started plans, and `unnamed`
+        (default: ten minutes) to the others. Raises InvalidRequest.
         """
         self._coordinator.keep_ms |= {
             is_named: history.keep_ms(seconds, may_be_zero=not is_named)
@@ -129,12 +129,12 @@ class Transactions:
     async def run(
         self, plan: Plan, name: str = "", *, keep: float | None = None, join: bool = True
     ) -> dict[Step, Any]:
-        """Run a plan: all of its steps, or none. Return what the steps have returned.
+        """Run all steps of a plan, or none, and return their results.
 
-        If this process dies, another one does what is left, in `work`. If the caller is cancelled,
-        the steps go on. Raises the error of a step that fails, after all were undone, and
-        TransactionUndone after `cancel`. With a `name`, it is committed once only, for `keep`
-        seconds. In the body of a transaction it is refused, unless `join` is false.
+        If this process dies, a worker (see `work`) resumes the plan. If the caller is cancelled,
+        the steps keep running. If a step fails, all steps are undone and its error is raised; after
+        `cancel`, TransactionUndone is raised. With a `name`, the plan commits at most once within
+        `keep` seconds. Inside a transaction it is refused, unless `join` is false.
         """
         if join:
             _refuse_nesting("a plan")
@@ -163,26 +163,27 @@ class Transactions:
         return await self._inspection.info(transaction)
 
     async def result(self, transaction: str, timeout: float | None = None) -> Any:  # noqa: ASYNC109  also for threads
-        """Wait for the end of a transaction, by its id or name, and return its result.
+        """Wait for a transaction to finish, by its id or name, and return its result.
 
-        That of a plan is what its steps have returned. Raises TransactionUndone,
+        The result of a plan is what its steps returned. Raises TransactionUndone,
         TransactionMissing, and TimeoutError after `timeout` seconds.
         """
         return await self._inspection.result(transaction, timeout)
 
     async def cancel(self, transaction: str) -> bool:
-        """Let a transaction be undone, by its id or name. Return False if it has committed.
+        """Cancel a transaction, by its id or name. Return False if it has already committed.
 
-        Steps that run are not interrupted, but no further one begins. `result` waits for the undo.
+        Running steps are not interrupted, but no new ones start. Use `result` to wait for the undo.
         Raises TransactionMissing.
         """
         return await self._repairs.cancel(transaction)
 
     def add(self, engine: Any, name: str = "") -> None:
-        """Let this process end transactions in a database, or send the headers of a `Service`.
+        """Register a database or a `Service`, so that this process can finish its transactions.
 
-        `engine` is one of SQLAlchemy, or an alias of Django. Databases that were enlisted here are
-        known. A database needs a `name` if processes reach it by different addresses.
+        `engine` is a SQLAlchemy engine or a Django database alias. Databases that were enlisted in
+        this process are already registered. Give a database a `name` if processes reach it at
+        different addresses.
         """
         if isinstance(engine, Service):
             self._services.add(engine)
@@ -190,13 +191,13 @@ class Transactions:
             self._engines.add(engine, name)
 
     async def work(self, *, at_once: int = AT_ONCE) -> None:
-        """Run queued plans, and end what dead processes have left, until this is cancelled.
+        """Run queued plans and finish the transactions of crashed processes, until cancelled.
 
-        It runs up to `at_once` plans at a time, and ends other transactions beside them.
-        Functions are imported by their names, so this process needs the modules of the program, and
-        databases are reached by the engines that it was given with `add`. What it can't do, it
-        leaves to other workers, and parks if none takes it. It logs as `quorate.transactions`.
-        Raises InvalidRequest.
+        It runs up to `at_once` plans at a time, and finishes other transactions alongside them.
+        Functions are imported by name, so this process needs your program's modules, and it reaches
+        databases through the engines that you registered with `add`. A transaction that it can't
+        finish is left to other workers, and parked if none takes it. It logs to
+        `quorate.transactions`. Raises InvalidRequest.
         """
         if at_once < 1:
             raise InvalidRequest(f"at_once must be at least 1, not {at_once}")
@@ -209,8 +210,8 @@ class Transactions:
     async def check(self) -> list[Misfit]:
         """Return the unfinished transactions that `work` could not finish in this process.
 
-        Call it with the code of a new release, before the deploy. It imports the functions and
-        classes that the records name, calls no step, and changes no record.
+        Call it with the code of a new release, before you deploy. It imports the functions and
+        classes that the records refer to, but calls no step and changes nothing.
         """
         return await self._fit.misfits()
 
@@ -231,11 +232,11 @@ class Transactions:
             await self._context.branches.end_orphans(each.name, self._database(each.name))
 
     async def unfinished(self) -> list[TransactionInfo]:
-        """Return all transactions that have not ended."""
+        """Return all unfinished transactions."""
         return await self._inspection.unfinished()
 
     async def finished(self, limit: int = 100, *, id_prefix: str = "") -> list[TransactionInfo]:
-        """Return finished transactions that the store remembers, those that began last first."""
+        """Return the finished transactions that the store remembers, latest started first."""
         return await self._inspection.finished(limit, id_prefix)
 
     async def parts(self, identifier: str) -> list[PartInfo]:
@@ -253,14 +254,14 @@ class Transactions:
         return await self._inspection.was_committed(name)
 
     async def retry(self, identifier: str) -> None:
-        """Let a parked transaction be ended again, by a process that runs `work`.
+        """Retry a parked transaction. A process that runs `work` does the retry.
 
         Raises TransactionMissing.
         """
         await self._repairs.retry(identifier)
 
     async def skip(self, identifier: str, part: int) -> None:
-        """Treat a part of a parked transaction as ended, since a person has done it.
+        """Mark a part of a parked transaction as finished, after you have resolved it manually.
 
         Raises TransactionMissing.
         """
@@ -269,15 +270,16 @@ class Transactions:
     async def decide(self, identifier: str, *, commit: bool) -> None:
         """Undo an open transaction, or commit an open plan whose steps are all done.
 
-        Raises TransactionMissing, and InvalidRequest if it is decided already, or if a commit would
-        keep only a part of it.
+        Raises TransactionMissing, and InvalidRequest if it is already decided, or if a commit would
+        apply only part of it.
         """
         await self._repairs.decide(identifier, commit=commit)
 
     async def forget(self, identifier: str) -> None:
         """Delete the records of a parked transaction: its parts stay as they are.
 
-        Raises TransactionMissing, and InvalidRequest while a database has to commit a branch of it.
+        Raises TransactionMissing, and InvalidRequest while a database still has to commit a branch
+        of it.
         """
         await self._repairs.forget(identifier)
 

@@ -42,7 +42,7 @@ class Znode(msgspec.Struct, array_like=True, frozen=True, gc=False):
     owner: int = 0
     """The session of an ephemeral znode, else 0."""
     ttl: int = 0
-    """In milliseconds; 0: none; or `CONTAINER`."""
+    """The time to live in milliseconds, 0 for none, or `CONTAINER`."""
     pzxid: int = 0
     sequence: int = 0
     """How many children were ever created: the number of the next sequential one."""
@@ -50,7 +50,7 @@ class Znode(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def cversion(self) -> int:
-        """How often a child was created or deleted."""
+        """The number of times that a child was created or deleted."""
         return wrapped(2 * self.sequence - self.children)
 
 

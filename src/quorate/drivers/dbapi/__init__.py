@@ -71,9 +71,9 @@ def connect(  # noqa: PLR0913, PLR0917  the arguments of sqlite3.connect
     """Return a `Connection` to a database, which is created when it is first used.
 
     `database` is its URL: quorate://host:port,host:port/NAME, file:PATH?database=NAME,
-    memory:STORE/NAME, or memory: for a private one. `timeout` (seconds) limits the wait for the
-    transactions of others, not a statement. Raises ProgrammingError for a wrong URL.
-    The other arguments are those of `sqlite3.connect`, and of `quorate.Client`. `tls` defaults to
+    memory:STORE/NAME, or memory: for a private one. `timeout` (seconds) limits the wait for other
+    transactions, not the run time of a statement. Raises ProgrammingError for an invalid URL. The
+    other arguments are those of `sqlite3.connect`, and of `quorate.Client`. `tls` defaults to
     QUORATE_TLS_CERTIFICATE, _KEY and _AUTHORITY.
     """
     if factory is sqlite3.Connection:

@@ -35,9 +35,10 @@ TRIGGERS: Final = (
 
 
 class Blob:
-    """A value of one row, whose size stays. `place` has its schema, table and column.
+    """A fixed-size value in one row, like `sqlite3.Blob`.
 
-    `run` runs a statement with more settings, and returns its rows.
+    `place` holds its schema, table and column. `run` executes a statement with extra settings, and
+    returns its rows.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Blob:
             self._settings[NO_TRIGGERS] = 1  # only then, since older nodes refuse it
 
     def read(self, length: int = -1, /) -> bytes:
-        """Return so many bytes from the current position on, or all."""
+        """Read this many bytes from the current position, or all that remain."""
         self._check()
         rest = self._size - self._offset
         length = rest if length < 0 else min(length, rest)
@@ -106,7 +107,7 @@ class Blob:
         return self._offset
 
     def close(self) -> None:
-        """Close it."""
+        """Close the blob."""
         self._is_closed = True
 
     def __len__(self) -> int:

@@ -78,7 +78,7 @@ NOT_SUPPORTED: Final = {
 
 
 class Connection:
-    """A connection to a database, as `sqlite3.Connection` is one to a file.
+    """A connection to a database, with the API of `sqlite3.Connection`.
 
     `database` is a URL: see `quorate.sql.connect`, which also explains the other arguments.
     """
@@ -116,9 +116,9 @@ class Connection:
         del factory, cached_statements, uri  # they have no meaning here
         self._is_ready = False
         self.row_factory: Callable[[Any, Any], Any] | None = None
-        """Makes rows of a cursor and a tuple; None leaves the tuples."""
+        """Builds each row from a cursor and a tuple; with None, rows are tuples."""
         self.text_factory: Any = str
-        """Makes text of bytes."""
+        """Converts the bytes of a TEXT value."""
         self.detect_types = detect_types
         self._isolation_level = _checked_level(isolation_level)
         self._autocommit = _checked_autocommit(autocommit)
@@ -143,10 +143,11 @@ class Connection:
 
     @property
     def isolation_level(self) -> str | None:
-        """What a transaction begins with before a statement that changes rows.
+        """How a transaction is implicitly begun before a statement that changes rows.
 
-        None lets each statement be a transaction of its own. Beside the levels of SQLite there is
-        "READ COMMITTED": what the transaction has read may change until its first write.
+        With None, each statement is its own transaction. In addition to SQLite's levels, there is
+        "READ COMMITTED", in which data that the transaction has read may change until its first
+        write.
         """
         self._check()
         return self._isolation_level
@@ -160,7 +161,7 @@ class Connection:
 
     @property
     def autocommit(self) -> int:
-        """Whether each statement is a transaction of its own. With False one is always open."""
+        """Whether each statement is its own transaction. If False, one is always open."""
         self._check()
         return self._autocommit
 
@@ -176,27 +177,28 @@ class Connection:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open. A lost one is, until the rollback."""
+        """Whether a transaction is open. A lost one counts as open until you roll it back."""
         return self._flushed().connection.needs_end
 
     @property
     def total_changes(self) -> int:
-        """How many rows this connection has inserted, updated or deleted, also by triggers."""
+        """The number of rows that this connection, or its triggers, has changed."""
         return self._flushed().connection.changed_in_all
 
     def begin(self, level: str | None = None, *, at_once: bool = True) -> None:
         """Begin a transaction with this isolation level, or the connection's if it has one.
 
-        IMMEDIATE and EXCLUSIVE wait for the right to write `at_once`, which takes a request, or
-        else with the first statement.
+        With `at_once`, IMMEDIATE and EXCLUSIVE take the write lock right away, which costs a
+        request. Otherwise they take it with the first statement.
         """
         if (level := _checked_level(level) or self._isolation_level) is not None:
             self._begin(f"BEGIN {level}", at_once=at_once)
 
     def lock(self, *, waits: bool = True) -> None:
-        """Let other writers wait for the open transaction, if there is one, as a write would.
+        """Take the write lock for the open transaction, if there is one, as a write would.
 
-        Raises OperationalError if another one writes for too long, or now unless it `waits`.
+        Raises OperationalError if another writer holds the lock for too long, or immediately if
+        `waits` is false.
         """
         link = self._flushed()
         with translated():
@@ -254,7 +256,7 @@ class Connection:
     # Statements.
 
     def cursor(self, factory: Any = _DEFAULT) -> Any:
-        """Return a cursor. `factory` makes it from the connection."""
+        """Return a new cursor, which `factory` creates from the connection."""
         self._check()
         made = Cursor(self) if factory is _DEFAULT else factory(self)
         if not issubclass(type(made), Cursor):
@@ -461,7 +463,7 @@ class Connection:
         readonly: bool = False,
         name: str = "main",
     ) -> Blob:
-        """Return a value, to read and write parts of it."""
+        """Open a blob, to read and write parts of it."""
 
         def run(sql: str, values: Parameters, settings: dict[str, int]) -> list[tuple[Value, ...]]:
             connection = self._flushed().connection
@@ -475,7 +477,7 @@ class Connection:
         return Blob(run, (plain(name), plain(table), plain(column)), plain(row), readonly=readonly)
 
     def backup(self, target: sqlite3.Connection, **named: Any) -> None:
-        """Copy what is committed into a connection of `sqlite3`, which has the other arguments."""
+        """Copy the committed data into a `sqlite3` connection, as `sqlite3`'s `backup` does."""
         link = self._flushed()
         if not isinstance(target, sqlite3.Connection):
             raise TypeError(f"the target must be a sqlite3.Connection, not {type(target).__name__}")
@@ -509,17 +511,18 @@ class Connection:
         *,
         deterministic: bool = False,
     ) -> None:
-        """Let statements call a function of Python by this name.
+        """Let statements call a Python function by this name.
 
-        It runs on the nodes. So they must have it already, from the option `--sql-function`.
-        Otherwise the statements that call it raise NotSupportedError. `memory:` runs it here.
+        The function runs on the nodes, so they must have been started with it in `--sql-function`.
+        Otherwise, statements that call it raise NotSupportedError. With `memory:`, it runs in this
+        process.
         """
         del deterministic  # no index can use it
         self._flushed()
         self._functions.define(plain(name), narg, func, self._peek)
 
     def interrupt(self) -> None:
-        """Stop the statement that another thread runs with this connection."""
+        """Interrupt the statement that another thread is running on this connection."""
         self._check(any_thread=True).interrupt()
 
     def close(self) -> None:
@@ -600,7 +603,7 @@ class Connection:
 
 
 class Cursor:
-    """Runs statements and has their rows, as `sqlite3.Cursor`."""
+    """Runs statements and fetches their rows, like `sqlite3.Cursor`."""
 
     _connection: Connection | None = None
 
@@ -616,7 +619,7 @@ class Cursor:
         self._converts = False
         self._shape: sqlite3.Cursor | None = None
         self.row_factory: Callable[[Any, Any], Any] | None = None
-        """Makes rows of the cursor and a tuple; None leaves the tuples."""
+        """Builds each row from the cursor and a tuple; with None, rows are tuples."""
         self.arraysize = 1
         """How many rows `fetchmany` returns."""
         self.rowcount = -1
@@ -637,7 +640,7 @@ class Cursor:
 
     @property
     def description(self) -> tuple[tuple[str, None, None, None, None, None, None], ...] | None:
-        """For each column of the rows its name and six times None; None without rows."""
+        """A 7-tuple for each result column: its name and six Nones. None for non-queries."""
         if not self._columns:
             return None
         return tuple(
@@ -730,7 +733,7 @@ class Cursor:
         """Do nothing: SQLite needs no sizes."""
 
     def close(self) -> None:
-        """Forget the rows. The cursor can't be used any more."""
+        """Close the cursor and discard its remaining rows."""
         self._refuse_recursion()
         connection = self.connection
         connection.check_usable()

@@ -14,19 +14,19 @@ from quorate.kv.versions import HOSTING, RECOVERY_VERSION
 
 @dataclass(frozen=True)
 class GroupRecovery:
-    """What a recovery has done, or would do. `str` says it in sentences."""
+    """What a recovery did, or would do. `str()` gives a readable summary."""
 
     title: str
     """What was recovered, such as "shard 2"."""
     source: str
     """The address of the node with the best copy."""
     last_write_ms: int
-    """When the last write of that copy was made, since 1970; 0 if this is unknown."""
+    """The time of that copy's last write, in Unix milliseconds; 0 if unknown."""
     lost: tuple[str, ...]
     """The nodes whose copies can't be used. They may have later writes."""
     is_done: bool = False
     gaps: tuple[str, ...] = ()
-    """What the recovery has found damaged in that copy, in sentences."""
+    """Descriptions of the damage that the recovery found in that copy."""
 
     def __str__(self) -> str:
         verb = "was recovered" if self.is_done else "can be recovered"

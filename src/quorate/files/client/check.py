@@ -30,9 +30,9 @@ class NodeDisk(NamedTuple):
     total: int
     free: int
     used: int
-    """What the node has of files, also of those that were just removed."""
+    """The space that files use on the node, including files that were just removed."""
     chunks: int
-    """The number of pieces of up to 64 MiB that this consists of."""
+    """The number of chunks, each up to 64 MiB, that the node stores."""
 
 
 class CopyProblem(NamedTuple):
@@ -49,12 +49,12 @@ class CopyReport(NamedTuple):
 
     files: int
     copies: int
-    """How many pieces of up to 64 MiB are on the nodes, with all their copies; or objects."""
+    """The number of chunk replicas on the nodes, or of objects in an object store."""
     problems: list[CopyProblem]
     surplus: int
-    """How many more the nodes have: of removed files, and of some that are being written.
+    """The number of extra chunks, which belong to removed files or to writes in progress.
 
-    0 unless all files were checked, without a problem.
+    This is 0 unless all files were checked and no problem was found.
     """
 
 

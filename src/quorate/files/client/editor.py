@@ -87,25 +87,25 @@ class _StaleError(Exception):
 
 
 class FileEditor:
-    """Changes one file. That appears at the end of an `async with`, or with `publish`.
+    """Edits a file in place. Changes appear at the end of an `async with`, or on `publish`.
 
     `found` is the version to change. A new file has revision 0.
     """
 
     path: Path
-    """Where the file was seen last."""
+    """The file's last known path."""
     found: Found
     """The version that the changes are based on."""
     identity: bytes
-    """What tells the file from others that get its name; empty before it has appeared."""
+    """Distinguishes this file from others with the same path; empty until it is published."""
     changes: int
-    """It rises with each change of the bytes."""
+    """A counter that increases with each change to the contents."""
     merges: int
-    """How often the changes were put on a version that somebody else has written meanwhile."""
+    """How often the changes were reapplied on top of a concurrent write."""
     appends = False
-    """Whether to append to a file that somebody else creates first, and not raise PathExists."""
+    """Whether to append if someone else creates the file first, instead of raising PathExists."""
     overwrites = False
-    """Whether to put all changes on such a file, and not raise PathExists."""
+    """Whether to apply all changes to such a file, instead of raising PathExists."""
 
     def __init__(self, access: Access, path: Path, found: Found) -> None:
         self.path = path
@@ -185,22 +185,22 @@ class FileEditor:
 
     @property
     def size(self) -> int:
-        """The number of bytes, with all changes."""
+        """The size in bytes, including unpublished changes."""
         return self._layout.size
 
     @property
     def written_ms(self) -> int:
-        """When the bytes were changed last, in Unix milliseconds."""
+        """When the contents were last changed, in Unix milliseconds."""
         return self.found.entry.modified_ms if self._written_ms is None else self._written_ms
 
     @property
     def is_changed(self) -> bool:
-        """Whether there are bytes that have not appeared yet."""
+        """Whether there are unpublished changes."""
         return self._written_ms is not None
 
     @property
     def is_expired(self) -> bool:
-        """Whether bytes that were sent can't appear any more, and the nodes delete them."""
+        """Whether uploaded data has expired, so that it can no longer be published."""
         return any(each.permit.ended for each in self._unpublished)
 
     def shown(self) -> Entry:
@@ -211,7 +211,7 @@ class FileEditor:
         )
 
     async def read(self, start: int = 0, end: int | None = None) -> bytes:
-        """Return the bytes from `start` to `end`, with all changes."""
+        """Return the bytes from `start` to `end`, including unpublished changes."""
         until = asyncio.get_running_loop().time() + self._access.router.timeout
         try:
             return await self._read(start, end)
@@ -252,7 +252,7 @@ class FileEditor:
             return b"".join([piece async for piece in pieces])
 
     async def next_edge(self, start: int, *, hole: bool) -> int:
-        """Return the first place from `start` on that is in a hole, or is not; else the size."""
+        """Return the offset of the next hole or data from `start` on, or else the file size."""
         indexes, window = indexes_of(self._access.router), BLOCK_BYTES
         while start < self.size:
             _, first = next(self._layout.between(start, self.size))
@@ -275,7 +275,7 @@ class FileEditor:
         return place_of(extent and self._own.get(extent.id, extent), part)
 
     async def write(self, data: bytes | memoryview, start: int | None = None) -> int:
-        """Write some bytes at a place, or at the end, and return the place after them."""
+        """Write bytes at an offset, or at the end, and return the offset after them."""
         _check_place(start or 0)
         async with self._lock:
             await self._resolve()
@@ -311,7 +311,7 @@ class FileEditor:
         self._layout.put(start, Slice(HELD, first, len(data)))
 
     async def truncate(self, size: int) -> None:
-        """Let the file end after so many bytes. What is new there are zeros."""
+        """Resize the file to this many bytes. If it grows, it is padded with zeros."""
         _check_place(size)
         async with self._lock:
             await self._resolve()
@@ -325,7 +325,7 @@ class FileEditor:
                 await self._free_unpublished()
 
     async def extend(self, size: int) -> None:
-        """Let the file have at least so many bytes. It never cuts off what others have written."""
+        """Grow the file to at least this size. This never truncates what others have written."""
         _check_place(size)
         async with self._lock:
             await self._resolve()
@@ -336,7 +336,7 @@ class FileEditor:
                 self._written_ms = self._access.tree.now_ms
 
     async def publish(self) -> int:
-        """Let all changes appear together, once they are on the disks. Return the version.
+        """Publish all changes atomically, once they are on disk. Return the new version.
 
         Raises FileChanged if the file was removed or replaced.
         """
@@ -505,22 +505,22 @@ class FileEditor:
 
     @property
     def held_bytes(self) -> int:
-        """How many bytes wait in memory."""
+        """The number of bytes that are buffered in memory."""
         return len(self._held)
 
     async def send(self) -> None:
-        """Send the bytes in memory to the nodes. They do not appear yet."""
+        """Send the buffered bytes to the nodes, without publishing them."""
         async with self._lock:
             if self._held:
                 await self._send()
 
     async def finish(self) -> None:
-        """Wait until all bytes are on the disks. They do not appear yet."""
+        """Wait until all bytes are on disk, without publishing them."""
         async with self._lock:
             await self._finish()
 
     async def give_up(self) -> None:
-        """Let the nodes delete what has not appeared."""
+        """Discard the unpublished changes."""
         async with self._lock:
             if self._upload is not None:
                 await self._upload.give_up()
@@ -530,7 +530,7 @@ class FileEditor:
             self._follow(self.found)
 
     def release(self) -> None:
-        """Let the nodes delete this version, a minute after it is replaced or removed."""
+        """Release this version. The nodes delete it a minute after it is replaced or removed."""
         self._access.holds.release(self)
 
     async def refresh(self, found: Found) -> None:

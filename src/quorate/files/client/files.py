@@ -86,23 +86,23 @@ KINDS: Final = {
 
 
 class PathInfo(NamedTuple):
-    """What is known about a file or directory."""
+    """Information about a file or directory."""
 
     path: str
-    """Without a slash at its ends."""
+    """The path, without leading or trailing slashes."""
     kind: PathKind
     size: int
     """In bytes; 0 for directories."""
     modified: float
     """Unix time in seconds, by the clock of the client that wrote it."""
     version: int
-    """It rises with each change. `write(expected=...)` takes it."""
+    """Increases with each change. You can pass it to `write(expected=...)`."""
     attributes: Mapping[str, bytes]
-    """Notes that were given with the file, such as a content type."""
+    """Metadata that was stored with the file, such as a content type."""
 
     @property
     def target(self) -> str:
-        """The path that a symbolic link has."""
+        """The target of a symbolic link."""
         return self.attributes.get(TARGET, b"").decode("utf-8", "surrogateescape")
 
 
@@ -115,7 +115,7 @@ class ChunkPlace(NamedTuple):
 
 
 class RemovedPath(NamedTuple):
-    """Something that was removed, and can be restored."""
+    """A file or directory in the trash, which can be restored."""
 
     path: str
     kind: PathKind
@@ -127,7 +127,7 @@ class RemovedPath(NamedTuple):
 
 
 class PathChange(NamedTuple):
-    """A change of a name."""
+    """A change to a path."""
 
     path: str
     info: PathInfo | None
@@ -135,18 +135,19 @@ class PathChange(NamedTuple):
 
 
 class FileCapabilities(NamedTuple):
-    """What the files of an engine offer. They refuse the rest with `UnsupportedByEngine`."""
+    """The file features that an engine supports. Others raise `UnsupportedByEngine`."""
 
     nodes: bool = True
-    """The bytes are on Quorate's nodes: there are `set_copies`, `copies` and `disks`. Otherwise
-    there are `collect_garbage` and `adopt`."""
+    """Whether file contents are on Quorate nodes, which support `set_copies`, `copies` and `disks`.
+    Object stores support `collect_garbage` and `adopt` instead.
+    """
     quotas: bool = True
 
 
 class FileReader:
-    """Reads one version of a file, whatever gets its name meanwhile.
+    """Reads one version of a file, even if the file is replaced in the meantime.
 
-    The nodes keep this version until `release`, or until nothing refers to the reader.
+    The nodes keep this version until you call `release`, or the reader is garbage collected.
     """
 
     def __init__(self, access: Access, path: Path, found: Found) -> None:
@@ -159,7 +160,7 @@ class FileReader:
             access.holds.hold(self, found.entry.extents)
 
     def release(self) -> None:
-        """Let the nodes delete this version, a minute after it is replaced or removed."""
+        """Release this version. The nodes delete it a minute after it is replaced or removed."""
         self._access.holds.release(self)
 
     @property
@@ -183,7 +184,7 @@ class FileReader:
     async def pieces(
         self, start: int = 0, end: int | None = None
     ) -> AsyncGenerator[bytes | memoryview, None]:
-        """Iterate over the same parts as they have come, without a copy."""
+        """Iterate over the same parts as they arrived, without copying them."""
         start, stop, _ = slice(start, end).indices(self._entry.size)
         router, now = self._access.router, asyncio.get_running_loop().time
         while True:
@@ -220,10 +221,10 @@ Removals: TypeAlias = list[RemovedPath]
 
 @checked
 class Files:
-    """The files of the cluster. A path is `bucket/directory/name`, with slashes between names.
+    """The files of the cluster. A path looks like `bucket/directory/name`.
 
-    A file appears at once, whole and on several nodes, when it is written to its end. Errors about
-    paths are also Python's own, such as FileNotFoundError.
+    A file appears atomically, once it is completely written and replicated. Errors about paths are
+    subclasses of the built-in ones, such as FileNotFoundError.
     """
 
     access: Access
@@ -247,7 +248,7 @@ class Files:
         return FileCapabilities()
 
     async def info(self, path: str) -> PathInfo:
-        """Return what is known about a file or directory. Raises PathMissing."""
+        """Return information about a file or directory. Raises PathMissing."""
         names = parse_path(path)
         return _info(names, await self._found(names))
 
@@ -259,11 +260,11 @@ class Files:
             return False
 
     async def list(self, path: str = "") -> Listing:
-        """Return what is in a directory, by name. Raises PathMissing and PathNotDirectory."""
+        """Return a directory's entries, sorted by name. Raises PathMissing, PathNotDirectory."""
         return [each async for each in self.each(path)]
 
     async def each(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
-        """Iterate over a directory like `list`, however much is in it."""
+        """Iterate over a directory like `list`, without loading all entries at once."""
         async with aclosing(self.pages(path)) as pages:
             async for page in pages:
                 for info in page:
@@ -272,7 +273,7 @@ class Files:
     async def pages(
         self, path: str = "", *, after: str = "", size: int = PAGE
     ) -> AsyncGenerator[Listing, None]:
-        """Iterate like `each`, but get up to `size` at once, and begin after the name `after`."""
+        """Iterate like `each`, in pages of up to `size`, starting after the name `after`."""
         names = parse_path(path)
         directory = await self._found(names)
         if directory.entry.kind is not Kind.DIRECTORY:
@@ -281,14 +282,14 @@ class Files:
             yield [_info((*names, name), found) for name, found in page]
 
     async def walk(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
-        """Iterate over all that is in a directory and in those below it."""
+        """Iterate recursively over everything in a directory."""
         async with aclosing(self.all_pages(path)) as pages:
             async for page in pages:
                 for info in page:
                     yield info
 
     async def all_pages(self, path: str = "") -> AsyncGenerator[Listing, None]:
-        """Iterate like `walk`, but get many at once."""
+        """Iterate like `walk`, in pages."""
         waiting = [path]
         while waiting:
             directory = waiting.pop()
@@ -310,7 +311,7 @@ class Files:
             reader.release()
 
     async def reader(self, path: str) -> FileReader:
-        """Return a reader that always reads the version that the file has now."""
+        """Return a reader that is pinned to the file's current version."""
         return self.reader_of(parse_path(path), await self._file(path))
 
     def reader_of(self, path: Path, found: Found) -> FileReader:
@@ -353,8 +354,8 @@ class Files:
     ) -> int:
         """Write a whole file, and return its version. Missing directories are created.
 
-        With `new` it raises PathExists if there is a file, and with `expected` FileChanged unless
-        that is its version.
+        With `new`, raises PathExists if the file exists. With `expected`, raises FileChanged unless
+        the file has that version.
         """
         for tries_left in range(TRIES - 1, -1, -1):
             writer = self.writer(path, new=new, expected=expected, attributes=attributes)
@@ -379,8 +380,8 @@ class Files:
     ) -> FileWriter:
         """Return a writer for a file of any size. Use it in an `async with`.
 
-        The file appears at the end of the block, and not at all if that raises an error. `new` and
-        `expected` are those of `write`. With `part` the file can later be joined with others.
+        The file appears at the end of the block, unless the block raises. `new` and `expected` work
+        as in `write`. With `part` the file can later be joined with others.
         """
         entry = PublishTarget(parse_path(path), new, expected, attributes or {}, part)
         return FileWriter(self._tree, self._begin_upload, entry)
@@ -388,8 +389,8 @@ class Files:
     async def editor(self, path: str, *, create: bool = False) -> FileEditor:
         """Return an editor, which changes a file in place. Use it in an `async with`.
 
-        All changes appear together at the end of the block, or not at all if that raises an error.
-        Raises PathMissing, unless it may `create` the file, and PathIsDirectory.
+        All changes appear atomically at the end of the block, unless it raises. Raises PathMissing
+        if the file does not exist and `create` is false, and PathIsDirectory.
         """
         names, found = await follow_links(self._tree, parse_path(path))
         if found is None and create:
@@ -397,14 +398,14 @@ class Files:
         return FileEditor(self.access, names, _need_file(names, found))
 
     async def resolve(self, path: str) -> str:
-        """Return where symbolic links lead a path. Nothing needs to be there.
+        """Resolve the symbolic links in a path. The result does not have to exist.
 
         Raises PathMissing for a link that leaves the cluster, and PathNotDirectory.
         """
         return "/".join((await follow_links(self._tree, parse_path(path)))[0])
 
     async def make_directory(self, path: str, *, exist_ok: bool = True) -> None:
-        """Create a directory, with those that lead to it."""
+        """Create a directory, including any missing parents."""
         names = parse_path(path)
         noted = {MADE: b""} if len(names) > 1 else {}
         await self._tree.change(
@@ -412,11 +413,11 @@ class Files:
         )
 
     async def remove(self, path: str, *, recursive: bool = False, for_good: bool = False) -> int:
-        """Remove a file or an empty directory, or with `recursive` all that is in a directory.
+        """Remove a file or an empty directory, or with `recursive` a whole directory tree.
 
-        It is gone in one step, however much it is. With `for_good` it can't be restored, although
-        `keep_removed` says so. Returns the revision of the store that did it. Raises PathMissing
-        and DirectoryNotEmpty.
+        The removal is atomic, however large the tree. With `for_good`, it bypasses the trash (see
+        `keep_removed`). Returns the store's revision at the removal. Raises PathMissing and
+        DirectoryNotEmpty.
         """
         names = parse_path(path)
 
@@ -438,10 +439,10 @@ class Files:
         await self._tree.change(lambda stage: stage.remove_directory(names), [names])
 
     async def rename(self, source: str, target: str, *, replace: bool = True) -> None:
-        """Give a file or directory another path in one step, however much is in it.
+        """Rename a file or directory atomically, however large it is.
 
-        A file replaces a file, a directory an empty directory. Without `replace` it raises
-        PathExists.
+        A file can replace a file, and a directory can replace an empty directory. Without
+        `replace`, an existing target raises PathExists.
         """
         old, new = parse_path(source), parse_path(target)
         await self._tree.change(lambda stage: stage.rename(old, new, replace=replace), [old, new])
@@ -454,11 +455,11 @@ class Files:
         expected: int | None = None,
         attributes: Mapping[str, bytes] | None = None,
     ) -> None:
-        """Give a copy of a file another path. Its bytes stay where they are.
+        """Copy a file to another path. The copy shares its data with the original.
 
-        The copy gets `attributes` in place of those of the file, if they are given: then both paths
-        may be the same. It does not inherit S3's object lock, ACL or version id. Raises FileChanged
-        if the version of the file is not `expected`.
+        If you pass `attributes`, they replace the file's own, and both paths may be the same. The
+        copy does not inherit the S3 object lock, ACL or version id. Raises FileChanged if the
+        file's version is not `expected`.
         """
         old, new = parse_path(source), parse_path(target)
 
@@ -500,9 +501,10 @@ class Files:
         expected: int | None = None,
         attributes: Mapping[str, bytes] | None = None,
     ) -> int:
-        """Let a file appear that has the bytes of others, in this order, and return its version.
+        """Concatenate files into a new one, and return its version.
 
-        The bytes stay where they are. The parts must be written as such; they can be removed.
+        No data is copied. The parts must have been written with `part`, and you can remove them
+        afterwards.
         """
         entries = [found.entry for found in await asyncio.gather(*map(self._file, parts))]
         for path, entry in zip(parts, entries, strict=True):
@@ -537,9 +539,9 @@ class Files:
         return places
 
     async def keep_removed(self, bucket: str, seconds: int) -> None:
-        """Let what is removed from a top directory be restored for some time; 0: not any more.
+        """Set how long a top directory keeps removed files in the trash; 0 turns it off.
 
-        This is not about files that others replace, nor about the top directory itself.
+        This does not apply to files that are overwritten, or to the top directory itself.
         """
         names = _top(bucket)
         if seconds < 0:
@@ -557,10 +559,10 @@ class Files:
     async def set_quota(
         self, bucket: str, *, max_bytes: int | None = None, max_files: int | None = None
     ) -> None:
-        """Limit how much a top directory may have. Without limits, its quota is removed.
+        """Set the quota of a top directory. Without any limits, remove its quota.
 
-        What is there already is counted first, and stays if it is more. Then all changes that need
-        more space raise DirectoryQuotaExceeded. Of removed files, those count that can be restored.
+        Existing files are counted first, and are kept even if they exceed the quota. From then on,
+        a change that would exceed it raises DirectoryQuotaExceeded. Files in the trash count too.
         """
         names = _top(bucket)
         if any(limit is not None and limit < 0 for limit in (max_bytes, max_files)):
@@ -569,13 +571,13 @@ class Files:
         await change_quota(self._tree, names, Limits(*given))
 
     async def quota(self, bucket: str) -> DirectoryQuota | None:
-        """Return how much a top directory has and may have, or None if it has no quota."""
+        """Return a top directory's usage and limits, or None if it has no quota."""
         return await read_quota(self._store, await self._found(_top(bucket)))
 
     async def set_copies(self, bucket: str, copies: int | None) -> None:
-        """Give a top directory its own number of copies; None: it follows the cluster again.
+        """Set a top directory's number of copies; with None, use the cluster's setting.
 
-        The nodes then make or free copies of its files. Raises PathMissing, and InvalidRequest
+        The nodes then add or remove copies of its files. Raises PathMissing, and InvalidRequest
         while a member runs an older release.
         """
         names = _top(bucket)
@@ -610,9 +612,9 @@ class Files:
         return await self.list_buckets()
 
     async def drop(self, bucket: str) -> bool:
-        """Delete a top directory for good, with its settings and all that could be restored.
+        """Permanently delete a top directory, including its settings and its trash.
 
-        Returns False if there was none.
+        Returns False if it did not exist.
         """
         names = _top(bucket)
         found = await self._tree.find(names)
@@ -627,7 +629,7 @@ class Files:
         return existed
 
     async def removed(self, path: str = "") -> Removals:
-        """Return what was removed from a directory and can be restored. The last one comes last."""
+        """Return a directory's entries in the trash, in the order in which they were removed."""
         start = "".join(f"{name}/" for name in parse_path(path))
         found = []
         async for page in self._tree.pages(KEPT):
@@ -641,7 +643,7 @@ class Files:
         return [each for _, each in sorted(found, key=lambda pair: pair[0])]
 
     async def restore(self, path: str) -> None:
-        """Bring back the file or directory that was removed from this path last.
+        """Restore the file or directory that was most recently removed from this path.
 
         Raises PathMissing if there is none, and PathExists.
         """
@@ -652,13 +654,13 @@ class Files:
         await self._tree.change(lambda stage: stage.restore(kept[-1].id, names), [names])
 
     async def forget_removed(self, path: str = "") -> None:
-        """Delete what was removed from a directory: it can't be restored any more."""
+        """Permanently delete a directory's entries in the trash."""
         for each in await self.removed(path):
             with suppress(PathMissing):  # its time was over
                 await self._tree.change(partial(_forget, each.id))
 
     async def check(self, path: str = "", *, read: bool = False) -> CopyReport:
-        """Find out whether all copies of a file are there, or of all files in a directory.
+        """Check that all copies of a file, or of all files in a directory, are present.
 
         With `read`, all copies are read and compared with their checksums.
         """
@@ -672,10 +674,10 @@ class Files:
         return await disks_of(self._router, skip_down=skip_down)
 
     async def collect_garbage(self, *, once: bool = False) -> int:
-        """Delete the objects that no file needs, whenever this client is elected, without an end.
+        """Run garbage collection of unused objects forever, whenever this client is elected.
 
-        With `once`, delete what is garbage now, which takes a minute, and return the number of
-        objects; 0 if another client is elected.
+        With `once`, run one round, which takes a minute, and return the number of deleted objects,
+        or 0 if another client is elected.
 
         Raises ConfigurationError if the store may be a copy (see `adopt`), and
         UnsupportedByEngine unless the files are in an object store.
@@ -690,8 +692,8 @@ class Files:
         """Declare that this store owns its objects, after it or they were restored or moved.
 
         From now on, the objects that it does not need are deleted, even if another copy of the
-        store needs them. Raises ConfigurationError if the objects are not in the client's place,
-        and UnsupportedByEngine unless the files are in an object store.
+        store needs them. Raises ConfigurationError if the objects are not at the client's `files`
+        location, and UnsupportedByEngine unless the files are in an object store.
         """
         await self._tree.need_own_files()
         raise UnsupportedByEngine("these files are stored on nodes: there are no objects to adopt")
@@ -699,15 +701,16 @@ class Files:
     def watch(
         self, path: str = "", *, timeout: float | None = None
     ) -> AsyncGenerator[PathChange, None]:
-        """Iterate over the changes of names directly in a directory, from the first loop on.
+        """Iterate over changes to a directory's direct entries, starting with the first loop.
 
-        A loop ends if nothing changes for `timeout` seconds; then another one goes on. Raises
-        PathMissing once the directory is removed or moved, even if another one has its path by now.
+        A loop ends if nothing changes for `timeout` seconds, and the next loop resumes there.
+        Raises PathMissing once the directory is removed or moved, even if another one has taken its
+        path.
         """
         return Changes(self.change_pages(path), timeout)
 
     async def change_pages(self, path: str) -> AsyncGenerator[PathChanges, None]:
-        """Iterate like `watch`, but get all changes of one step at once."""
+        """Iterate like `watch`, in lists of the changes that were committed together."""
         names = parse_path(path)
         directory = (await self._found(names)).entry
         if directory.kind is not Kind.DIRECTORY:
@@ -717,14 +720,14 @@ class Files:
                 yield [_change(names, event) for event in batch.events]
 
     def open_transaction(self) -> FileTransaction:
-        """Return files that appear together when somebody calls `publish`."""
+        """Return a file transaction, whose files appear together when you call `publish`."""
         return FileTransaction(self._tree, self._begin_upload)
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[FileTransaction]:
-        """Publish several files in one step, also together with keys of the store.
+        """Publish several files atomically, optionally together with keys of the store.
 
-        If the block raises an error, nothing of it is ever seen.
+        If the block raises, none of its changes become visible.
         """
         transaction = self.open_transaction()
         try:

@@ -28,13 +28,13 @@ TRIES: Final = 10
 
 
 class DirectoryQuota(NamedTuple):
-    """How much a top directory has, and how much it may have."""
+    """The usage and limits of a top directory."""
 
     bytes: int
     files: int
     """The number of files, directories and links."""
     max_bytes: int | None
-    """None: no limit."""
+    """None means no limit."""
     max_files: int | None
 
 

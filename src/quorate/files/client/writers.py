@@ -119,7 +119,7 @@ class PublishTarget(NamedTuple):
 
 
 class FileWriter:
-    """Writes one file. It appears whole at the end of an `async with`, or with `publish`."""
+    """Writes one file, which appears atomically at the end of an `async with` or on `publish`."""
 
     def __init__(self, tree: Tree, begin: BeginUpload, wanted: PublishTarget) -> None:
         self._version = 0
@@ -134,16 +134,16 @@ class FileWriter:
 
     @property
     def version(self) -> int:
-        """The version of the written file, once it has appeared."""
+        """The version of the written file, once it is published."""
         return self._version
 
     @property
     def given_up(self) -> bool:
-        """Whether the file will never appear."""
+        """Whether the write was aborted, so that the file will never appear."""
         return self._given_up
 
     async def write(self, data: bytes) -> None:
-        """Write some bytes after the earlier ones. Raises Unavailable if too few nodes are up."""
+        """Append bytes to the file. Raises Unavailable if too few nodes are up."""
         if self._is_cut:
             raise Unavailable("an earlier write to this file failed: write it again")
         self._is_cut = True
@@ -154,7 +154,7 @@ class FileWriter:
         self._is_cut = False
 
     async def finish(self) -> None:
-        """Wait until all bytes are on the disks."""
+        """Wait until all bytes are on disk."""
         await self.write(b"")
         assert self._upload is not None
         self._extents = await self._upload.finish()
@@ -171,7 +171,7 @@ class FileWriter:
         await stage.put(path, entry, new=new, expected=expected)
 
     async def publish(self) -> None:
-        """Let the file appear. Raises PathExists, FileChanged, PathIsDirectory, Unavailable."""
+        """Publish the file. Raises PathExists, FileChanged, PathIsDirectory or Unavailable."""
         self._version = await _publish(self._tree, [self], [])
 
     def _release(self) -> None:
@@ -179,7 +179,7 @@ class FileWriter:
             self._upload.release()
 
     async def give_up(self) -> None:
-        """Let the nodes delete what was written. A transaction goes on without this file."""
+        """Abort and discard what was written. A transaction continues without this file."""
         self._given_up = True
         if self._upload is not None:
             await self._upload.give_up()
@@ -197,7 +197,7 @@ class FileWriter:
 
 
 class FileTransaction:
-    """Files that appear together."""
+    """A set of files that are published atomically."""
 
     def __init__(self, tree: Tree, begin: BeginUpload) -> None:
         self._tree = tree
@@ -232,15 +232,15 @@ class FileTransaction:
         return self._writers[-1]
 
     def put(self, key: bytes | str, value: bytes | str) -> None:
-        """Write a key of `client.kv` in the same step."""
+        """Write a key of `client.kv`, atomically with the files."""
         self._operations.append(Put(_as_bytes(key), _as_bytes(value)))
 
     def delete(self, key: bytes | str) -> None:
-        """Delete a key of `client.kv` in the same step."""
+        """Delete a key of `client.kv`, atomically with the files."""
         self._operations.append(Delete(_as_bytes(key)))
 
     async def publish(self, publish: Publish | None = None) -> None:
-        """Let all files appear. Raises the errors of `Files.write`, and then none appears.
+        """Publish all files, or none. Raises the same errors as `Files.write`.
 
         `publish` makes them part of a larger commit.
         """
@@ -248,7 +248,7 @@ class FileTransaction:
         await _publish(self._tree, wanted, self._operations, publish)
 
     async def give_up(self) -> None:
-        """Let the nodes delete what was written."""
+        """Abort and discard what was written."""
         await asyncio.gather(*(writer.give_up() for writer in self._writers))
 
 

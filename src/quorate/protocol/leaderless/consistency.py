@@ -10,7 +10,7 @@ from quorate.protocol.quorum import has_quorum
 
 
 class MapConsistency(enum.IntEnum):
-    """How many owners a read or write of a map waits for; chosen for each call.
+    """How many owners (replicas) of a key a map call waits for. You can choose it per call.
 
     In a network partition, ONE still works on both sides, QUORUM on the side with a majority, and
     ALL on neither.

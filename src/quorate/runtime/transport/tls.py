@@ -24,9 +24,9 @@ FileState: TypeAlias = tuple[int, int, int, int]
 
 
 class TlsConfig(msgspec.Struct, frozen=True):
-    """Paths of PEM files: the own certificate (chain), its key, and the trusted authority.
+    """Paths of PEM files: your certificate (chain), its key, and the certificate authority (CA).
 
-    Nodes need all three from each other and from their clients; for etcd, the authority may do.
+    Nodes and their clients need all three. For etcd, the CA alone may be enough.
     """
 
     certificate: str = ""
@@ -41,7 +41,7 @@ class TlsConfig(msgspec.Struct, frozen=True):
         return cls(*files) if any(files) else None
 
     def states(self) -> tuple[FileState | None, ...]:
-        """Return something that differs after one of the files has changed."""
+        """Return a value that changes whenever one of the files changes."""
         return tuple(_state(path) for path in (self.certificate, self.key, self.authority))
 
     def server_context(self) -> ssl.SSLContext:

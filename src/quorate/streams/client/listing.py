@@ -57,7 +57,7 @@ class TopicInfo(msgspec.Struct, frozen=True):
     compact: bool
     message_bytes: int
     is_unavailable: bool = False
-    """In a list: whether a shard of it does not answer. Then `partitions` is empty."""
+    """In a listing: whether one of its shards is unreachable. If so, `partitions` is empty."""
 
 
 class GroupOffset(msgspec.Struct, frozen=True):
@@ -76,17 +76,19 @@ class GroupInfo(msgspec.Struct, frozen=True):
 
     name: str
     members: tuple[str, ...]
-    """The host and process of each of our consumers."""
+    """The host and process id of each Quorate consumer."""
     has_kafka_members: bool
     offsets: tuple[GroupOffset, ...]
     unavailable: tuple[str, ...] = ()
-    """Its topics whose shards do not answer. `offsets` and `lag` lack them."""
+    """Its topics whose shards are unreachable. They are left out of `offsets` and `lag`."""
     elsewhere: tuple[str, ...] = ()
-    """Its topics that are in Kafka while this client's are not, or the reverse. Both lack them."""
+    """Its topics that are in Kafka while this client uses the cluster, or vice versa. They are also
+    left out.
+    """
 
     @property
     def lag(self) -> int:
-        """The lag of all its partitions."""
+        """The total lag over all its partitions."""
         return sum(each.lag for each in self.offsets)
 
 

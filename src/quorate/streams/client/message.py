@@ -134,14 +134,14 @@ class Message(msgspec.Struct, Generic[Value], eq=False, gc=False):
     """A message of a topic."""
 
     offset: int
-    """Its place in its partition. Compaction and Kafka's transactions leave gaps."""
+    """Its position in its partition. Compaction and Kafka transactions leave gaps."""
     time_ms: int
-    """What its producer says, in milliseconds since 1970."""
+    """The timestamp that its producer set, in Unix milliseconds."""
     key: bytes | None
     data: bytes | None
     """The bytes of the value; None in a tombstone."""
     headers: Headers
-    """Pairs of a name and bytes. A name may repeat: `dict(message.headers)` has its last."""
+    """Pairs of a name and bytes. Names may repeat; `dict(message.headers)` keeps the last value."""
     assignment: Assignment
     _value: Any = _UNREAD
 
@@ -181,7 +181,7 @@ class Message(msgspec.Struct, Generic[Value], eq=False, gc=False):
 
     @property
     def token(self) -> int:
-        """A fencing token: higher for each later owner of the partition. 0 without a group."""
+        """A fencing token that increases with each owner of the partition; 0 without a group."""
         return self.assignment.owner.token if self.assignment.owner else 0
 
     def __repr__(self) -> str:

@@ -19,11 +19,11 @@ YIELD_BYTES: Final = 128 * 1024
 
 
 class Producer(Generic[Value]):
-    """Sends the messages of each partition once and in order, also through failovers.
+    """Sends messages exactly once and in order for each partition, even across failovers.
 
-    Use it in an `async with`, whose end waits for all messages. After an error it sends nothing
-    more, so each partition has a beginning of its messages, without a gap. Every call raises that
-    error: OutcomeUnknown if the last of them may have been appended.
+    Use it in an `async with` block, which waits for all messages at the end. After an error it
+    sends nothing more, so each partition has a prefix of its messages, with no gaps. Every later
+    call raises that error, which is OutcomeUnknown if the last messages may have been appended.
     """
 
     def __init__(self, destination: Destination, compression: int) -> None:
@@ -43,7 +43,7 @@ class Producer(Generic[Value]):
         time: datetime | None = None,
         partition: int | None = None,
     ) -> None:
-        """Queue a message like that of `Topic.send`. It waits only while 8 MiB are unconfirmed."""
+        """Queue a message, as for `Topic.send`. Waits only while 8 MiB are unacknowledged."""
         message = self._destination.encode(value, key, headers, time, partition)
         if self._turn.locked() or not self.takes(message):
             async with self._turn:
@@ -73,7 +73,7 @@ class Producer(Generic[Value]):
         return has_room and misfit(sender.topic, message) is None
 
     async def prepare(self, message: Outgoing) -> None:
-        """Find the topic, and wait for room. Raises why the message can't be sent."""
+        """Look up the topic, and wait for buffer space. Raises if the message can't be sent."""
         self._check()
         destination, sender = self._destination, self._sender
         if sender is not None:
@@ -105,7 +105,7 @@ class Producer(Generic[Value]):
             sender.add(message)
 
     async def close(self) -> None:
-        """Wait for all messages like `flush`, and take no more."""
+        """Wait for all messages like `flush`, and stop accepting new ones."""
         try:
             await self.flush()
         finally:

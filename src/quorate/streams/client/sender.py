@@ -42,7 +42,7 @@ Outgoing: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None
 
 
 class Position(NamedTuple):
-    """Where a message is in its topic."""
+    """The position of a message in its topic."""
 
     partition: int
     offset: int

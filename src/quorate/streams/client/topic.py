@@ -56,7 +56,7 @@ logger: logging.Logger = logging.getLogger("quorate.client")
 
 @checked
 class Topic(Generic[Value]):
-    """A sequence of messages in each of its partitions. The first message creates it.
+    """A partitioned log of messages. The first message creates it.
 
     Messages with the same key go to the same partition, and so keep their order.
     """
@@ -79,9 +79,9 @@ class Topic(Generic[Value]):
     ) -> Position:
         """Append a message once, and return when a majority has it on disk.
 
-        Concurrent calls share batches. A value of None is a tombstone, which deletes its key from
-        a compacted topic. Raises LimitExceeded for a message that is too large, DiskFull,
-        Unavailable if it was not appended, and OutcomeUnknown if it may be.
+        Concurrent calls share batches. A value of None is a tombstone, which deletes its key from a
+        compacted topic. Raises LimitExceeded for a message that is too large, DiskFull, Unavailable
+        if it was not appended, and OutcomeUnknown if it may have been.
         """
         return await _send(
             self.destination, self.destination.encode(value, key, headers, time, partition)
@@ -104,12 +104,13 @@ class Topic(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> AsyncGenerator[Message[Value], None]:
-        """Iterate over the messages, and wait for new ones; without `wait`, stop at the end.
+        """Iterate over the messages and wait for new ones; without `wait`, stop at the end.
 
-        The consumers of a `group` share the partitions, and go on where the group has stopped. A
-        message is done when the next one is asked for, so each comes at least once. If a consumer
-        dies, the others take over after `ttl` seconds. `start` is "earliest", "latest", an offset,
-        a datetime, or offsets by partition; a group uses it only where it has no offset yet.
+        The consumers in a `group` share the partitions, and resume from the group's offsets. A
+        message counts as consumed when you ask for the next one, so each is delivered at least
+        once. If a consumer dies, the others take over after `ttl` seconds. `start` is "earliest",
+        "latest", an offset, a datetime, or offsets by partition; a group uses it only where it has
+        no offset yet.
 
         Raises Compacted if retention has deleted unread messages, FileDamaged if no node has them
         intact, and InvalidRequest for a malformed batch. `skip_lost` logs and skips all these.
@@ -134,7 +135,7 @@ class Topic(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> AsyncGenerator[list[Message[Value]], None]:
-        """Iterate like `consume`, over lists of the messages that are there: at most `size`."""
+        """Iterate like `consume`, in lists of up to `size` messages that are available."""
         if size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
@@ -159,12 +160,13 @@ class Topic(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> None:
-        """Call `handler` for each message like `consume`: `concurrency` at once, each key in order.
+        """Call `handler` for each message, `concurrency` at a time and in order for each key.
 
-        A handler that is not async runs in a thread. If it raises, it is called again after
-        `backoff` seconds, then after twice as many. After `tries` calls the message goes to the
-        topic named `dead_letters`, with its origin and the error as headers. Without that topic,
-        the error ends the work, and the group gets the message again.
+        Messages are read as in `consume`. A blocking handler runs in a thread. If the handler
+        raises, it is retried after `backoff` seconds, and the delay doubles each time. After
+        `tries` attempts, the message goes to the topic named `dead_letters`, with its origin and
+        the error as headers. Without that topic, the error is raised, and the group gets the
+        message again.
         """
         if concurrency < 1 or tries < 1 or backoff < 0:
             raise InvalidRequest("concurrency and tries must be at least 1, and backoff at least 0")
@@ -201,12 +203,13 @@ class Topic(Generic[Value]):
             await _send(letters, letters.encode(data, message.key, message.headers, None, None))
 
     async def follow(self, database: Source, table: str, *, wait: bool = True) -> None:
-        """Append the rows of a table, and then each of their changes exactly once, as JSON.
+        """Stream a table into the topic as JSON: first its rows, then each change exactly once.
 
-        The key has the primary key, the value `op`, `before` and `after`. It goes on where any
-        follower has stopped, and several may run at once. If the database does not keep those
-        changes any more, it appends all rows again. Without `wait` it returns when it has caught
-        up. Raises InvalidRequest unless the table exists and has a primary key.
+        A message's key holds the primary key, and its value holds `op`, `before` and `after`. It
+        resumes where the last follower stopped, and several followers may run at once. If the
+        database no longer has the changes since then, all rows are appended again. Without `wait`,
+        it returns once it has caught up. Raises InvalidRequest unless the table exists and has a
+        primary key.
         """
         if not hasattr(database, "poll_changes"):
             raise InvalidRequest(
@@ -215,12 +218,12 @@ class Topic(Generic[Value]):
         await TableFeed(self.destination, database, table).run(wait=wait)
 
     async def seek(self, group: str, to: Start) -> None:
-        """Set where a group goes on. Offsets by partition leave the other partitions as they are.
+        """Set a group's position. Offsets by partition leave the other partitions unchanged.
 
-        The group loses its offsets in a topic of the same name that is in Kafka while this one is
-        not, or the reverse.
+        If the group has offsets in a topic of the same name on the other backend (Kafka instead of
+        the cluster, or vice versa), it loses them.
 
-        Raises InvalidRequest while the group has consumers, and for an offset that does not exist.
+        Raises InvalidRequest while the group has active consumers, or if an offset does not exist.
         """
         check_start(to)
         topic = await self._existing()
@@ -243,7 +246,7 @@ class Topic(Generic[Value]):
             raise in_use(group)
 
     async def trim(self, before: Start) -> None:
-        """Delete the messages before a position; with "latest", all that are there."""
+        """Delete the messages before a position; with "latest", delete all of them."""
         check_start(before)
         topic = await self._existing()
         indexes = range(len(topic.shards))
@@ -274,9 +277,9 @@ class Topic(Generic[Value]):
         compact: bool | None = None,
         message_bytes: int | None = None,
     ) -> None:
-        """Change the settings that are given. More partitions move keys, and so break their order.
+        """Change the given settings. Adding partitions moves keys, which breaks their order.
 
-        Raises InvalidRequest if the topic does not exist, or has more partitions.
+        Raises InvalidRequest if the topic does not exist, or already has more partitions.
         """
         changes = settings_of(keep, keep_bytes, compact, message_bytes)
         check_count(partitions)
@@ -304,12 +307,12 @@ class Topic(Generic[Value]):
         return await self.drop()
 
     async def recover(self, *, force: bool = False) -> list[GroupRecovery]:
-        """Bring back each shard of the topic that has lost most of its copies, from its best one.
+        """Recover each shard of the topic that has lost its majority, from its best replica.
 
-        Without `force` it changes nothing, and only returns which copies it would take. Messages
-        that only the lost copies have are gone for good, also those of other topics in these
-        shards. Raises InvalidRequest if no shard has lost its majority, and Unavailable if one has
-        no copy that can be reached: the others are recovered first.
+        Without `force`, it changes nothing, and only returns which replicas it would use. Messages
+        that only the lost replicas had are permanently lost, including those of other topics in
+        these shards. Raises InvalidRequest if no shard has lost its majority. Raises Unavailable if
+        a shard has no reachable replica, after recovering the others.
         """
         found, failures = [], []
         for shard in sorted(set((await self._existing()).shards)):

@@ -40,13 +40,13 @@ from quorate.transactions.steps.tracing import span
 
 
 class Retry(msgspec.Struct, frozen=True, kw_only=True):
-    """How often a call is tried, and how long the pauses are, in seconds.
+    """A retry policy: how many times a call is tried, and the backoff in seconds.
 
     Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
-    worth another try. A service's `Retry-After` makes a pause longer, up to five minutes.
+    retried. A service's `Retry-After` extends a pause, up to five minutes.
 
-    A call gets `tries_in_outage` instead, if that is more, as long as it fails by a lost
-    connection, a timeout, or a status of HTTP such as 429 and 503.
+    As long as a call fails with a lost connection, a timeout, or an HTTP status such as 429 or 503,
+    it gets `tries_in_outage` attempts instead, if that is more.
     """
 
     tries: int = 1
@@ -63,7 +63,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     @renamed(chance="randomness")
     def pauses(self, randomness: Randomness) -> Iterator[float]:
-        """Give the pause before each further try."""
+        """Yield the pause before each retry."""
         pause = self.pause
         for _ in range(max(self.tries, self.tries_in_outage) - 1):
             # Callers that failed together don't come back together.
@@ -94,7 +94,7 @@ def pause_after(error: Exception, pause: float) -> float:
 
 
 def current_call() -> Call:
-    """Return the call that runs now. Its `key` lets a service recognize a retry.
+    """Return the current call. Its `key` lets a service recognize a retry.
 
     Raises InvalidRequest outside of a function that a transaction calls.
     """

@@ -38,10 +38,10 @@ _paths: Final[dict[Function, str]] = {}
 
 
 def step(name: str, *, formerly: Sequence[str] = ()) -> Callable[[AnyFunction], AnyFunction]:
-    """Give a function a name for the records of transactions, so that it can be renamed or moved.
+    """Give a function a stable name in transaction records, so that you can rename or move it.
 
-    `formerly` has other names, or paths such as `shop.orders:refund`, that open transactions may
-    still have for it. Raises InvalidRequest if another function has the name.
+    `formerly` lists earlier names, or paths such as `shop.orders:refund`, that open transactions
+    may still use. Raises InvalidRequest if another function has the name.
     """
     if callable(name) or not name or isinstance(formerly, str):
         raise InvalidRequest('write @step("NAME"), or @step("NAME", formerly=["MODULE:FUNCTION"])')

@@ -45,8 +45,9 @@ ENCODED: Final = re.compile(r"(?:[\w.~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2})*",
 class Service:
     """The headers, such as a token, for all steps and messages whose URLs are below `url`.
 
-    `headers` may be a function, blocking or async. It is called for each request, so it can renew
-    a token. Headers are never stored: `client.transactions.add` the service in workers, too.
+    `headers` may be a function, blocking or async. It is called for each request, so it can renew a
+    token. Headers are never stored, so workers must also register the service with
+    `client.transactions.add`.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Service:
         return f"{self.url}/{path.lstrip('/')}"
 
     def covers(self, url: str) -> bool:
-        """Return whether a URL is one of this service."""
+        """Return whether a URL belongs to this service."""
         path = urlsplit(urljoin(url, unquote(urlsplit(url).path))).path  # without `..`
         below = f"{path}/".startswith(f"{urlsplit(self.url).path}/")
         return below and _origin(url) == _origin(self.url)

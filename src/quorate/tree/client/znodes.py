@@ -30,8 +30,9 @@ PERMISSIONS: Final = {"c": CREATE, "d": DELETE, "r": READ, "w": WRITE, "a": ADMI
 class Znodes:
     """The znodes of a cluster. Sessions, watches and ACLs need a ZooKeeper client.
 
-    The user's roles decide here, not the ACLs: rights on the keys below `znodes/A/B/` cover `/A/B`
-    and all below it. All methods raise InvalidRequest for a path that ZooKeeper would refuse.
+    Access is controlled by the user's roles, not by ACLs: permissions on the keys below
+    `znodes/A/B/` cover `/A/B` and its descendants. All methods raise InvalidRequest for a path that
+    ZooKeeper would refuse.
     """
 
     def __init__(self, router: TreeRouter) -> None:
@@ -39,7 +40,7 @@ class Znodes:
 
     @property
     def router(self) -> TreeRouter:
-        """What lies below these methods, for backups and migrations."""
+        """The low-level znode client, for backups and migrations."""
         return self._router
 
     async def get(self, path: str) -> Znode | None:
@@ -50,8 +51,8 @@ class Znodes:
     async def children(self, path: str, *, after: str = "", limit: int | None = None) -> list[str]:
         """Return the sorted names of the children that the user may read.
 
-        These are up to `limit` names behind `after`. Many thousands are read in pages, so not at
-        one moment. Raises InvalidRequest if there is no such znode.
+        Returns up to `limit` names that sort after `after`. Very long lists are read in pages, so
+        they are not a snapshot. Raises InvalidRequest if there is no such znode.
         """
         check_path(path)
         if limit is not None and limit < 1:
@@ -67,10 +68,10 @@ class Znodes:
                 return names
 
     async def put(self, path: str, data: bytes | str, *, version: int | None = None) -> None:
-        """Set the data of a znode. It and its ancestors are created if needed, open to everybody.
+        """Set a znode's data, creating it and its ancestors with an open ACL if needed.
 
-        With a `version`, raises InvalidRequest unless the znode exists and has it. Raises
-        LimitExceeded for 1 MiB or more, and OutcomeUnknown if the answer is lost.
+        With a `version`, raises InvalidRequest unless the znode exists and has that version. Raises
+        LimitExceeded for 1 MiB or more, and OutcomeUnknown if the response is lost.
         """
         check_path(path)
         encoded = data.encode() if isinstance(data, str) else data
@@ -86,8 +87,9 @@ class Znodes:
     async def delete(self, path: str, *, recursive: bool = False) -> int:
         """Delete a znode, and return how many were deleted: 0 if there was none.
 
-        Raises InvalidRequest if it has children, unless `recursive` deletes all of them with it,
-        at once. The built-in ones stay. Raises OutcomeUnknown if the answer is lost.
+        Raises InvalidRequest if it has children, unless you pass `recursive`, which deletes the
+        whole subtree atomically. Built-in znodes are kept. Raises OutcomeUnknown if the response is
+        lost.
         """
         check_path(path)
         return await self._router.write_once(
@@ -96,11 +98,12 @@ class Znodes:
         )
 
     async def recover(self, *, force: bool = False) -> GroupRecovery:
-        """Bring the tree back from its best copy, after most of its copies were lost.
+        """Recover the tree from its best replica, after it has lost its majority.
 
-        Without `force` it changes nothing, and only returns which copy it would take. All sessions
-        end, and writes that only the lost copies have are gone for good. It needs the role root.
-        Raises InvalidRequest if the tree has a majority, and Unavailable if no copy can be reached.
+        Without `force`, it changes nothing, and only returns which replica it would use. All
+        sessions end, and writes that only the lost replicas had are permanently lost. This requires
+        the root role. Raises InvalidRequest if the tree still has a majority, and Unavailable if no
+        replica is reachable.
         """
         recovery = await self._router.recover(force=force)
         if recovery is None:
