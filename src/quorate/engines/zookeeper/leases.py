@@ -81,9 +81,8 @@ class LeaseSessions:
         """Begin a session that lasts `ttl` seconds, within the servers' limits."""
         lag = await self._find_lag()
         wanted = ttl / _SHARE + lag
-        session = Session(self._servers, max(int(wanted * 1000) + 1, 1))
         begun = self._clock.monotonic()
-        await session.ask([], self._timeout)
+        session = await self._begin(max(int(wanted * 1000) + 1, 1))
         lease = LeaseSession(session, self._clock, lag, begun)
         self._leases[lease.id] = lease
         return Grant(lease.id, lease.ttl)
@@ -131,11 +130,20 @@ class LeaseSessions:
         for lease in leases:
             await lease.session.abandon()
 
+    async def _begin(self, timeout_ms: int) -> Session:
+        """Return a connected session. If that fails or is cancelled, no connection stays open."""
+        session = Session(self._servers, timeout_ms)
+        try:
+            await session.ask([], self._timeout)
+        except BaseException:
+            await session.abandon()
+            raise
+        return session
+
     async def _find_lag(self) -> float:
         """Return half a tick in seconds. Finds it by asking for the shortest possible session."""
         if self._lag is None:
-            session = Session(self._servers, 1)
-            await session.ask([], self._timeout)
+            session = await self._begin(1)
             self._lag = session.timeout / 1000 / TICKS_PER_SHORTEST_SESSION / 2
             await session.close(self._timeout)
         return self._lag
