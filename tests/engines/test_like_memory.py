@@ -230,6 +230,7 @@ class LikeMemory(RuleBasedStateMachine):
         super().__init__()
         self.runner = asyncio.Runner()
         self.watches = []
+        self.from_the_past = []
         self.runner.run(self._open(url))
 
     async def _open(self, url: str) -> None:
@@ -332,6 +333,9 @@ class LikeMemory(RuleBasedStateMachine):
 
     @rule(revision=revisions)
     def compact(self, revision) -> None:
+        if self.able.engine == "etcd":
+            # It lets such watches catch up every 100 ms. A compaction before that ends them.
+            self.watches = [pair for pair in self.watches if pair not in self.from_the_past]
         self.both(lambda store, revision: store.compact(revision), revision)
 
     @rule(request=watches)
@@ -349,6 +353,8 @@ class LikeMemory(RuleBasedStateMachine):
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await pair[0].started()
             self.watches.append(pair)
+            if request.from_revision:
+                self.from_the_past.append(pair)
 
         self.runner.run(begin())
 
