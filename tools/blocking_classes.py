@@ -159,13 +159,14 @@ LOADED_WHEN_USED: Final = frozenset(
 )
 BY_HAND: Final = {
     ("SyncDatabase", "run"),
+    ("SyncDatabase", "timeout"),
     ("SyncTopic", "producer"),
     ("SyncTopic", "consume"),
     ("SyncDistributedTransaction", "enlist"),
     ("SyncDistributedTransaction", "send"),
     ("SyncDistributedTransaction", "add"),
 }
-"""Methods that a hand-written base has."""
+"""Methods and attributes that a hand-written base has."""
 PAGES: Final = {
     ("KV", "items"): "pages",
     ("SyncMap", "items"): "pages",
@@ -323,7 +324,7 @@ def _blocking_class(source: ast.ClassDef, name: str, wrapped: str) -> str:
     for node in ast.walk(source):
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute):
             attribute, kind = node.target.attr, _translate(node.annotation)
-            if not attribute.startswith("_"):
+            if not attribute.startswith("_") and (name, attribute) not in BY_HAND:
                 value = _wrap(f"wrapped.{attribute}", kind)
                 lines.append(f"        self.{attribute}: {kind} = {value}")
     for node in source.body:

@@ -62,6 +62,66 @@ def test_frozen_programs_hold_the_writer_once_however_many_transactions_they_beg
     Cluster().run(test)
 
 
+def test_a_program_that_froze_while_it_waited_does_not_take_the_turn_of_a_healthy_one() -> None:
+    async def work(url: str, process: Process, delay: float) -> None:
+        async with quorate.AsyncClient(url, timeout=600, ports=process.ports) as client:
+            await asyncio.sleep(delay)
+            transaction = client.database("shop").transaction()
+            await transaction.execute("UPDATE stock SET number = 0")
+            await asyncio.sleep(1)
+            await transaction.execute("SELECT 1")
+            await asyncio.sleep(600)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=600) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE stock AS SELECT 100 AS number")
+            network, url = cluster.world.network, f"quorate://{cluster.nodes[0].address}"
+            # The second one begins to wait after the last statement of the first one.
+            frozen = {delay: Process(network, f"app{delay}", 1, VirtualFiles()) for delay in (0, 2)}
+            for delay, process in frozen.items():
+                process.start(work(url, process, delay))
+            await asyncio.sleep(0.5)
+            healthy = asyncio.create_task(shop.run(lambda each: each.execute("DELETE FROM stock")))
+            await asyncio.sleep(2)
+            for process in frozen.values():
+                process.loop.pause(30 * SECOND)
+            with within(write_queue.IDLE_SECONDS):
+                await healthy
+
+    Cluster().run(test)
+
+
+def test_a_question_about_prepared_transactions_does_not_wait_for_a_frozen_client() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as frozen, cluster.client() as client:
+            await frozen.database("shop").transaction().execute("CREATE TABLE t(x)")
+            with within(write_queue.IDLE_SECONDS + 1):
+                assert await client.database("shop").prepared() is None
+
+    Cluster().run(test)
+
+
+def test_a_database_waits_for_the_writer_as_long_as_its_own_timeout() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as frozen, cluster.client(timeout=2) as client:
+            await frozen.database("shop").transaction().execute("CREATE TABLE t(x)")
+            shop = client.database("shop")
+            shop.timeout = 20
+            await shop.execute("CREATE TABLE t(x)")
+
+    Cluster().run(test)
+
+
+def test_the_timeout_of_a_blocking_database_can_be_set() -> None:
+    with quorate.Client("memory:", timeout=600) as client:
+        shop = client.database("shop")
+        shop.execute("CREATE TABLE t(x)")
+        shop.timeout = 0.2
+        with pytest.raises(QuorateError):
+            shop.execute(ENDLESS)
+
+
 @asynccontextmanager
 async def service_in(directory: Path) -> AsyncIterator[DatabaseService]:
     service = open_local(str(directory / "shop.db"), real_ports(), print)

@@ -9,7 +9,7 @@ from typing import Any
 from quorate.client.portal import iterate
 from quorate.client.sync_database import SyncDatabase
 from quorate.sql.client.connection import DatabaseConnection
-from quorate.sql.client.database import storable
+from quorate.sql.client.parameters import storable
 from quorate.sql.client.result import Result
 
 

@@ -10,7 +10,8 @@ from typing import Any, Generic, Self, TypeVar
 
 from quorate.client.portal import Portal, iterate
 from quorate.errors import StatementFailed
-from quorate.sql.client.database import Database, Given, Transaction, Tries
+from quorate.sql.client.database import Database, Transaction, Tries
+from quorate.sql.client.parameters import Given
 from quorate.sql.client.result import Result
 from quorate.store.types import ReadConsistency
 
@@ -23,6 +24,15 @@ class DatabaseBody(Generic[TransactionT]):
 
     _portal: Portal
     _wrapped: Database
+
+    @property
+    def timeout(self) -> float:
+        """How long a call may take, in seconds. You can change it."""
+        return self._wrapped.timeout
+
+    @timeout.setter
+    def timeout(self, seconds: float) -> None:
+        self._wrapped.timeout = seconds
 
     def batches(
         self,

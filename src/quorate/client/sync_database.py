@@ -12,8 +12,9 @@ from quorate.client.database_mixins import DatabaseBody, TransactionBody
 from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.runtime.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
-from quorate.sql.client.database import Database, Given, OnProgress, Position, Transaction
+from quorate.sql.client.database import Database, OnProgress, Position, Transaction
 from quorate.sql.client.listing import DatabaseInfo
+from quorate.sql.client.parameters import Given
 from quorate.sql.client.recovery import DatabaseRecovery
 from quorate.sql.client.result import Result, Row
 from quorate.sql.requests import ChangedRow
@@ -72,7 +73,6 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         self._portal = portal
         self._wrapped: Database = wrapped
         self.name: str = wrapped.name
-        self.timeout: float = wrapped.timeout
 
     def execute(
         self,

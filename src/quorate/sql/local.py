@@ -329,8 +329,8 @@ class LocalRouter(SqlRouter):
         patient: bool = False,
     ) -> StatementsRan:
         """Return the answer of the database."""
-        del database, retry, until  # there is no connection to lose, and no node to find
-        answer = await self.serve(make, self, patient=patient)
+        del database, retry  # there is no connection to lose, and no node to find
+        answer = await self.serve(make, self, patient=patient, until=until)
         assert isinstance(answer, StatementsRan)
         return answer
 
@@ -391,18 +391,21 @@ class LocalRouter(SqlRouter):
         found = self._databases.about(request.database, self._ports)
         return [DatabasesListed(request.id, found, can_load=True)]
 
-    async def serve(self, make: Make, owner: object, *, patient: bool = False) -> SqlAnswer:
-        """Return the answer to a request of `owner`."""
+    async def serve(
+        self, make: Make, owner: object, *, patient: bool = False, until: float = 0.0
+    ) -> SqlAnswer:
+        """Return the answer to a request of `owner`, by the loop's time `until` if it is given."""
         if self._closed:
             raise Unavailable(CLIENT_CLOSED)
         serve = partial(self._databases.serve, make(0), owner=owner, ports=self._ports)
+        seconds = until - asyncio.get_running_loop().time() if until else self.timeout
         try:
-            async with asyncio.timeout(None if patient else self.timeout):
+            async with asyncio.timeout(None if patient else seconds):
                 answer: SqlResponse = await result_of(serve)
                 while isinstance(answer, Failed) and answer.refusal is STILL_THERE:
                     answer = await result_of(serve)
         except TimeoutError:
-            raise OutcomeUnknown(f"no answer within {self.timeout:g} s") from None
+            raise OutcomeUnknown(f"no answer within {round(seconds, 1):g} s") from None
         if isinstance(answer, Failed):
             raise error_of(answer.refusal)
         return answer

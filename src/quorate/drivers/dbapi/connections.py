@@ -34,7 +34,7 @@ from quorate.drivers.dbapi.values import (
 )
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import Isolation
-from quorate.sql.client.database import plain
+from quorate.sql.client.parameters import plain
 from quorate.sql.client.streamed_rows import RowReader, StreamedRows
 from quorate.sql.client.syntax import CONTROLS, QUERIES, starts_with_change, statements_of, verb_of
 from quorate.sql.entry import Value

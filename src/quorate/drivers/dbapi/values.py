@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from quorate.sql.client.database import plain
+from quorate.sql.client.parameters import plain
 from quorate.sql.client.syntax import placeholders_of
 from quorate.sql.entry import Value
 from quorate.sql.requests import Parameters

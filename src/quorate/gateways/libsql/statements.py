@@ -10,7 +10,7 @@ from quorate.errors import LimitExceeded
 from quorate.gateways.libsql import requests
 from quorate.gateways.libsql.errors import HranaError, ProtocolError
 from quorate.gateways.libsql.values import LONE_SURROGATE, decode_value
-from quorate.sql.client.database import storable
+from quorate.sql.client.parameters import storable
 from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Value
 from quorate.sql.requests import Parameters

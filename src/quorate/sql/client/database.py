@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
 from os import PathLike, fspath
 from types import TracebackType
-from typing import Any, Final, Self, TypeAlias, TypeVar
+from typing import Final, Self, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
@@ -36,6 +36,7 @@ from quorate.sql.client.loading import (
     scratch_file,
     staged_load,
 )
+from quorate.sql.client.parameters import Given, plain, storable
 from quorate.sql.client.recovery import DatabaseRecovery
 from quorate.sql.client.result import Result, Row
 from quorate.sql.client.router import ConnectionBrokenError, SqlRouter
@@ -47,12 +48,10 @@ from quorate.sql.client.syntax import CHANGES, verb_of
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
-    ROW_BYTES_MAX,
     AskChangedRows,
     ChangedRow,
     DeleteDatabase,
     End,
-    Parameters,
     PinState,
     PrivateConnectionId,
     RunInTransaction,
@@ -67,9 +66,6 @@ from quorate.store.arguments import checked
 from quorate.store.types import ReadConsistency
 
 Value = TypeVar("Value")
-Given: TypeAlias = Sequence[Any] | Mapping[str, Any]
-"""Values for the placeholders of a statement: for `?` by place, for `:name` by name."""
-
 OnProgress: TypeAlias = Callable[[int, int], object]
 """Gets how much is done, and how much there is in all."""
 
@@ -95,7 +91,6 @@ LOAD_SECONDS: Final = 900.0
 """How long one step of a load may take. An index of a large table needs some minutes."""
 ANSWER_SECONDS: Final = 0.5
 """How much of a call's time is left for the way to the node and back."""
-STORABLE: Final = (int, float, str, bytes, type(None))
 
 
 @checked
@@ -470,7 +465,7 @@ class Database:
         return self.timeout - min(self.timeout / 5, ANSWER_SECONDS)
 
     def _deadline(self) -> float:
-        return asyncio.get_running_loop().time() + self._router.timeout
+        return asyncio.get_running_loop().time() + self.timeout
 
     async def _current_session(self, until: float, *, patient: bool = False) -> Session:
         """Return the session for the next write."""
@@ -765,72 +760,6 @@ def _is_conclusion(error: BaseException) -> bool:
 
 def _ignore_progress(_: int, __: int) -> None:
     """Do nothing."""
-
-
-def storable(given: Given) -> Parameters:
-    """Return parameters as they are sent. Raises InvalidRequest for what SQLite can't store."""
-    if (type(given) is tuple or type(given) is list) and _are_plain(given):
-        return tuple(given)
-    if isinstance(given, str | bytes) or not isinstance(given, Sequence | Mapping):
-        raise InvalidRequest(
-            f"parameters are a list, a tuple or a dict, not {given!r:.60}: write (value,) for one"
-        )
-    if isinstance(given, Mapping):
-        # No placeholder has another name than a text, and nodes take no other key.
-        named = {plain(name): value for name, value in given.items()}
-        return {name: _checked_value(value) for name, value in named.items() if type(name) is str}
-    return tuple(map(_checked_value, given))
-
-
-def _are_plain(values: Sequence[Any]) -> bool:
-    """Return whether values can be sent as they are. It is much faster than converting them."""
-    for value in values:
-        kind = type(value)
-        if kind is int:
-            if not -(1 << 63) <= value < 1 << 63:
-                return False
-        elif kind is str or kind is bytes:
-            if len(value) > ROW_BYTES_MAX:
-                return False
-        elif kind is not float and value is not None:
-            return False
-    return True
-
-
-def plain(value: Any) -> Any:
-    """Return what a subclass of str, int, float or bytes holds, and other values as they are.
-
-    `str(value)` would ask the subclass, and an enum answers with its name.
-    """
-    kind = type(value)
-    if kind in STORABLE:
-        return value
-    if issubclass(kind, str):
-        return str.__str__(value)
-    if issubclass(kind, int):
-        return int.__int__(value)
-    if issubclass(kind, float):
-        return float.__float__(value)
-    return bytes(memoryview(value)) if issubclass(kind, bytes) else value
-
-
-def _checked_value(value: Any) -> Any:
-    value = plain(value)
-    if type(value) in STORABLE:
-        if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
-            raise InvalidRequest(f"the number {value} has more than 64 bits")
-        if isinstance(value, str | bytes) and len(value) > ROW_BYTES_MAX:
-            raise LimitExceeded(
-                f"a value has {len(value)} bytes, the limit is {ROW_BYTES_MAX}: store it in parts, "
-                "or in a file"
-            )
-        return value
-    if isinstance(value, bytearray | memoryview):
-        return bytes(memoryview(value))
-    raise InvalidRequest(
-        f"a database stores numbers, text, bytes and None, not {type(value).__name__}: "
-        f"convert {value!r:.60}"
-    )
 
 
 def _statement(given: str | tuple[str, Given]) -> Statement:

@@ -817,32 +817,34 @@ class WriteQueue:
     def _hurry(self) -> None:
         """Set a limit for a silent transaction, if others wait for the file."""
         turn = self._turn
-        if turn is None or turn.busy or turn.requests or not self._queue or turn.timer is not None:
+        if turn is None or turn.busy or turn.requests or turn.timer is not None:
             return
-        wait = max(turn.silent_since + IDLE_SECONDS - self._loop.time(), POLL_SECONDS)
-        turn.timer = self._loop.call_later(wait, self._check_silence, turn)
+        if self._queue or self._decisions:
+            wait = max(turn.silent_since + IDLE_SECONDS - self._loop.time(), POLL_SECONDS)
+            turn.timer = self._loop.call_later(wait, self._check_silence, turn)
 
     def _check_silence(self, turn: InteractiveTransaction) -> None:
         turn.timer = None
         if turn is not self._turn or turn.busy or turn.requests:
             return
-        ends = (_end_of_silence(turn, each) for each in self._queue)
+        ends = [_end_of_silence(turn, each) for each in self._queue]
+        if self._decisions:
+            ends.append(turn.silent_since + IDLE_SECONDS)
         if self._loop.time() >= min(ends, default=math.inf):
             reason = f"it was silent for {IDLE_SECONDS:g} s while others waited"
-            self._ask_again(turn)
+            self._ask_again()
             self._end(turn, rolled_back(reason))
         else:
             self._hurry()
 
-    def _ask_again(self, silent: InteractiveTransaction) -> None:
-        """Keep the transactions of frozen clients from being silent one after the other.
+    def _ask_again(self) -> None:
+        """Make the waiting transactions prove that their clients are alive.
 
-        Any client may be frozen that has not been heard of since this silence began.
+        Otherwise each client that has frozen while it waited would hold the writer in turn.
         """
         queue, self._queue, self._asked_again = self._queue, deque(), {}
         for each in queue:
-            is_doubtful = each.owner is silent.owner or each.since <= silent.silent_since
-            if is_doubtful and isinstance(each, InteractiveTransaction):
+            if isinstance(each, InteractiveTransaction):
                 self._asked_again[each.owner, each.number] = each.since
                 self._refuse_waiting(each, STILL_THERE)
             else:
