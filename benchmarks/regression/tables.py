@@ -8,19 +8,23 @@ earlier tree lacks some benchmarks.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import logging
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from statistics import mean
 from typing import Any, Final
 
+import psutil
 import uvloop
 
 OURS: Final = "quorate"
+SCRUB_BEGINS_SECONDS: Final = 20.0
 Rows = dict[str, tuple[float, bool]]
 """The value of each row, and whether more is better."""
 
@@ -29,6 +33,17 @@ def _rows(samples: dict[str, list[float]], metrics: Iterable[Any]) -> Rows:
     """Leave out a row of zeros: its benchmark has counted nothing."""
     found = ((metric, samples.get(metric.name, [])) for metric in metrics)
     return {metric.name: (mean(values), metric.higher) for metric, values in found if any(values)}
+
+
+async def _wait_for_scrubs(started: float) -> None:
+    """Wait until new nodes have scrubbed their data, which takes a third of two cores."""
+    await asyncio.sleep(max(started + SCRUB_BEGINS_SECONDS - time.monotonic(), 0))
+    nodes = psutil.Process().children()
+    for _ in range(60):
+        before = sum(sum(node.cpu_times()[:2]) for node in nodes)
+        await asyncio.sleep(0.5)
+        if sum(sum(node.cpu_times()[:2]) for node in nodes) - before < 0.05:
+            return
 
 
 def simulation(_: Path) -> Rows:
@@ -62,8 +77,10 @@ def maps(directory: Path) -> Rows:
         peer = Quorate(directory / OURS)
         try:
             await peer.open()
+            started = time.monotonic()
             await peer.fill(KEYS)
             await peer.fill_serial(KEYS)
+            await _wait_for_scrubs(started)
             return {
                 f"{operation}, {in_flight}": (await _rate(peer, operation, in_flight, 0.7), True)
                 for operation in peer.operations
