@@ -24,6 +24,11 @@ LINES = {
     for line in script.splitlines()
 }
 FROM_A_WHEEL = "pip wheel --no-deps . && pip install quorate-*.whl"
+FOR_POSTGRESQL = 'pip wheel --no-deps . && pip install "$(echo quorate-*.whl)[postgresql]"'
+# They share one environment, so those with fewer extras come first.
+ORDERED = sorted(
+    [FROM_A_WHEEL, FOR_POSTGRESQL, *LINES], key=lambda each: ("[all]" in each, "[" in each)
+)
 
 
 def run(*command: str | Path, **options) -> str:
@@ -51,7 +56,7 @@ def place() -> Iterator[Path]:
 @pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("line", [FROM_A_WHEEL, *LINES])  # those without extras come first
+@pytest.mark.parametrize("line", ORDERED)
 def test_the_first_program_runs_after_an_install_line(
     place: Path, line: str, shared_servers
 ) -> None:
@@ -67,8 +72,9 @@ def test_the_first_program_runs_after_an_install_line(
     run("bash", "-euc", line, cwd=place / "quorate", env=environment)
     (program,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     other_urls = ["memory:"]
-    if "[all]" in line:
+    if "[all]" in line or "[postgresql]" in line:
         other_urls.append(shared_servers.postgresql_store())
+    if "[all]" in line:
         program += "import quorate.sql.sqlalchemy, quorate.discovery.httpx, grpc, polars, awscrt"
     as_user = ordinary_user.launcher()
     with ordinary_user.directory() as home:
