@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import textwrap
 from pathlib import Path
+from statistics import mode
 from typing import Final
 
 import msgspec
@@ -90,8 +91,10 @@ def save(results: Results) -> None:
 
 def page(results: Results) -> str:
     """Return the page with all figures."""
-    sections = [_section(run, table) for run in results.values() for table in run.tables]
-    return TEMPLATE.read_text(encoding="utf-8").replace("{tables}", "\n\n".join(sections))
+    usual = mode(map(_setup, results.values()))
+    sections = [_section(run, table, usual) for run in results.values() for table in run.tables]
+    intro = _wrapped(f"Unless a table says otherwise, it was measured {usual}.")
+    return TEMPLATE.read_text(encoding="utf-8").replace("{tables}", "\n\n".join([intro, *sections]))
 
 
 def readme(results: Results) -> str:
@@ -114,13 +117,19 @@ def readme(results: Results) -> str:
     return HEADLINE.sub(lambda _: "\n".join([_wrapped(how), "", *lines, ""]), text)
 
 
-def _section(run: Run, table: Table) -> str:
-    build = "release build" if run.compiled else "not compiled"
-    noise = ", which makes these figures **inconclusive**" if run.stolen > STOLEN_MAX else ""
-    how = (
-        f"`{run.command}` on {run.machine}; {build}, commit {run.commit}, {run.date}. "
-        f"The host took {run.stolen:.0f} % of the processor time{noise}."
-    )
+def _setup(run: Run) -> str:
+    build = "the compiled build" if run.compiled else "a plain install"
+    return f"on {run.machine}, with {build} of commit {run.commit}"
+
+
+def _section(run: Run, table: Table, usual_setup: str) -> str:
+    how = f"Measured by `{run.command}`"
+    how += "." if _setup(run) == usual_setup else f" {_setup(run)}."
+    if run.stolen > STOLEN_MAX:
+        how += (
+            f" These figures are **inconclusive**: other virtual machines took {run.stolen:.0f} % "
+            "of the CPU time."
+        )
     return "\n\n".join(
         [f"## {table.title}", _wrapped(table.method), markdown(table), _wrapped(how)]
     )
