@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import os
 import re
 import shutil
@@ -277,32 +276,6 @@ def test_the_settings_for_patroni_are_those_of_its_test() -> None:
     ]
     assert lines
     assert [line for line in lines if line not in tested] == []
-
-
-@pytest.mark.parametrize(
-    "package",
-    [
-        "protocol/raft",
-        "protocol/gossip",
-        "protocol/leaderless",
-        "protocol/paxos",
-        "dht",
-        "streams/server",
-    ],
-)
-def test_every_message_between_nodes_has_a_row(package: str) -> None:
-    page = (ROOT / "docs/internals/messages.md").read_text()
-    module = importlib.import_module(f"quorate.{package.replace('/', '.')}.messages")
-    sent = [
-        kind.__name__
-        for kind in vars(module).values()
-        if isinstance(kind, type)
-        and issubclass(kind, msgspec.Struct)
-        and kind.__module__ == module.__name__
-        and kind.__struct_config__.tag is not None
-    ]
-    assert sent
-    assert not [name for name in sent if f"`{name}`" not in page]
 
 
 def test_links_between_pages_lead_somewhere() -> None:

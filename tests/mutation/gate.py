@@ -26,7 +26,7 @@ LOOK_SECONDS = 12.0
 SLICE_SECONDS = 60.0
 OVERHEAD_SECONDS = 2.0
 """What a process needs to start, and to repeat a seed without the mutant."""
-TABLE = Path(__file__).parents[2] / "docs" / "internals" / "mutation-gate.md"
+TABLE = Path(__file__).with_name("results.md")
 
 
 class Verdict(NamedTuple):
@@ -127,7 +127,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutation.gate", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--mutant", default="", help="part of a name")
-    parser.add_argument("--write", action="store_true", help="put the table into the docs")
+    parser.add_argument("--write", action="store_true", help="put the table into results.md")
     parsed = parser.parse_args(arguments)
     chosen = [mutant for mutant in MUTANTS if parsed.mutant in mutant.name]
     begin = time.monotonic()
