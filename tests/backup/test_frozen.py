@@ -72,5 +72,5 @@ def test_a_live_client_keeps_its_state_however_long_it_waits(save, tmp_path) -> 
 
 @pytest.mark.parametrize("save", [save_database, save_znodes])
 def test_a_frozen_client_loses_its_state(save, tmp_path) -> None:
-    with pytest.raises(Unavailable, match="silent for 60 s"):
+    with pytest.raises(Unavailable, match="idle for 60 s"):
         run(save, str(tmp_path / "saved"), frozen_seconds=SILENCE_SECONDS * 1.25)

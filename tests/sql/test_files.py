@@ -156,7 +156,7 @@ def test_a_save_does_not_replace_a_database_in_use(tmp_path: Path) -> None:
         with closing(sqlite3.connect(tmp_path / "used.db")) as file:
             file.execute("PRAGMA journal_mode = wal")
             file.execute("CREATE TABLE t(x)")
-            with pytest.raises(InvalidRequest, match=r"in use, since there is .*used\.db-wal"):
+            with pytest.raises(InvalidRequest, match=r"in use, since .*used\.db-wal exists"):
                 await database.save(tmp_path / "used.db")
         with pytest.raises(StorageFailed, match="No such file or directory"):
             await database.save(tmp_path / "absent" / "copy.db")
@@ -221,10 +221,10 @@ def own_module(path: Path) -> None:
     ("prepare", "reason"),
     [
         (no_file, r"there is no file .*old\.db"),
-        (text, r"old\.db is no SQLite database$"),
+        (text, r"old\.db is not a SQLite database$"),
         (encrypted, "encrypted: decrypt it first"),
         (empty, r"old\.db is empty"),
-        (directory, r"old\.db is no file"),
+        (directory, r"old\.db is not a file"),
         (damaged, r"old\.db is damaged"),
         (wrong_index, r"old\.db is damaged .*index i"),
         (cut_short, r"old\.db is damaged"),
@@ -269,7 +269,7 @@ def test_only_an_empty_database_is_loaded(tmp_path: Path) -> None:
 
     async def body(database: Database) -> None:
         await database.execute("CREATE TABLE mine(x)")
-        with pytest.raises(InvalidRequest, match=r"shop has tables already \(mine\)"):
+        with pytest.raises(InvalidRequest, match=r"shop already has tables \(mine\)"):
             await database.load(old)
         assert await tables(database) == ["mine"]
 

@@ -95,7 +95,7 @@ def test_a_silent_transaction_is_ended_only_once_the_log_is_too_long(run) -> Non
         await asyncio.sleep(3 * log_limit.SILENCE_SECONDS)
         await silent.run(COUNT)
         assert await shop.write(45) < 2.5 * LIMIT
-        with pytest.raises(StatementFailed, match="silent while others wrote"):
+        with pytest.raises(StatementFailed, match="idle while others wrote"):
             await silent.run(COUNT)
 
     run(test)
@@ -106,7 +106,7 @@ def test_a_silent_stream_is_ended_once_the_log_is_too_long(run) -> None:
         rows = aiter(shop.database.stream(MANY))
         await anext(rows)
         assert await shop.write(75) < 5 * LIMIT
-        with pytest.raises(Unavailable, match="silent for 30 s while others wrote"):
+        with pytest.raises(Unavailable, match="idle for 30 s during heavy writes"):
             _ = [row async for row in rows]
 
     run(test)

@@ -61,9 +61,9 @@ def test_it_finds_what_python_finds(sqlite: apsw.Connection, pattern: str, some:
 @pytest.mark.parametrize(
     ("pattern", "reason"),
     [
-        ("(?=a)", "look-around"),
-        (r"(a)\1", "back references"),
-        ("(", "wrong"),
+        ("(?=a)", "lookaround"),
+        (r"(a)\1", "backreferences"),
+        ("(", "invalid"),
         ("(){99999}", "large"),
     ],
 )

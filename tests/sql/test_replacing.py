@@ -161,7 +161,7 @@ def test_a_load_does_not_replace_what_was_written_meanwhile(file: Path) -> None:
             def write(*_: int) -> None:
                 writes[:] = writes or [asyncio.create_task(old_database(client))]
 
-            with pytest.raises(InvalidRequest, match=r"has tables already|in the meantime"):
+            with pytest.raises(InvalidRequest, match=r"already has tables|in the meantime"):
                 await client.database("shop").load(file, on_progress=write)
             assert await values(await writes[0]) == ["old"]
 

@@ -278,13 +278,13 @@ def test_a_copy_remembers_after_a_restart_what_was_written(copies: Copies) -> No
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("ATTACH 'other.db' AS other", "can't attach others"),
+        ("ATTACH 'other.db' AS other", "can't attach other databases"),
         ("VACUUM INTO 'other.db'", "transaction"),
         ("PRAGMA journal_mode = DELETE", "the nodes choose"),
         ("SELECT load_extension('x')", "not authorized"),
         ("SELECT * FROM sqlite_quorate", "belongs to the replica"),
         ("DELETE FROM sqlite_quorate", "belongs to the replica"),
-        ("COMMIT", "in a transaction already"),
+        ("COMMIT", "already in a transaction"),
         ("SELEC 1", "syntax error"),
     ],
 )
@@ -350,7 +350,7 @@ def test_settings_of_one_client_are_not_those_of_the_next(copies: Copies) -> Non
         Write((Statement("INSERT INTO c VALUES (8)"),), copies.number()),
     )
     assert [isinstance(each, Refusal) for each in outcomes] == [False, True]
-    assert "is for one connection" in copies.refusal("PRAGMA ignore_check_constraints = 1")
+    assert "applies to a single connection" in copies.refusal("PRAGMA ignore_check_constraints = 1")
     assert copies.agree()
 
 

@@ -158,7 +158,7 @@ def test_a_silent_reader_loses_its_stream(monkeypatch: pytest.MonkeyPatch) -> No
         rows = database.stream("SELECT * FROM t")
         await anext(rows)
         await eventually(lambda: query_threads() <= before)
-        with pytest.raises(Unavailable, match=r"silent for 0\.05 s"):
+        with pytest.raises(Unavailable, match=r"idle for 0\.05 s"):
             [row async for row in rows]
 
     monkeypatch.setattr(streams, "SILENCE_SECONDS", 0.05)

@@ -240,7 +240,7 @@ def test_a_node_alone_with_a_full_disk_refuses_writes_by_name_and_goes_on_readin
                 await fill(client, written, 300)
             assert await full(alone)
             unknown = f"large/{len(written):04}"
-            with pytest.raises(DiskFull, match="make room"):
+            with pytest.raises(DiskFull, match="free some space"):
                 await client.kv.put("refused", "x")
             assert await client.kv.get("early") is not None
             assert await client.kv.get("refused") is None
@@ -298,7 +298,7 @@ def test_a_database_on_a_full_disk_refuses_writes_by_name_and_goes_on_reading(
             # The last of them may have been placed before the disk was known to be full.
             with pytest.raises((DiskFull, quorate.OutcomeUnknown)):
                 await insert(shop, 160)
-            with pytest.raises(DiskFull, match="make room"):
+            with pytest.raises(DiskFull, match="free some space"):
                 await insert(shop, 1)
             done = (await shop.execute(COUNT, consistency=ReadConsistency.STALE)).scalar()
             assert done > 2

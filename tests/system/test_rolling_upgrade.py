@@ -250,7 +250,7 @@ def test_maps_of_an_earlier_version_are_listed_and_dropped_once_all_nodes_are_up
             await users.put("ann", b"old")
             monkeypatch.setenv("PYTHONPATH", str(ROOT / "src"))
             await replace(first, cluster)
-            with pytest.raises(InvalidRequest, match="needs the new release on all nodes"):
+            with pytest.raises(InvalidRequest, match="requires all nodes to run the new release"):
                 await client.list_maps()
             await replace(second, cluster)
             last.stop()

@@ -22,7 +22,7 @@ from quorate.store.types import ReadConsistency
 
 
 class SyncTransaction(TransactionBody):
-    """A transaction over several calls: use it with `with`."""
+    """An interactive transaction, which can span several calls. Use it with `with`."""
 
     def __init__(self, portal: Portal, wrapped: Transaction) -> None:
         self._portal = portal
@@ -38,35 +38,35 @@ class SyncTransaction(TransactionBody):
         return self._portal.call(lambda: self._wrapped.executemany(sql, rows))
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
-        """Run several statements with one request. If one fails, the others before it have run."""
+        """Run several statements in one request. If one fails, those before it have run."""
         statements = collected(statements)
         return self._portal.call(lambda: self._wrapped.batch(statements))
 
     def commit(self) -> None:
-        """Make the changes. The end of the `with` does this, too.
+        """Commit the transaction. This also happens at the end of the `with`.
 
         If it fails, the transaction has ended, and another call raises the same error.
         """
         self._portal.call(self._wrapped.commit)
 
     def prepare(self, name: str) -> bool:
-        """Let the transaction wait until it is committed or rolled back by its `name`.
+        """Prepare the transaction for a two-phase commit, under this `name`.
 
-        This is for transactions over several databases. Until then, nobody else can write. Return
-        False if it has changed nothing: then it has ended.
+        Nobody else can write until it is committed or rolled back by that name. Returns False if
+        the transaction changed nothing, in which case it has ended.
         """
         return self._portal.call(lambda: self._wrapped.prepare(name))
 
     def rollback(self) -> None:
-        """Take the changes back. An exception in the `with` does this, too."""
+        """Roll back the transaction. An exception in the `with` also does this."""
         self._portal.call(self._wrapped.rollback)
 
 
 class SyncDatabase(DatabaseBody[SyncTransaction]):
-    """A SQL database (SQLite's dialect), kept by several nodes of the cluster.
+    """A SQL database in SQLite's dialect, replicated on several nodes of the cluster.
 
-    It reads as empty until its first write or `transaction` creates it. Every call is a
-    transaction of its own; `transaction` and `batch` join several statements.
+    It reads as empty until its first write or `transaction` creates it. Every call is its own
+    transaction; use `transaction` or `batch` to group several statements.
     """
 
     def __init__(self, portal: Portal, wrapped: Database) -> None:
@@ -87,14 +87,14 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         )
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
-        """Run a statement once for each set of parameters: for all, or for none."""
+        """Run a statement once for each set of parameters, atomically."""
         rows = collected(rows)
         return self._portal.call(lambda: self._wrapped.executemany(sql, rows))
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
         """Run several statements as one transaction, with one request.
 
-        A statement with parameters is a tuple of both.
+        Pass a statement with parameters as a `(statement, parameters)` tuple.
         """
         statements = collected(statements)
         return self._portal.call(lambda: self._wrapped.batch(statements))
@@ -109,9 +109,9 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
     ) -> Iterator[Row]:
         """Iterate over the rows of a query, however many there are.
 
-        All rows are from the moment at which the query began. Others can read and write meanwhile.
-        Raises Unavailable if the node is lost, or if you keep it waiting for 5 minutes, and
-        StatementFailed if the next rows take longer than `timeout` seconds.
+        The rows are a snapshot from the start of the query, and others can keep reading and
+        writing. Raises Unavailable if the node is lost, or if you keep it waiting for 5 minutes,
+        and StatementFailed if the next rows take longer than `timeout` seconds.
         """
         return iterate(
             self._portal,
@@ -119,7 +119,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         )
 
     def info(self) -> DatabaseInfo | None:
-        """Return where the database is, and how large; None if it does not exist yet."""
+        """Return the database's nodes, leader and size, or None if it does not exist yet."""
         return self._portal.call(self._wrapped.info)
 
     @deprecated("use info", category=None)
@@ -128,15 +128,15 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         return self.info()
 
     def drop(self) -> bool:
-        """Delete the database with all its rows, for good. Return False if it did not exist.
+        """Permanently delete the database and all its rows. Return False if it did not exist.
 
-        Open transactions are rolled back. It works also if the database is unavailable. Raises
+        Open transactions are rolled back. This works even if the database is unavailable. Raises
         InvalidRequest while a node runs an older release.
         """
         return self._portal.call(self._wrapped.drop)
 
     def set_copies(self, copies: int | None) -> None:
-        """Give the database its own number of copies; None: that of the cluster.
+        """Set the database's number of copies; with None, use the cluster's setting.
 
         Raises InvalidRequest if it does not exist, and while a node runs an older release.
         """
@@ -149,12 +149,12 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         on_progress: OnProgress | None = None,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> int:
-        """Write the database to a SQLite file, as it is now, and return the file's size in bytes.
+        """Write a snapshot of the database to a SQLite file, and return its size in bytes.
 
-        Others can read and write meanwhile. `on_progress` gets the number of bytes that are
-        written, and of all. STALE saves any copy, also one that is left of a lost majority. Raises
-        DiskFull, StorageFailed, StatementFailed if it finds no intact copy, and InvalidRequest if a
-        missing database would replace a file.
+        Others can keep reading and writing. `on_progress` is called with the bytes written so far
+        and the total. With STALE, any replica is used, even if the database has lost its majority.
+        Raises DiskFull, StorageFailed, StatementFailed if there is no intact replica, and
+        InvalidRequest if the database does not exist and the file does.
         """
         return self._portal.call(
             lambda: self._wrapped.save(path, on_progress=on_progress, consistency=consistency)
@@ -167,31 +167,32 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         on_progress: OnProgress | None = None,
         replace: bool = False,
     ) -> int:
-        """Make a copy of a SQLite file this database, at once. Return the number of its rows.
+        """Atomically load a SQLite file as this database, and return the number of rows.
 
-        The file may be in use. `on_progress` gets how many of the rows are sent, and their number.
-        The database must be empty, unless you `replace` it: then it may be in use or unavailable.
-        Raises InvalidRequest if it is not empty, or if the file can't be loaded. After any error
-        but OutcomeUnknown, the database is unchanged.
+        The file may be in use. `on_progress` is called with the rows sent so far and the total. The
+        database must be empty unless you pass `replace`, in which case it may even be in use or
+        unavailable. Raises InvalidRequest if it is not empty, or if the file can't be loaded. After
+        any error but OutcomeUnknown, the database is unchanged.
         """
         return self._portal.call(
             lambda: self._wrapped.load(path, on_progress=on_progress, replace=replace)
         )
 
     def check(self) -> list[CopyCheck]:
-        """Compare the content of all copies with the leader's, and check their files.
+        """Compare the content of all replicas with the leader's, and check their files.
 
-        Others can write meanwhile. A copy that differs is kept as a file, and replaced. Raises
-        InvalidRequest if the database does not exist or a node runs an older release.
+        Others can keep writing. A replica that differs is replaced, and its old content is kept as
+        a file. Raises InvalidRequest if the database does not exist or a node runs an older
+        release.
         """
         return self._portal.call(self._wrapped.check)
 
     def recover(self, *, force: bool = False) -> DatabaseRecovery:
-        """Bring the database back from its best copy, after most of its copies were lost.
+        """Recover the database from its best replica, after it has lost its majority.
 
-        Without `force` it changes nothing, and only returns which copy it would take. Writes that
-        only the lost copies have are gone for good. Raises InvalidRequest if the database has a
-        majority or does not exist, and Unavailable if no copy can be reached.
+        Without `force`, it changes nothing, and only returns which replica it would use. Writes
+        that only the lost replicas had are permanently lost. Raises InvalidRequest if the database
+        still has a majority or does not exist, and Unavailable if no replica is reachable.
         """
         return self._portal.call(lambda: self._wrapped.recover(force=force))
 
@@ -202,12 +203,12 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
     def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
     ) -> Iterator[ChangedRow]:
-        """Iterate over the changes of a table's rows, or of all rows: in order, and each once.
+        """Iterate over the row changes of one table or all tables, in order and exactly once.
 
-        Without `since` it begins with the changes after the first call. With the `position` of a
-        change it goes on after that one. Raises Compacted if the nodes don't keep the changes since
-        then any more: then read the tables again. A loop ends after `timeout` seconds without a
-        change, and another one goes on where it ended.
+        Without `since`, it starts with the changes after the first call. Pass the `position` of a
+        change to resume after it. Raises Compacted if the nodes no longer have the changes since
+        then, in which case you must read the tables again. A loop ends after `timeout` seconds
+        without a change, and the next loop resumes where it stopped.
         """
         return follow(self._portal, self._wrapped.watch(table, since=since, timeout=timeout))
 
@@ -219,9 +220,10 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         return self.watch(table, since=since, timeout=timeout)
 
     def transaction(self) -> SyncTransaction:
-        """Return a transaction over several calls, for use with `with`.
+        """Return an interactive transaction, for use with `with`.
 
-        Leaving the body commits, an exception rolls back. Others can't write meanwhile: be quick.
+        It commits when the block ends, and rolls back if the block raises. Other writers are
+        blocked while it is open, so keep it short.
         """
         made = self._portal.run(self._wrapped.transaction)
         return SyncTransaction(self._portal, made)
@@ -229,7 +231,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
     def commit_prepared(self, name: str) -> None:
         """Commit a transaction that was prepared with this name. Any client may do so, repeatedly.
 
-        Raises StatementFailed if there is none, and there was none lately.
+        Raises StatementFailed if there is no such transaction, and none has finished recently.
         """
         self._portal.call(lambda: self._wrapped.commit_prepared(name))
 
@@ -238,5 +240,5 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         self._portal.call(lambda: self._wrapped.rollback_prepared(name))
 
     def prepared(self) -> str | None:
-        """Return the name of the transaction that waits for its decision, or None."""
+        """Return the name of the prepared transaction that awaits its decision, or None."""
         return self._portal.call(self._wrapped.prepared)

@@ -34,10 +34,11 @@ from quorate.runtime.renamed import deprecated
 class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
     """A distributed map. Open it with `client.map`.
 
-    Keys are str, bytes, int, or tuples of these. The `consistency` of a call says for how many of a
-    key's owners it waits; by default, a read sees every acknowledged write. Calls raise Unavailable
-    when too few owners can be reached (nothing was written), and OutcomeUnknown when a write may
-    have happened. In Cassandra or MongoDB, they raise UnsupportedByEngine for what it lacks.
+    Keys are str, bytes, int, or tuples of these. The `consistency` of a call sets how many of a
+    key's owners (replicas) it waits for; by default, a read sees every acknowledged write. Calls
+    raise Unavailable when too few owners can be reached (nothing was written), and OutcomeUnknown
+    when a write may have happened. On Cassandra or MongoDB, features that the engine lacks raise
+    UnsupportedByEngine.
     """
 
     def __init__(self, portal: Portal, wrapped: Map[KeyT, Value]) -> None:
@@ -88,7 +89,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         )
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
-        """Delete a key. It need not exist."""
+        """Delete a key, if it exists."""
         return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
 
     def pop(self, key: KeyT, *default: Default) -> Value | Default:
@@ -106,7 +107,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return self._portal.call(lambda: self._wrapped.setdefault(key, default))
 
     def clear(self) -> None:
-        """Delete all entries. One that others write meanwhile may stay."""
+        """Delete all entries. Entries that are written concurrently may remain."""
         self._portal.call(self._wrapped.clear)
 
     def info(self) -> MapInfo | None:
@@ -114,7 +115,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return self._portal.call(self._wrapped.info)
 
     def drop(self) -> bool:
-        """Delete the map with all its entries, for good. Return False if it had none.
+        """Permanently delete the map and all its entries. Return False if it had none.
 
         Its next write creates it again. On a cluster it needs the leader, and raises InvalidRequest
         while a node runs an older release.
@@ -128,7 +129,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
     def compare_and_set(
         self, key: KeyT, expected: Value | None, new: Value | None, *, ttl: float = 0.0
     ) -> bool:
-        """Write `new` if the value equals `expected` (None: no value); return True if it was.
+        """Write `new` if the value equals `expected` (None: no value). Return True if written.
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
@@ -138,14 +139,14 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         """Run a function on a key's entry, on a node, and return its result.
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
-        (`--map-function`). Each update takes effect once. Only for serial maps; raises
+        (`--map-function`). Each update takes effect exactly once. Only for serial maps; raises
         `InvalidRequest` for others, when the function raises an error, and when its value does not
         have the map's type.
         """
         return self._portal.call(lambda: self._wrapped.update(key, function, *arguments))
 
     def find(self, function: str | Callable[..., Any], value: Key) -> Iterator[tuple[KeyT, Value]]:
-        """Iterate over the entries for which a function returns `value`, or a list with it.
+        """Iterate over the entries for which a function returns `value`, or a list containing it.
 
         The nodes keep an index of the function's results. The function gets an entry's value, and
         all nodes must allow it (`--map-function`). The search sees every acknowledged write.
@@ -153,17 +154,17 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return iterate(self._portal, self._wrapped.found_pages(function, value))
 
     def resolve(self, unknown: ChangeUnknown) -> bool:
-        """Return True if a change with unknown outcome was made. If not, it never will be."""
+        """Return whether a change with an unknown outcome was applied. If not, it never will be."""
         return self._portal.call(lambda: self._wrapped.resolve(unknown))
 
     def settle(self, unknown: ChangeUnknown) -> bool:
-        """Do what `resolve` does: this is another name for it."""
+        """An alias for `resolve`."""
         return self._portal.call(lambda: self._wrapped.settle(unknown))
 
     def get_many(
         self, keys: Iterable[AnyKey], *, consistency: MapConsistency | None = None
     ) -> dict[AnyKey, Value]:
-        """Return the values of several keys, without keys that have none."""
+        """Return the values of several keys. Keys that have no value are left out."""
         keys = collected(keys)
         return self._portal.call(lambda: self._wrapped.get_many(keys, consistency=consistency))
 
@@ -175,9 +176,9 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         max_idle: float = 0.0,
         consistency: MapConsistency | None = None,
     ) -> None:
-        """Write several keys, each by itself: if nodes fail, some may have been written.
+        """Write several keys. This is not atomic: if nodes fail, only some may be written.
 
-        If a key or a value is refused, none is written.
+        If any key or value is invalid, nothing is written.
         """
         items = collected(items)
         self._portal.call(
@@ -187,22 +188,22 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         )
 
     def items(self, *, consistency: MapConsistency | None = None) -> Iterator[tuple[KeyT, Value]]:
-        """Iterate over the keys and values. Others may write meanwhile.
+        """Iterate over the keys and values. This is not a snapshot.
 
-        A key that exists all the time comes exactly once. One that is created or deleted meanwhile
-        may come or not.
+        A key that exists throughout the iteration is returned exactly once. A key that is created
+        or deleted during it may or may not be returned.
         """
         return iterate(self._portal, self._wrapped.pages(consistency=consistency))
 
     def watch(
         self, *, timeout: float | None = None
     ) -> Iterator[MapChange[KeyT, Value] | ChangesMissed]:
-        """Iterate over all changes from now on, each key's in order.
+        """Iterate over all changes from now on, in order for each key.
 
-        You always get the last change of a key, but perhaps not each one before it. The first item
-        is `ChangesMissed`. It comes again when changes may have been missed: then read the entries
-        that you need again. Expired entries are not reported. A loop ends after `timeout` seconds
-        without a change, and another one goes on where it ended.
+        You always get the latest change of a key, but earlier ones may be skipped. The first item
+        is `ChangesMissed`, which appears again whenever changes may have been missed: then re-read
+        the entries that you need. Expired entries are not reported. A loop ends after `timeout`
+        seconds without a change, and the next loop resumes where it stopped.
         """
         return follow(self._portal, self._wrapped.watch(timeout=timeout))
 
@@ -226,15 +227,15 @@ class SyncMergingCounter:
         return self._portal.call(self._wrapped.get)
 
     def add(self, amount: int = 1) -> Version:
-        """Add to it, as to `client.counter`."""
+        """Add to the counter, as with `client.counter`."""
         return self._portal.call(lambda: self._wrapped.add(amount))
 
     def increment(self, by: int = 1) -> Version:
-        """Add to it."""
+        """Increment the counter."""
         return self._portal.call(lambda: self._wrapped.increment(by))
 
     def decrement(self, by: int = 1) -> Version:
-        """Subtract from it."""
+        """Decrement the counter."""
         return self._portal.call(lambda: self._wrapped.decrement(by))
 
 
@@ -257,12 +258,12 @@ class SyncMergingSet:
         return self._portal.call(lambda: self._wrapped.add(*elements))
 
     def remove(self, *elements: object) -> Version:
-        """Remove elements. They need not be in the set."""
+        """Remove elements. Those that are not in the set are ignored."""
         return self._portal.call(lambda: self._wrapped.remove(*elements))
 
 
 class SyncMergingRegister:
-    """Any plain value. The newest write wins."""
+    """A last-write-wins register, which holds any plain value."""
 
     def __init__(self, portal: Portal, wrapped: MergingRegister) -> None:
         self._portal = portal
@@ -278,7 +279,7 @@ class SyncMergingRegister:
 
 
 class SyncMergingSiblings:
-    """Any plain value. If several are set at the same time, all are kept for you to choose from."""
+    """A multi-value register: concurrent writes are all kept, for you to choose from."""
 
     def __init__(self, portal: Portal, wrapped: MergingSiblings) -> None:
         self._portal = portal
@@ -346,7 +347,7 @@ class SyncMergingFields(SyncMergingValues[str]):
         return self._portal.call(self._wrapped.get)
 
     def remove(self, name: str) -> Version:
-        """Remove a field. Changes that others make in it at the same time stay."""
+        """Remove a field. Concurrent changes to it survive."""
         return self._portal.call(lambda: self._wrapped.remove(name))
 
 
@@ -369,7 +370,7 @@ class SyncMergingMap(SyncMergingValues[KeyT]):
         return self._portal.call(lambda: self._wrapped.get(key, consistency=consistency))
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
-        """Delete a value. Changes that others make in it at the same time stay."""
+        """Delete a value. Concurrent changes to it survive."""
         return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
 
     def info(self) -> MapInfo | None:
@@ -377,7 +378,7 @@ class SyncMergingMap(SyncMergingValues[KeyT]):
         return self._portal.call(self._wrapped.info)
 
     def drop(self) -> bool:
-        """Delete the map with all its entries, for good. Return False if it had none.
+        """Permanently delete the map and all its entries. Return False if it had none.
 
         Its next write creates it again. It needs the cluster's leader. Raises InvalidRequest while
         a node runs an older release.
@@ -385,5 +386,5 @@ class SyncMergingMap(SyncMergingValues[KeyT]):
         return self._portal.call(self._wrapped.drop)
 
     def items(self, *, consistency: MapConsistency | None = None) -> Iterator[tuple[KeyT, Any]]:
-        """Iterate over the keys and values, as plain Python values. Others may change them."""
+        """Iterate over the keys and values, as plain Python values. This is not a snapshot."""
         return iterate(self._portal, self._wrapped.pages(consistency=consistency))

@@ -217,7 +217,7 @@ class Functions:
 
 def _never_ends(path: str) -> InvalidRequest:
     return InvalidRequest(
-        f"{ABANDONED_MAX} calls of {path} never ended: fix it, then restart the node"
+        f"{ABANDONED_MAX} calls of {path} never returned: fix it, then restart the node"
     )
 
 
@@ -238,7 +238,7 @@ def edit(
     result = _pack(function(entry, *_unpack(arguments)))
     if len(result) > RESULT_BYTES_MAX:
         raise LimitExceeded(
-            f"the function's result has {len(result)} bytes, the limit is {RESULT_BYTES_MAX}"
+            f"the function's result is {len(result)} bytes, but the limit is {RESULT_BYTES_MAX}"
         )
     _unpack(result)
     new = None if entry.value is None else _TO_BYTES[form](entry.value)

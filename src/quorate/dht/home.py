@@ -93,8 +93,10 @@ class Home(msgspec.Struct, frozen=True):
     def advice(self) -> str:
         """What to tell a client that looks for the maps elsewhere."""
         if self.on_nodes:
-            return "this store has its maps on its own nodes: leave out maps= and QUORATE_MAPS"
-        return f"this store has its maps in {self.url}: name that in maps= or QUORATE_MAPS"
+            return "this store keeps its maps on its own nodes: leave out maps= and QUORATE_MAPS"
+        return (
+            f"this store keeps its maps in {self.url}: set maps= or QUORATE_MAPS to that location"
+        )
 
 
 NO_RECORD: Final = Home(FORMAT, UNDECIDED)

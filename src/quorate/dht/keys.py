@@ -119,7 +119,7 @@ def encoded_key_of(prefix: bytes, key: Key) -> bytes:
     encoded_key = prefix + encode_key(key)
     if len(encoded_key) > KEY_BYTES_MAX:
         raise LimitExceeded(
-            f"the key {key!r:.100} has {len(encoded_key)} bytes with its map's name, "
+            f"the key {key!r:.100} is {len(encoded_key)} bytes together with its map's name, but "
             f"the limit is {KEY_BYTES_MAX}"
         )
     return encoded_key

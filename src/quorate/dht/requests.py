@@ -27,7 +27,7 @@ positive number there is that of the move that sends the request. Older nodes ig
 def needs_upgrade(what: str, names: Sequence[str]) -> str:
     """Return the refusal of something that these members, or unknown ones, can't do."""
     older = ", ".join(names) or "the older ones"
-    return f"{what} needs the new release on all nodes: upgrade {older} first"
+    return f"{what} requires all nodes to run the new release: upgrade {older} first"
 
 
 class PutKeys(msgspec.Struct, frozen=True, array_like=True, tag=200):
@@ -221,7 +221,7 @@ REQUESTS = (
 
 
 class Version(NamedTuple):
-    """The version of a value: of one key, later writes have greater versions."""
+    """The version of a value. For any one key, later writes have greater versions."""
 
     time: int
     node: int

@@ -6,9 +6,9 @@ import enum
 
 
 class MapWrites(enum.Enum):
-    """How the writes of a map are ordered. All clients of a map must use the same."""
+    """How the writes to a map are ordered. All clients of a map must use the same setting."""
 
     PLAIN = "plain"
-    """By time: fast, and if the caller wants, possible on both sides of a network partition."""
+    """Last write wins. This is fast, and can work on both sides of a network partition."""
     SERIAL = "serial"
-    """One after the other for each key, by Paxos: this allows `compare_and_set`."""
+    """Linearizable for each key, using Paxos. This enables `compare_and_set`."""

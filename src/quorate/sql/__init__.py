@@ -1,7 +1,7 @@
-"""SQL databases (SQLite's dialect), kept by several nodes.
+"""Replicated SQL databases, in SQLite's dialect.
 
-`quorate.sql.connect(url)` returns a connection like those of `sqlite3`, and this module has the
-other names of that one, too. They are imported when one is first used.
+`quorate.sql.connect(url)` returns a connection that works like one from `sqlite3`. This module also
+has the other names of `sqlite3`, which are imported on first use.
 """
 
 from __future__ import annotations

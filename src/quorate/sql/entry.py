@@ -261,7 +261,7 @@ def decode_entry(data: bytes) -> Entry:
         if version <= ENTRY_FORMAT:
             return _decode_entry(data)
     except msgspec.MsgspecError as error:
-        raise LogDamaged(f"an entry of a database has no meaning: {error}") from error
+        raise LogDamaged(f"a database log entry is invalid: {error}") from error
     raise LogDamaged(
         f"an entry of a database has format {version}, this release reads up to {ENTRY_FORMAT}: "
         "start the release that wrote it, or a later one"

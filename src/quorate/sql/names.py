@@ -14,7 +14,7 @@ def check_name(name: str) -> None:
     """Raise InvalidRequest if a database can't have this name."""
     if not name or not name.isprintable() or len(name.encode()) > NAME_BYTES_MAX:
         raise InvalidRequest(
-            f"a database's name must have 1 to {NAME_BYTES_MAX} bytes, all printable: {name!r:.80}"
+            f"a database name must be 1 to {NAME_BYTES_MAX} bytes long, all printable: {name!r:.80}"
         )
 
 

@@ -72,7 +72,9 @@ def find_damage(path: str, *, indexes: bool) -> str:
 
 def damaged(title: str, finding: str) -> InvalidRequest:
     """Return the error for a damaged file."""
-    return InvalidRequest(f"{title} is damaged ({finding}): repair it with .recover of sqlite3")
+    return InvalidRequest(
+        f"{title} is damaged ({finding}): repair it with sqlite3's .recover command"
+    )
 
 
 @contextmanager

@@ -440,7 +440,7 @@ class ChangedRow(msgspec.Struct, array_like=True, frozen=True):
     index: int
     """The entry of the log that made the change."""
     place: int
-    """The place among the changes of that entry."""
+    """The position among the changes of that entry."""
     table: str
     before: dict[str, Value] | None
     """The row before the change; None if it was inserted."""
@@ -449,7 +449,7 @@ class ChangedRow(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def position(self) -> tuple[int, int]:
-        """Where to go on after this change."""
+        """The position from which to resume after this change."""
         return self.index, self.place
 
 

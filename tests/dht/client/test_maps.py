@@ -149,9 +149,9 @@ def test_calls_for_another_kind_of_map_are_refused_with_advice() -> None:
             await plain.get("a", consistency=MapConsistency.SERIAL)
         with pytest.raises(InvalidRequest, match="read and written at SERIAL"):
             await serial.get("a", consistency=MapConsistency.ONE)
-        with pytest.raises(InvalidRequest, match="no max_idle"):
+        with pytest.raises(InvalidRequest, match="does not support max_idle"):
             await serial.put("a", b"1", max_idle=1)
-        with pytest.raises(InvalidRequest, match="a map needs a name"):
+        with pytest.raises(InvalidRequest, match="the name of a map can't be empty"):
             client.map("")
         with pytest.raises(InvalidRequest, match="can't be a key"):
             await plain.get(1.0)  # type: ignore[call-overload]  # the mistake
@@ -256,7 +256,7 @@ def test_several_clients_pop_a_key_of_a_serial_map_once(url: str) -> None:
 def test_a_value_that_other_clients_cannot_read_is_refused(values: Any, value: object) -> None:
     with Client("memory:") as client:
         users = client.map("users", values=values)
-        with pytest.raises(InvalidRequest, match="the map's values are of the type"):
+        with pytest.raises(InvalidRequest, match="the map's values are of type"):
             users["ann"] = value
         assert "ann" not in users
 

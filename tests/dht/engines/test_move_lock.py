@@ -177,7 +177,7 @@ def test_a_run_whose_lock_was_freed_does_not_finish(
         client.map("users").put_many(OLD)
         before(monkeypatch, MapMigration, "finish", meanwhile)
         done = quorate("migrate", cluster.url, "--target-maps", places.new("mongodb"))
-        assert "somebody has unlocked" in done.error
+        assert "unlocked by someone else" in done.error
         assert dict(client.map("users")) == NEW
 
 

@@ -1,4 +1,4 @@
-"""A store has its maps in one place, and `quorate migrate` moves them to another."""
+"""A store keeps its maps in one place, and `quorate migrate` moves them to another."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_move_replaces_no_maps_and_leaves_none_behind(
     with Client(target) as client:
         client.map("theirs")["ann"] = b"1"
     move = ("migrate", "--once", store, target, "--target-maps", "nodes")
-    assert "the target has maps already, such as 'theirs'" in quorate(*move).error
+    assert "the target already has maps, such as 'theirs'" in quorate(*move).error
     with Client(store) as client:
         client.merging_map("visits").counter("all").add(1)
     assert "the merging map 'visits' can't be moved" in quorate(*move).error
@@ -97,7 +97,7 @@ def test_nodes_refuse_the_maps_of_a_store_that_has_them_elsewhere(
         client.kv.put(HOME, json.dumps(record))
         reads = lambda: users["ann"], users.count, client.list_maps
         for call in (*reads, lambda: users.put("ann", b"2"), users.drop):
-            with pytest.raises(InvalidRequest, match="has its maps in mongodb://db/app"):
+            with pytest.raises(InvalidRequest, match="keeps its maps in mongodb://db/app"):
                 call()
         client.kv.put(HOME, json.dumps({**record, "format": 2}))
         with pytest.raises(InvalidRequest, match="upgrade Quorate"):
@@ -172,7 +172,7 @@ def test_a_copy_of_the_database_is_not_taken_for_the_maps(
     with Client(store, maps=copy, timeout=60) as client, pytest.raises(ConfigurationError):
         client.map("users").get("ann")
     move = "migrate", "--once", store, f"file:{tmp_path}/second", "--source-maps", live
-    assert "has maps already" in quorate(*move, "--target-maps", copy).error
+    assert "already has maps" in quorate(*move, "--target-maps", copy).error
     alias = live.replace("127.0.0.1", "localhost")
     assert "or a copy of it" in quorate(*move, "--target-maps", alias).error
 
@@ -193,7 +193,7 @@ def test_a_client_that_came_before_the_record_is_refused_once_there_is_one(
             assert await users.get("ann") is None
             await writer.map("users").put("ann", b"1")
             for call in (lambda: users.get("ann"), lambda: anext(changes)):
-                with pytest.raises(ConfigurationError, match="has its maps in"):
+                with pytest.raises(ConfigurationError, match="keeps its maps in"):
                     await call()
 
     right, wrong = places.new("mongodb"), places.new("mongodb")
@@ -226,7 +226,7 @@ def test_the_first_write_records_the_engine_and_others_are_refused(
         assert reader.map("users").get("ann") is None
         with Client(store, maps=url, timeout=60) as client:
             client.map("users")["ann"] = b"1"
-        with pytest.raises(ConfigurationError, match=f"has its maps in {url.partition('?')[0]}"):
+        with pytest.raises(ConfigurationError, match=f"keeps its maps in {url.partition('?')[0]}"):
             reader.map("users")["ann"] = b"2"
     with Client(store, maps=url.replace("127.0.0.1", "localhost"), timeout=60) as client:
         assert client.map("users")["ann"] == b"1"
@@ -253,11 +253,11 @@ def test_maps_move_from_the_nodes_to_each_engine_and_back(
 
     assert quorate("migrate", store, "--source-maps", cassandra, "--target-maps", mongodb).code == 0
     check_content(store, mongodb)
-    with pytest.raises(ConfigurationError, match="has its maps in mongodb://"):
+    with pytest.raises(ConfigurationError, match="keeps its maps in mongodb://"):
         check_content(store, cassandra)
 
     back = ("migrate", store, "--source-maps", mongodb, "--target-maps", "nodes")
-    assert "the target has maps already" in quorate(*back).error
+    assert "the target already has maps" in quorate(*back).error
     for name in ("sessions", "stock"):
         assert quorate("map", "drop", name, "--url", store, "--maps-url", "").code == 0
     assert quorate(*back).code == 0
@@ -298,7 +298,7 @@ def test_maps_move_with_their_store_to_an_engine_and_then_stay_there(
     check_content(second, url)
     assert quorate("migrate", "--once", second, third).code == 0
     check_content(third, url)
-    with pytest.raises(InvalidRequest, match="name that in maps="):
+    with pytest.raises(InvalidRequest, match="set maps= or QUORATE_MAPS"):
         check_content(third, "")
 
 
@@ -319,7 +319,7 @@ def test_a_program_that_was_forgotten_is_refused_after_the_move(
         forgotten.map("sessions")["ann"] = b"1"
         assert quorate("migrate", cluster.url, "--target-maps", url).code == 0
         forgotten.kv.put("after", b"the move")
-        with pytest.raises(InvalidRequest, match="name that in maps="):
+        with pytest.raises(InvalidRequest, match="set maps= or QUORATE_MAPS"):
             until(lambda: forgotten.map("sessions").get("ann") is None)
 
 

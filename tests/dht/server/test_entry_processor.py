@@ -104,16 +104,16 @@ def test_a_function_that_fails_changes_nothing(monkeypatch: pytest.MonkeyPatch) 
             stock.update("a", "nothing:here")
         with pytest.raises(InvalidRequest, match="can't be sent"):
             stock.update("a", take, object())
-        with pytest.raises(LimitExceeded, match=r"the function.s result has"):
+        with pytest.raises(LimitExceeded, match=r"the function.s result is"):
             stock.update("a", answer, 2_000)
-        with pytest.raises(LimitExceeded, match="made a value over"):
+        with pytest.raises(LimitExceeded, match="produced a value over"):
             client.map("raw", writes=SERIAL).update("a", grow, 2**21)
         with pytest.raises(InvalidRequest, match=r"writes=quorate\.MapWrites\.SERIAL"):
             client.map("stock", values=int).update("a", take, 1)
         for _ in range(functions.ABANDONED_MAX):
             with pytest.raises(InvalidRequest, match="was abandoned"):
                 stock.update("a", hang)
-        with pytest.raises(InvalidRequest, match="never ended"):
+        with pytest.raises(InvalidRequest, match="never returned"):
             stock.update("a", hang)
         with pytest.raises(InvalidRequest, match="raised ValueError: still runs"):
             stock.update("a", fail, "still runs")

@@ -404,7 +404,7 @@ def test_the_id_of_a_transaction_proves_nothing_on_a_server_that_was_started_lat
     ((started,),) = sql(bank, f"SELECT {postgresql.STARTED}")
     engine = unpooled(bank)
     asyncio.run(commit_branch(engine, "gone", f"{committed}/{started}/"))
-    with pytest.raises(BranchLost, match="nothing tells whether it was committed"):
+    with pytest.raises(BranchLost, match="it is unknown whether it was committed"):
         asyncio.run(commit_branch(engine, "gone", f"{committed}/1/"))
     with pytest.raises(BranchLost, match="a standby took over"):
         asyncio.run(commit_branch(engine, "gone", f"{committed}/1/public"))

@@ -352,5 +352,5 @@ def test_servers_without_two_phase_commit_are_named(name: str) -> None:
 
 
 def test_a_name_that_could_be_more_than_a_name_is_refused(engine: AnyEngine) -> None:
-    with pytest.raises(InvalidRequest, match="not a name"):
+    with pytest.raises(InvalidRequest, match="invalid branch name"):
         asyncio.run(rollback_branch(engine, "x'; DROP TABLE account; --"))

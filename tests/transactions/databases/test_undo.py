@@ -172,7 +172,7 @@ def test_a_new_row_that_others_refer_to_stops_the_undo(engine: AnyEngine, name: 
         await branch.commit()
         async with autocommit(engine) as connection:
             await execute(connection, "INSERT INTO card VALUES (1, 3)")
-        with pytest.raises(RowChanged, match="can't be put back"):
+        with pytest.raises(RowChanged, match="can't be restored"):
             await undo(engine, name, 1)
         assert await balances(engine) == [1, 0, 0]
         async with autocommit(engine) as connection:

@@ -86,7 +86,7 @@ def read_about(path: str) -> SavedMap:
     """Verify a whole file, and return which map it has. Raises SnapshotDamaged, InvalidRequest."""
     meta = verify_file(path)
     if meta.group != GROUP:
-        raise InvalidRequest(f"{path} has a store, not a map: use quorate snapshot restore")
+        raise InvalidRequest(f"{path} contains a store, not a map: use quorate snapshot restore")
     return _decode_map(meta.configuration)
 
 
@@ -100,12 +100,13 @@ def check_fits(path: str, name: str, kind: bytes, *, max_idle: bool) -> None:
         for key, _, _, idle_ms in decode_rows(chunk):
             if len(prefix) + len(key) > KEY_BYTES_MAX:
                 raise LimitExceeded(
-                    f"a key has over {KEY_BYTES_MAX} bytes with the name {name!r}: take a shorter"
+                    f"a key would exceed {KEY_BYTES_MAX} bytes with the map name {name!r}: choose "
+                    "a shorter name"
                 )
             if idle_ms and not max_idle:
                 raise UnsupportedByEngine(
                     f"the key {key_of(prefix + key)!r:.100} in {path} has a max_idle, which only "
-                    "maps on Quorate's nodes have: restore the file there. Nothing was written"
+                    "maps on Quorate nodes support: restore the file there. Nothing was written"
                 )
 
 

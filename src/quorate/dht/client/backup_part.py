@@ -95,12 +95,13 @@ class Maps(Part):
             raise InvalidRequest(f"the backup has no map {shown(selection.name)}")
         target = selection.target.decode(errors="replace")
         if not target:
-            raise InvalidRequest("a map needs a name")
+            raise InvalidRequest("the name of a map can't be empty")
         await self._need_maps_on_nodes()
         there = {each.kind for each in await self._maps.list() if each.name == target}
         if not selection.replace and any(KINDS[item.note] in there for item in items):
             raise InvalidRequest(
-                f"the cluster has a map {target!r}: replace it, or restore under another name"
+                f"the cluster already has a map {target!r}: replace it, or restore under another "
+                "name"
             )
         # All blocks are checked before anything is dropped.
         for item in items:
@@ -108,7 +109,7 @@ class Maps(Part):
             async for block in restoring.blocks.content(item):
                 if any(len(row[0]) > room for row in decode_rows(block)):
                     raise LimitExceeded(
-                        f"keys are too long for the name {target!r}: take a shorter"
+                        f"keys are too long for the name {target!r}: choose a shorter one"
                     )
         await repeating(restoring.fence.claim)
         if selection.replace:
@@ -123,9 +124,9 @@ class Maps(Part):
     async def _need_maps_on_nodes(self) -> None:
         if not (home := home_in(await self._store.get(HOME))).on_nodes:
             raise InvalidRequest(
-                f"backups restore maps only to nodes, and this store's are in {home.url}: repeat "
-                "this command with `--url file:scratch`, run `quorate map save NAME FILE --url "
-                "file:scratch`, and then `quorate map restore FILE --maps-url URL`"
+                f"backups restore maps only to nodes, and this store's maps are in {home.url}: "
+                "repeat this command with `--url file:scratch`, run `quorate map save NAME FILE "
+                "--url file:scratch`, and then `quorate map restore FILE --maps-url URL`"
             )
 
     async def _save_undropped(self, saving: Saving, name: str, kind: bytes) -> Item:
@@ -141,7 +142,7 @@ class Maps(Part):
                 is not None
             ):
                 return item
-        raise Unavailable("it is dropped and filled again all the time")
+        raise Unavailable("it keeps being dropped and refilled")
 
     async def _save(self, saving: Saving, name: str, kind: bytes) -> tuple[Item, bytes | None]:
         """Return the item of a map, and the first key without an expiry, if it has one."""

@@ -30,7 +30,7 @@ Value = TypeVar("Value")
 
 
 class MapChange(NamedTuple, Generic[KeyT, Value]):
-    """A key's new value, None if it was deleted, and its version."""
+    """A change to a key: its new value (None if it was deleted) and its version."""
 
     key: KeyT
     value: Value | None
@@ -38,7 +38,7 @@ class MapChange(NamedTuple, Generic[KeyT, Value]):
 
 
 class ChangesMissed(NamedTuple):
-    """Earlier changes may have been missed: read the entries that you need again."""
+    """Signals that changes may have been missed: re-read the entries that you need."""
 
 
 Item: TypeAlias = MapChange[KeyT, Value] | ChangesMissed
@@ -97,7 +97,7 @@ class ChangeFeed:
         try:
             await self._follow_members()
         finally:
-            self.failed(InvalidRequest("the client is closed and follows no maps any more"))
+            self.failed(InvalidRequest("the client is closed, and no longer watches any maps"))
 
     async def _follow_members(self) -> None:
         while True:

@@ -33,7 +33,7 @@ class Codec(Protocol[Value]):
 
 
 class _TypedCodec(Codec[Value]):
-    """Encodes the values of a type that msgspec knows."""
+    """Encodes the values of a type that msgspec supports."""
 
     def __init__(self, kind: type[Value], wire: Any) -> None:
         self._kind = kind
@@ -54,7 +54,7 @@ class _TypedCodec(Codec[Value]):
         return False
 
     def encode(self, value: Value) -> bytes:
-        """Return a value's bytes. Raises InvalidRequest if `decode` would not give it back."""
+        """Return a value's bytes. Raises InvalidRequest if they would decode to another value."""
         data = self._encode(value)
         if type(value) is self._kind and self._kind in PLAIN:
             return data
@@ -72,8 +72,8 @@ class _TypedCodec(Codec[Value]):
             return self._decode(data)
         except _INVALID as error:
             raise InvalidRequest(
-                f"the map's value is not of the type {_name(self._kind)}: {error}; was it "
-                "written as another type, or as text by `quorate map put`?"
+                f"the map's value is not of type {_name(self._kind)}: {error}; was it written as "
+                "another type, or as text by `quorate map put`?"
             ) from error
 
     def _encode(self, value: Value) -> bytes:
@@ -87,8 +87,8 @@ class _TypedCodec(Codec[Value]):
 
     def _refusal(self, value: object, reason: str) -> InvalidRequest:
         return InvalidRequest(
-            f"{_shown(value)} can't be written: the map's values are of the type "
-            f"{_name(self._kind)} ({reason})"
+            f"{_shown(value)} can't be written: the map's values are of type {_name(self._kind)} "
+            f"({reason})"
         )
 
 
@@ -105,7 +105,7 @@ class PackedCodec(_TypedCodec[Value]):
 
 
 class JsonCodec(_TypedCodec[Value]):
-    """Encodes any type that msgspec knows as JSON, for values that other programs read too."""
+    """Encodes any type that msgspec supports as JSON, for values that other programs also read."""
 
     def __init__(self, kind: type[Value]) -> None:
         super().__init__(kind, msgspec.json)
@@ -125,7 +125,7 @@ class RawCodec(Codec[bytes]):
             raise InvalidRequest("a value can't be None: delete the key instead")
         if not isinstance(value, bytes):
             raise InvalidRequest(
-                f"the map's values are bytes, not {type(value).__name__}: name the type, "
+                f"the map's values are bytes, not {type(value).__name__}: pass the type, as in "
                 f"client.map(..., values={type(value).__name__})"
             )
         return value
@@ -153,7 +153,7 @@ def codec_for(values: type[Value] | Codec[Value]) -> Codec[Value]:
     try:
         return PackedCodec(cast("type[Value]", values))
     except TypeError as error:
-        raise InvalidRequest(f"values can't be of the type {values!r}: {error}") from error
+        raise InvalidRequest(f"values can't be of type {values!r}: {error}") from error
 
 
 def shape_for(codec: Codec[Any]) -> bytes:

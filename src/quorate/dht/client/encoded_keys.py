@@ -44,7 +44,9 @@ from quorate.runtime.ports import Ports
 CALLER_BITS: Final = 62
 PARTITIONS_AT_ONCE: Final = 256
 MILLISECOND: Final = 1_000_000
-NO_IDLE_TIME: Final = "a serial map has no max_idle: each read would have to write"
+NO_IDLE_TIME: Final = (
+    "a serial map does not support max_idle, because every read would have to write"
+)
 
 Result = TypeVar("Result")
 

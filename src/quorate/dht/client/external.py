@@ -40,7 +40,7 @@ from quorate.runtime.setup_lock import SetupLock
 from quorate.runtime.tasks import ended
 from quorate.store.owning_loop import OwningLoop
 
-STOPPED: Final = "the client is closed and follows no maps any more"
+STOPPED: Final = "the client is closed, and no longer watches any maps"
 RECHECK_SECONDS: Final = 1.0
 """How often an idle `watch()` reads the store's record, until that names its engine."""
 
@@ -116,7 +116,7 @@ class ExternalEngine(MapEngine):
     def lacks(self, what: str, others: str = "Quorate's nodes") -> UnsupportedByEngine:
         """Return the error for something that the engine does not offer."""
         return UnsupportedByEngine(
-            f"the maps in {self.url} have no {what}: only those on {others} do"
+            f"the maps in {self.url} don't support {what}: only maps on {others} do"
         )
 
     def for_move(self, move: int) -> MapEngine:
@@ -296,7 +296,9 @@ class ExternalKeyClient(EncodedKeyClient):
             is_serial = self.kind == SERIAL
             raise InvalidRequest(NO_IDLE_TIME) if is_serial else self._engine.lacks("max_idle")
         if len(encoded_key) > KEY_BYTES_MAX:  # from a file that is restored under a longer name
-            raise LimitExceeded(f"a key has over {KEY_BYTES_MAX} bytes with its map's name")
+            raise LimitExceeded(
+                f"a key, together with its map's name, exceeds {KEY_BYTES_MAX} bytes"
+            )
         return encoded_key[len(name) :], value, ttl_ms
 
 

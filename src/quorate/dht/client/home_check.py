@@ -64,8 +64,8 @@ class HomeCheck:
                 return not home.move
             if home.url == url:
                 raise ConfigurationError(
-                    f"{url} lacks this store's maps: was it emptied, or is it another server? To "
-                    f"go on with what it has, run `{ADOPT} URL`"
+                    f"{url} does not contain this store's maps: was it emptied, or is it another "
+                    f"server? To continue with what it has, run `{ADOPT} URL`"
                 )
             if revision:
                 raise ConfigurationError(home.trouble or home.advice)

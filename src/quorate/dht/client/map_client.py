@@ -73,10 +73,12 @@ class MapClient:
     async def drop(self, name: str, kind: str | None = None) -> bool:
         """Delete the maps of this name, or that of one kind. Return whether any had entries."""
         if not name:
-            raise InvalidRequest("a map needs a name")
+            raise InvalidRequest("the name of a map can't be empty")
         kinds = [each for each, called in KINDS.items() if kind in (None, called)]
         if not kinds:
-            raise InvalidRequest(f"a map is plain, serial or merging, not {kind!r}")
+            raise InvalidRequest(
+                f"the kind of a map must be plain, serial or merging, not {kind!r}"
+            )
         if kind is None and not self.capabilities.merging:
             kinds.remove(MERGING)
         existed = False

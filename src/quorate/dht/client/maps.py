@@ -32,7 +32,7 @@ MILLISECONDS: Final = 1000
 
 
 class MapEntry(NamedTuple, Generic[Value]):
-    """A value, None if it was deleted or has expired, and its version."""
+    """A value (None if it was deleted or has expired) and its version."""
 
     value: Value | None
     version: Version
@@ -42,15 +42,16 @@ class MapEntry(NamedTuple, Generic[Value]):
 class Map(Generic[KeyT, Value]):
     """A distributed map. Open it with `client.map`.
 
-    Keys are str, bytes, int, or tuples of these. The `consistency` of a call says for how many of a
-    key's owners it waits; by default, a read sees every acknowledged write. Calls raise Unavailable
-    when too few owners can be reached (nothing was written), and OutcomeUnknown when a write may
-    have happened. In Cassandra or MongoDB, they raise UnsupportedByEngine for what it lacks.
+    Keys are str, bytes, int, or tuples of these. The `consistency` of a call sets how many of a
+    key's owners (replicas) it waits for; by default, a read sees every acknowledged write. Calls
+    raise Unavailable when too few owners can be reached (nothing was written), and OutcomeUnknown
+    when a write may have happened. On Cassandra or MongoDB, features that the engine lacks raise
+    UnsupportedByEngine.
     """
 
     def __init__(self, encoded_keys: EncodedKeyClient, name: str, codec: Codec[Value]) -> None:
         if not name:
-            raise InvalidRequest("a map needs a name")
+            raise InvalidRequest("the name of a map can't be empty")
         self.name: str = name
         self._encoded_keys = encoded_keys
         self._codec = codec
@@ -101,7 +102,7 @@ class Map(Generic[KeyT, Value]):
         return await self._encoded_keys.put(self._write(key, value, ttl, max_idle), consistency)
 
     async def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
-        """Delete a key. It need not exist."""
+        """Delete a key, if it exists."""
         return await self._encoded_keys.put(
             (encoded_key_of(self._prefix, key), None, 0, 0), consistency
         )
@@ -143,7 +144,7 @@ class Map(Generic[KeyT, Value]):
         return True
 
     async def clear(self) -> None:
-        """Delete all entries. One that others write meanwhile may stay."""
+        """Delete all entries. Entries that are written concurrently may remain."""
         async for found in self._encoded_keys.pages(self._prefix, None):
             encoded_keys = [encoded_key for page in found for encoded_key, _ in page.encoded_keys]
             await self._encoded_keys.put_many([(each, None, 0, 0) for each in encoded_keys], None)
@@ -157,7 +158,7 @@ class Map(Generic[KeyT, Value]):
         return None
 
     async def drop(self) -> bool:
-        """Delete the map with all its entries, for good. Return False if it had none.
+        """Permanently delete the map and all its entries. Return False if it had none.
 
         Its next write creates it again. On a cluster it needs the leader, and raises InvalidRequest
         while a node runs an older release.
@@ -174,7 +175,7 @@ class Map(Generic[KeyT, Value]):
     async def compare_and_set(
         self, key: KeyT, expected: Value | None, new: Value | None, *, ttl: float = 0.0
     ) -> bool:
-        """Write `new` if the value equals `expected` (None: no value); return True if it was.
+        """Write `new` if the value equals `expected` (None: no value). Return True if written.
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
@@ -198,7 +199,7 @@ class Map(Generic[KeyT, Value]):
         """Run a function on a key's entry, on a node, and return its result.
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
-        (`--map-function`). Each update takes effect once. Only for serial maps; raises
+        (`--map-function`). Each update takes effect exactly once. Only for serial maps; raises
         `InvalidRequest` for others, when the function raises an error, and when its value does not
         have the map's type.
         """
@@ -211,7 +212,7 @@ class Map(Generic[KeyT, Value]):
     async def find(
         self, function: str | Callable[..., Any], value: Key
     ) -> AsyncIterator[tuple[KeyT, Value]]:
-        """Iterate over the entries for which a function returns `value`, or a list with it.
+        """Iterate over the entries for which a function returns `value`, or a list containing it.
 
         The nodes keep an index of the function's results. The function gets an entry's value, and
         all nodes must allow it (`--map-function`). The search sees every acknowledged write.
@@ -233,17 +234,17 @@ class Map(Generic[KeyT, Value]):
             after, more = page.last, page.more
 
     async def resolve(self, unknown: ChangeUnknown) -> bool:
-        """Return True if a change with unknown outcome was made. If not, it never will be."""
+        """Return whether a change with an unknown outcome was applied. If not, it never will be."""
         return await self._encoded_keys.resolve(unknown)
 
     async def settle(self, unknown: ChangeUnknown) -> bool:
-        """Do what `resolve` does: this is another name for it."""
+        """An alias for `resolve`."""
         return await self.resolve(unknown)
 
     async def get_many(
         self, keys: Iterable[AnyKey], *, consistency: MapConsistency | None = None
     ) -> dict[AnyKey, Value]:
-        """Return the values of several keys, without keys that have none."""
+        """Return the values of several keys. Keys that have no value are left out."""
         wanted = list(keys)
         prefix, decode = self._prefix, self._codec.decode
         encoded_keys = [encoded_key_of(prefix, key) for key in wanted]
@@ -262,9 +263,9 @@ class Map(Generic[KeyT, Value]):
         max_idle: float = 0.0,
         consistency: MapConsistency | None = None,
     ) -> None:
-        """Write several keys, each by itself: if nodes fail, some may have been written.
+        """Write several keys. This is not atomic: if nodes fail, only some may be written.
 
-        If a key or a value is refused, none is written.
+        If any key or value is invalid, nothing is written.
         """
         if not hasattr(items, "items"):
             raise InvalidRequest(f"put_many(): items must be a dict, not a {type(items).__name__}")
@@ -275,10 +276,10 @@ class Map(Generic[KeyT, Value]):
     async def items(
         self, *, consistency: MapConsistency | None = None
     ) -> AsyncIterator[tuple[KeyT, Value]]:
-        """Iterate over the keys and values. Others may write meanwhile.
+        """Iterate over the keys and values. This is not a snapshot.
 
-        A key that exists all the time comes exactly once. One that is created or deleted meanwhile
-        may come or not.
+        A key that exists throughout the iteration is returned exactly once. A key that is created
+        or deleted during it may or may not be returned.
         """
         async for page in self.pages(consistency=consistency):
             for item in page:
@@ -308,12 +309,12 @@ class Map(Generic[KeyT, Value]):
     def watch(
         self, *, timeout: float | None = None
     ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed, None]:
-        """Iterate over all changes from now on, each key's in order.
+        """Iterate over all changes from now on, in order for each key.
 
-        You always get the last change of a key, but perhaps not each one before it. The first item
-        is `ChangesMissed`. It comes again when changes may have been missed: then read the entries
-        that you need again. Expired entries are not reported. A loop ends after `timeout` seconds
-        without a change, and another one goes on where it ended.
+        You always get the latest change of a key, but earlier ones may be skipped. The first item
+        is `ChangesMissed`, which appears again whenever changes may have been missed: then re-read
+        the entries that you need. Expired entries are not reported. A loop ends after `timeout`
+        seconds without a change, and the next loop resumes where it stopped.
         """
         return Changes(self.change_pages(), timeout)
 
@@ -351,7 +352,7 @@ class Map(Generic[KeyT, Value]):
         """Return a value's bytes. Nodes would refuse a whole batch for one that is too large."""
         data = self._bytes_of(value)
         if len(data) > VALUE_BYTES_MAX:
-            raise LimitExceeded(f"a value has {len(data)} bytes, the limit is {VALUE_BYTES_MAX}")
+            raise LimitExceeded(f"a value is {len(data)} bytes, but the limit is {VALUE_BYTES_MAX}")
         return data
 
     def _bytes_of(self, value: Value) -> bytes:
@@ -366,7 +367,7 @@ class Map(Generic[KeyT, Value]):
 def _path(function: str | Callable[..., Any]) -> str:
     path = function if isinstance(function, str) else path_of(function)
     if not path.isprintable():
-        raise InvalidRequest(f"{path!r:.100} is not the path of a function: write module:name")
+        raise InvalidRequest(f"invalid function path {path!r:.100}: expected module:name")
     return path
 
 
@@ -375,5 +376,7 @@ def _milliseconds(name: str, seconds: float) -> int:
         return 0
     if not 0 < seconds <= TTL_MS_MAX // MILLISECONDS:
         most = f"{TTL_MS_MAX // MILLISECONDS:.1e}"
-        raise InvalidRequest(f"{name} is {seconds}: give up to {most} seconds, or 0 for ever")
+        raise InvalidRequest(
+            f"{name} is {seconds}: expected up to {most} seconds, or 0 for no limit"
+        )
     return min(max(int(float(seconds) * MILLISECONDS), 1), TTL_MS_MAX)

@@ -37,7 +37,7 @@ class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
             )
         return ConfigurationError(
             f"the maps have moved from {url} to {self.left_for}: use them there. If the store "
-            f"does not know that, or to go back to the old entries, name the place in `{ADOPT} URL`"
+            f"does not know that, or to go back to the old entries, pass the URL to `{ADOPT} URL`"
         )
 
 

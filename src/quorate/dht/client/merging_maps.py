@@ -134,15 +134,15 @@ class MergingCounter:
         return _checked(value or 0, int)
 
     async def add(self, amount: int = 1) -> Version:
-        """Add to it, as to `client.counter`."""
+        """Add to the counter, as with `client.counter`."""
         return await self._value.change(crdt.Increment(amount))
 
     async def increment(self, by: int = 1) -> Version:
-        """Add to it."""
+        """Increment the counter."""
         return await self._value.change(crdt.Increment(by))
 
     async def decrement(self, by: int = 1) -> Version:
-        """Subtract from it."""
+        """Decrement the counter."""
         return await self._value.change(crdt.Increment(-by))
 
 
@@ -166,13 +166,13 @@ class MergingSet:
         return await self._value.change(crdt.AddElements(elements))
 
     async def remove(self, *elements: object) -> Version:
-        """Remove elements. They need not be in the set."""
+        """Remove elements. Those that are not in the set are ignored."""
         return await self._value.change(crdt.RemoveElements(elements))
 
 
 @checked
 class MergingRegister:
-    """Any plain value. The newest write wins."""
+    """A last-write-wins register, which holds any plain value."""
 
     def __init__(self, value: MergingValue) -> None:
         self._value = value
@@ -189,7 +189,7 @@ class MergingRegister:
 
 @checked
 class MergingSiblings:
-    """Any plain value. If several are set at the same time, all are kept for you to choose from."""
+    """A multi-value register: concurrent writes are all kept, for you to choose from."""
 
     def __init__(self, value: MergingValue) -> None:
         self._value = value
@@ -252,7 +252,7 @@ class MergingFields(MergingValues[str]):
         return _checked(value or {}, dict)
 
     async def remove(self, name: str) -> Version:
-        """Remove a field. Changes that others make in it at the same time stay."""
+        """Remove a field. Concurrent changes to it survive."""
         return await self._value.change(crdt.RemoveField(name))
 
 
@@ -281,7 +281,7 @@ class MergingMap(MergingValues[KeyT]):
         return value
 
     async def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
-        """Delete a value. Changes that others make in it at the same time stay."""
+        """Delete a value. Concurrent changes to it survive."""
         removal = crdt.RemoveField(FIELD)
         return await self._encoded_keys.change(
             encoded_key_of(self._prefix, key), removal, consistency
@@ -296,7 +296,7 @@ class MergingMap(MergingValues[KeyT]):
         return None
 
     async def drop(self) -> bool:
-        """Delete the map with all its entries, for good. Return False if it had none.
+        """Permanently delete the map and all its entries. Return False if it had none.
 
         Its next write creates it again. It needs the cluster's leader. Raises InvalidRequest while
         a node runs an older release.
@@ -306,7 +306,7 @@ class MergingMap(MergingValues[KeyT]):
     async def items(
         self, *, consistency: MapConsistency | None = None
     ) -> AsyncIterator[tuple[KeyT, Any]]:
-        """Iterate over the keys and values, as plain Python values. Others may change them."""
+        """Iterate over the keys and values, as plain Python values. This is not a snapshot."""
         async for page in self.pages(consistency=consistency):
             for item in page:
                 yield item
@@ -325,7 +325,7 @@ Kind = TypeVar("Kind")
 def _checked(value: object, kind: type[Kind]) -> Kind:
     if not isinstance(value, kind):
         raise InvalidRequest(
-            f"the value is a {type(value).__name__}, not a {kind.__name__}: a value keeps the kind "
-            "that its first change gave it"
+            f"the value is a {type(value).__name__}, not a {kind.__name__}: a value keeps the "
+            "kind of its first change"
         )
     return value

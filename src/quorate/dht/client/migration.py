@@ -80,8 +80,8 @@ class MapMigration:
             raise InvalidRequest(home.locked)
         if self._target.database is not None and home.id == self._target.home.id:
             raise InvalidRequest(
-                f"the maps have moved to {home.url} already: if programs are refused there, end "
-                f"that move with `{ADOPT} URL`"
+                f"the maps have already moved to {home.url}: if programs are refused there, "
+                f"finish that move with `{ADOPT} URL`"
             )
         if (source := await check_source(self._source)).move not in (0, self._lock.move):
             raise InvalidRequest(source.locked)
@@ -99,23 +99,24 @@ class MapMigration:
         is_copy = home.has_copy if database is None else bool(mark.copy_of)
         if not is_copy and (there := await self._target.maps.list()):
             raise InvalidRequest(
-                f"the target has maps already, such as {there[0].name!r}: "
+                f"the target already has maps, such as {there[0].name!r}: "
                 f"{self._how_to_empty(home, mark, there[0].name)}"
             )
 
     def _how_to_empty(self, home: Home, mark: Mark, name: str) -> str:
         if mark.left_for:
             return (
-                "they are the old copies from an earlier move. Name an empty keyspace or database, "
-                "or drop all tables or collections there whose names begin with quorate_"
+                "they are the old copies from an earlier move. Choose an empty keyspace or "
+                "database, or drop all tables or collections there whose names begin with quorate_"
             )
         if self._target.database is not None:
             return (
-                "they may be in use, so name an empty keyspace or database. If they are newer "
-                f"than this store's, as after a restore, go on with them by `{ADOPT} URL`"
+                "they may be in use, so choose an empty keyspace or database. If they are newer "
+                f"than this store's, as after a restore, continue with them by running `{ADOPT} "
+                "URL`"
             )
         if home.on_nodes:
-            return "they may be in use, so name an empty store"
+            return "they may be in use, so choose an empty store"
         # Without the last option, QUORATE_MAPS would direct this to the maps that are in use.
         return (
             "they are the old copies on the nodes. Drop each one there with `quorate map drop "
@@ -192,8 +193,8 @@ class MapMigration:
         if key is not None and not self._target.maps.capabilities.max_idle:
             raise UnsupportedByEngine(
                 f"the key {key_of(prefix + key)!r:.100} of the map {name!r} can't be moved, since "
-                f"the maps in {self._target.home.url} have no max_idle: write such entries again "
-                "with a ttl, or drop the map"
+                f"the maps in {self._target.home.url} don't support max_idle: write such entries "
+                "again with a ttl, or drop the map"
             )
 
     async def _different(self) -> list[str]:
@@ -245,7 +246,7 @@ async def check_source(source: Side) -> Home:
             f"the source has no record of maps in {source.home.url}: if they are on its nodes, "
             "leave out --source-maps"
         )
-    raise ConfigurationError(f"the source has its maps in {home.url}: say so with --source-maps")
+    raise ConfigurationError(f"the source keeps its maps in {home.url}: pass that as --source-maps")
 
 
 async def _rows(client: EncodedKeyClient, prefix: bytes) -> AsyncIterator[list[Row]]:

@@ -27,7 +27,7 @@ MOVE_BITS: Final = 52
 """Every reader of JSON keeps such a number exact."""
 PAUSE_SECONDS: Final = 0.05
 NEEDS_RECORD: Final = (
-    f"a move must read and write the key {HOME.decode()}: use root, or a user who may"
+    f"a move must read and write the key {HOME.decode()}: use root, or a user with that permission"
 )
 
 
@@ -58,7 +58,7 @@ class MoveLock:
         """Return the record and its revision. Raises InvalidRequest if the lock is lost."""
         home, revision = await read_home(self._store)
         if home.move != self.move:
-            raise InvalidRequest("somebody has unlocked the maps, so this move stops")
+            raise InvalidRequest("the maps were unlocked by someone else, so this move was stopped")
         return home, revision
 
     async def record(self, change: Callable[[Home], Home]) -> None:

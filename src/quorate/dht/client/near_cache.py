@@ -23,12 +23,12 @@ SHORTEST_STALENESS: Final = 2 * WAIT_MS / 1_000
 
 
 class NearCache(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a near cache, which keeps entries that were read in this process's memory."""
+    """Options for a near cache, which keeps recently read entries in this process's memory."""
 
     entries: int = 10_000
-    """The most entries; the least recently used ones are dropped first."""
+    """The maximum number of entries; the least recently used ones are evicted first."""
     staleness: float = 5.0
-    """How many seconds it may take until a read from the cache sees an acknowledged write."""
+    """The maximum delay, in seconds, until a cached read sees an acknowledged write."""
 
 
 class NearKeyClient(ChangeFeed, NodeKeyClient):

@@ -89,7 +89,7 @@ class _Request:
             assert isinstance(answer, QuorateError), "the answer must fit the request"
             if self._is_repeated and not answer.may_have_happened:
                 answer = OutcomeUnknown(
-                    f"an earlier try may have succeeded; the last one: {answer}"
+                    f"an earlier attempt may have succeeded; the last one: {answer}"
                 )
             self._done(self.of, answer)
 

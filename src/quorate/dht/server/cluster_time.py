@@ -64,7 +64,7 @@ class ClusterTime:
             # This node counts too: if two nodes differ, nobody knows which of them is wrong.
             if 2 * len(far) > everybody:
                 return (
-                    f"this node's clock is {min(far) / 1000:.0f} s {way} those of the others: set "
-                    "it; until then only other nodes accept writes"
+                    f"clock skew: this node's clock is {min(far) / 1000:.0f} s {way} those of the "
+                    "others. Until you correct it, only other nodes accept writes"
                 )
         return ""

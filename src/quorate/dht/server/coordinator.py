@@ -52,8 +52,8 @@ VIEW_RETRY_SECONDS: Final = 0.02
 CALL_TIMEOUT_NS: Final = 4 * SECOND
 """How long a call is retried while the placement changes."""
 UNPLACED: Final = "the keys are moving, and this node does not know their new owners yet: try again"
-DROPPED: Final = Refusal(RefusalCode.UNAVAILABLE, "the map was dropped meanwhile: try again")
-TOO_LATE: Final = Refusal(RefusalCode.OUTCOME_UNKNOWN, "the write has arrived too late")
+DROPPED: Final = Refusal(RefusalCode.UNAVAILABLE, "the map was dropped in the meantime: try again")
+TOO_LATE: Final = Refusal(RefusalCode.OUTCOME_UNKNOWN, "the write arrived too late")
 
 KeepHint: TypeAlias = Callable[[int, Sequence[tuple[bytes, bytes]]], None]
 """Keeps records for an owner that did not receive them."""
@@ -451,7 +451,7 @@ class _Write(_Operation):
 
     def refusal(self, ending: Ending) -> Refusal:
         """Return the refusal for too few replies."""
-        message = f"{super().refusal(ending).message}: the write may still show up"
+        message = f"{super().refusal(ending).message}: the write may still take effect"
         return Refusal(RefusalCode.OUTCOME_UNKNOWN, message)
 
     def unplaced(self) -> Refusal:
@@ -469,7 +469,7 @@ class _Write(_Operation):
 
 def _in_doubt(refusal: Refusal) -> Refusal:
     """Return the refusal of a write that some owners may have stored under the old placement."""
-    message = f"an earlier try may still show up; the last one: {refusal.message}"
+    message = f"an earlier attempt may still take effect; the last one: {refusal.message}"
     return Refusal(RefusalCode.OUTCOME_UNKNOWN, message)
 
 

@@ -80,7 +80,7 @@ class _Update:
             if isinstance(outcome, QuorateError):
                 self._last = refusal_of(outcome)
             elif len(outcome.value or b"") > VALUE_BYTES_MAX:
-                message = f"{self._request.function} made a value over {VALUE_BYTES_MAX} bytes"
+                message = f"{self._request.function} produced a value over {VALUE_BYTES_MAX} bytes"
                 self._last = Refusal(RefusalCode.LIMIT_EXCEEDED, message)
             else:
                 self._last = outcome.result

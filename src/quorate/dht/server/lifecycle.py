@@ -39,7 +39,7 @@ RETRY_SECONDS: Final = 5.0
 CONSENT_SECONDS: Final = 1.0
 CONSENT: Final = "give-up-damaged-maps"
 """A file in the data directory, by which the operator gives up entries without an intact copy."""
-REPAIRING: Final = "its maps were damaged, and it has yet to fetch them from all other owners"
+REPAIRING: Final = "its maps were damaged, and it is still fetching them from all other owners"
 NO_COPY: Final = "the only copy of some entries of the maps is damaged: see quorate status"
 
 Reply = Callable[[MapResponse], None]
@@ -257,8 +257,8 @@ class MapLifecycle:
 
     def _no_copy(self) -> str:
         return (
-            "no other node has the damaged entries of the maps. To go on without them, create the "
-            f"file {self._consent}, and then restore the maps from a backup"
+            "no other node has the damaged entries of the maps. To continue without them, create "
+            f"the file {self._consent}, and then restore the maps from a backup"
         )
 
     def _repaired(self) -> None:

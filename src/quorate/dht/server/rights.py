@@ -70,6 +70,6 @@ def _check(verb: str, allowed: KeyRanges, encoded_keys: Iterable[bytes]) -> None
     for name in dict.fromkeys(map(name_of, encoded_keys)):
         if not _covers(allowed, name):
             raise permission_denied(
-                f"no role of this user allows to {verb} the map {name!r}: grant the keys under "
+                f"this user has no permission to {verb} the map {name!r}: grant the keys under "
                 f"{MAPS.decode() + name + '/'!r}"
             )

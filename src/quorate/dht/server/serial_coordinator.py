@@ -48,7 +48,7 @@ CALL_TIMEOUT_NS: Final = 4 * SECOND
 CLOCK_AHEAD_MS: Final = 3_600_000
 """How far a client's clock may be ahead of this node's clock."""
 _NO_MAJORITY: Final = (
-    "no majority of the key's owners answered in time: the change may have happened, once at most"
+    "no majority of the key's owners answered in time: the change may have happened, at most once"
 )
 
 Decided: TypeAlias = Callable[[Write | Keep | Abandon], None]
@@ -261,7 +261,7 @@ def clock_refusal(operation: Operation, now_ms: int) -> Refusal | None:
     """Return a refusal if a client's clock, by which it numbers operations, is far ahead."""
     if (operation.number >> COUNT_BITS) <= now_ms + CLOCK_AHEAD_MS:
         return None
-    message = "your clock is more than an hour ahead of this node's: set it"
+    message = "clock skew: your clock is more than an hour ahead of this node's; correct it"
     return Refusal(RefusalCode.INVALID_REQUEST, message)
 
 

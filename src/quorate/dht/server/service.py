@@ -103,7 +103,8 @@ TOUCH: Final = 4
 CONFIRM_SECONDS: Final = (0.002, 0.01, 0.05, 0.1, 0.2, 0.5, 1.0, 1.0)
 """The pauses between the polls whether the owners have applied a drop."""
 TOO_FAR_AHEAD: Final = Refusal(
-    RefusalCode.UNAVAILABLE, "an earlier try of the write may get a time that is still far ahead"
+    RefusalCode.UNAVAILABLE,
+    "an earlier attempt of the write may get a time that is still far ahead",
 )
 
 Tell = Callable[[MapResponse], None]

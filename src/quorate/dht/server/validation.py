@@ -93,10 +93,10 @@ def _check_keys(encoded_keys: Iterable[bytes], *kinds: bytes, longest: int = 0) 
         message = "the key belongs to another kind of map: open the map with the right `writes`"
         return Refusal(RefusalCode.INVALID_REQUEST, message)
     if any(len(encoded_key) > KEY_BYTES_MAX for encoded_key in encoded_keys):
-        message = f"a key has over {KEY_BYTES_MAX} bytes with its map's name"
+        message = f"a key, together with its map's name, exceeds {KEY_BYTES_MAX} bytes"
         return Refusal(RefusalCode.LIMIT_EXCEEDED, message)
     if longest > VALUE_BYTES_MAX:
-        message = f"a value has {longest} bytes, the limit is {VALUE_BYTES_MAX}"
+        message = f"a value is {longest} bytes, but the limit is {VALUE_BYTES_MAX}"
         return Refusal(RefusalCode.LIMIT_EXCEEDED, message)
     return None
 
@@ -104,7 +104,7 @@ def _check_keys(encoded_keys: Iterable[bytes], *kinds: bytes, longest: int = 0) 
 def _check_ttl(ttl_ms: int) -> Refusal | None:
     if ttl_ms <= TTL_MS_MAX:
         return None
-    return Refusal(RefusalCode.INVALID_REQUEST, "the ttl is too long: give 0 for ever")
+    return Refusal(RefusalCode.INVALID_REQUEST, "the ttl is too long: use 0 for no expiry")
 
 
 def _check_write_level(level: MapConsistency) -> Refusal | None:

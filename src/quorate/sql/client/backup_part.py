@@ -122,7 +122,8 @@ class Databases(Part):
         check_name(target)
         if not selection.replace and await self._database(target).info() is not None:
             raise InvalidRequest(
-                f"the cluster has a database {target!r}: replace it, or restore under another name"
+                f"the cluster already has a database {target!r}: replace it, or restore under "
+                "another name"
             )
         restoring.on_progress(self.name, 0, item.size_bytes)
         load = partial(self._load, restoring, item, target, replace=selection.replace)
@@ -207,4 +208,6 @@ def _temporary_file() -> Iterator[Path]:
         raise
     except OSError as error:
         kind = DiskFull if error.errno in NO_SPACE else StorageFailed
-        raise kind(f"a temporary file failed ({error}): set TMPDIR to a disk with room") from error
+        raise kind(
+            f"can't use a temporary file ({error}): set TMPDIR to a disk with free space"
+        ) from error

@@ -87,7 +87,7 @@ class Channel:
                     self._private = 0
         except (StatementFailed, Unavailable) as error:
             if in_doubt and getattr(error, "code", BUSY) in (BUSY, ABORT):
-                raise OutcomeUnknown(f"an earlier try may have succeeded: {error}") from error
+                raise OutcomeUnknown(f"an earlier attempt may have succeeded: {error}") from error
             raise
         finally:
             session.acknowledge(sequence)

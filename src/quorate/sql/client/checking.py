@@ -19,14 +19,14 @@ ATTEMPTS: Final = 3
 
 @dataclass(frozen=True)
 class CopyCheck:
-    """What a check has found about one copy of a database. `str` says it in a sentence."""
+    """The result of checking one replica of a database. `str()` gives a readable summary."""
 
     node: str
     """The node's address."""
     is_equal: bool
-    """Whether the copy is intact, and has exactly the content of most copies."""
+    """Whether the replica is intact, and has exactly the same content as the majority."""
     finding: str = ""
-    """Why not, or why it was not compared."""
+    """Why it is not equal, or why it was not compared."""
 
     def __str__(self) -> str:
         return f"{self.node or 'the copy'}: {self.finding or 'equal'}"
@@ -40,7 +40,9 @@ async def check_copies(router: SqlRouter, name: str) -> list[CopyCheck]:
             raise no_database(name)
         about = max(reports, key=lambda each: each.group)
         if any(each.version < CHECKS for each in reports):
-            raise InvalidRequest("a check needs the new release on all nodes: upgrade them first")
+            raise InvalidRequest(
+                "a check requires all nodes to run the new release: upgrade them first"
+            )
         begun = await router.ask(name, lambda request: CheckCopies(request, name, 0))
         answers = await _results(router, name, about.nodes or ("",), begun.index)
         states = {each.state for each in answers.values() if each is not None}

@@ -78,8 +78,8 @@ POSITION: Final = "SELECT quorate_position()"
 DEFER: Final = "PRAGMA defer_foreign_keys = 1"
 LOST: Final = "the transaction was lost: roll it back, and run it again"
 STATE_LOST: Final = (
-    f"{LOST}. Its node has given up the state that it was reading, because it was silent while "
-    "others wrote, or because the node or the connection to it failed"
+    f"{LOST}. Its node released the snapshot that it was reading, because the transaction was "
+    "idle while others wrote, or because the node or the connection to it failed"
 )
 OUTDATED: Final = (
     "database is locked: others have written since this transaction began to read, so roll it "
@@ -578,7 +578,7 @@ class DatabaseConnection:
             channel.has_temporary = False
             channel.close_private()
             raise InvalidRequest(
-                "temporary tables of a connection need the new release on all nodes: upgrade them"
+                "temporary tables require all nodes to run the new release: upgrade them"
             ) from error
 
     @contextmanager

@@ -81,7 +81,7 @@ TRIES_AFTER_CONFLICT: Final = 3
 """How often `run` calls a function whose own statement may have rolled its transaction back."""
 READS_COUNTER: Final = re.compile(r"(?:changes|last_insert_rowid)\W*\(", re.IGNORECASE)
 UNCONFIRMED: Final = (
-    "the transaction was rolled back, and has read changes that may be lost with their node: run "
+    "the transaction was rolled back, and it read changes that may be lost with their node: run "
     "it again"
 )
 ROLLBACK_SECONDS: Final = 0.1
@@ -95,10 +95,10 @@ ANSWER_SECONDS: Final = 0.5
 
 @checked
 class Database:
-    """A SQL database (SQLite's dialect), kept by several nodes of the cluster.
+    """A SQL database in SQLite's dialect, replicated on several nodes of the cluster.
 
-    It reads as empty until its first write or `transaction` creates it. Every call is a
-    transaction of its own; `transaction` and `batch` join several statements.
+    It reads as empty until its first write or `transaction` creates it. Every call is its own
+    transaction; use `transaction` or `batch` to group several statements.
     """
 
     def __init__(self, router: SqlRouter, randomness: Randomness, name: str) -> None:
@@ -121,14 +121,14 @@ class Database:
         return (await self._run((statement,), consistency))[0]
 
     async def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
-        """Run a statement once for each set of parameters: for all, or for none."""
+        """Run a statement once for each set of parameters, atomically."""
         statement = Statement(plain(sql), tuple(map(storable, rows)))
         return (await self._run((statement,)))[0]
 
     async def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
         """Run several statements as one transaction, with one request.
 
-        A statement with parameters is a tuple of both.
+        Pass a statement with parameters as a `(statement, parameters)` tuple.
         """
         return await self._run(tuple(map(_statement, statements)))
 
@@ -142,9 +142,9 @@ class Database:
     ) -> AsyncGenerator[Row, None]:
         """Iterate over the rows of a query, however many there are.
 
-        All rows are from the moment at which the query began. Others can read and write meanwhile.
-        Raises Unavailable if the node is lost, or if you keep it waiting for 5 minutes, and
-        StatementFailed if the next rows take longer than `timeout` seconds.
+        The rows are a snapshot from the start of the query, and others can keep reading and
+        writing. Raises Unavailable if the node is lost, or if you keep it waiting for 5 minutes,
+        and StatementFailed if the next rows take longer than `timeout` seconds.
         """
         async with aclosing(
             self.batches(sql, parameters, consistency=consistency, timeout=timeout)
@@ -161,9 +161,9 @@ class Database:
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
         timeout: float | None = None,  # noqa: ASYNC109  for each part, not for the iteration
     ) -> AsyncGenerator[Result, None]:
-        """Iterate over the rows of a query like `stream`, but get up to 2,000 at once.
+        """Iterate over the rows of a query like `stream`, in batches of up to 2,000.
 
-        There is at least one result, so that you know the columns also if there are no rows.
+        There is always at least one batch, so you get the columns even if there are no rows.
         """
         statement = Statement(plain(sql), (storable(parameters),))
         parts = read_parts(self._router, self.name, statement, consistency, timeout)
@@ -172,7 +172,7 @@ class Database:
                 yield Result(decode_rows(part.content))
 
     async def info(self) -> DatabaseInfo | None:
-        """Return where the database is, and how large; None if it does not exist yet."""
+        """Return the database's nodes, leader and size, or None if it does not exist yet."""
         found = await list_databases(self._router, self.name)
         return found[0] if found else None
 
@@ -182,9 +182,9 @@ class Database:
         return await self.info()
 
     async def drop(self) -> bool:
-        """Delete the database with all its rows, for good. Return False if it did not exist.
+        """Permanently delete the database and all its rows. Return False if it did not exist.
 
-        Open transactions are rolled back. It works also if the database is unavailable. Raises
+        Open transactions are rolled back. This works even if the database is unavailable. Raises
         InvalidRequest while a node runs an older release.
         """
         group = await self._group("deleting a database")
@@ -197,7 +197,7 @@ class Database:
         return True
 
     async def set_copies(self, copies: int | None) -> None:
-        """Give the database its own number of copies; None: that of the cluster.
+        """Set the database's number of copies; with None, use the cluster's setting.
 
         Raises InvalidRequest if it does not exist, and while a node runs an older release.
         """
@@ -215,7 +215,9 @@ class Database:
             each.group for each in (await ask_about(self._router, self.name)).get(self.name, ())
         ]
         if not all(groups):
-            raise InvalidRequest(f"{what} needs the new release on all nodes: upgrade them first")
+            raise InvalidRequest(
+                f"{what} requires all nodes to run the new release: upgrade them first"
+            )
         return max(groups, default=None)
 
     async def save(
@@ -225,12 +227,12 @@ class Database:
         on_progress: OnProgress | None = None,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> int:
-        """Write the database to a SQLite file, as it is now, and return the file's size in bytes.
+        """Write a snapshot of the database to a SQLite file, and return its size in bytes.
 
-        Others can read and write meanwhile. `on_progress` gets the number of bytes that are
-        written, and of all. STALE saves any copy, also one that is left of a lost majority. Raises
-        DiskFull, StorageFailed, StatementFailed if it finds no intact copy, and InvalidRequest if a
-        missing database would replace a file.
+        Others can keep reading and writing. `on_progress` is called with the bytes written so far
+        and the total. With STALE, any replica is used, even if the database has lost its majority.
+        Raises DiskFull, StorageFailed, StatementFailed if there is no intact replica, and
+        InvalidRequest if the database does not exist and the file does.
         """
 
         async def save() -> int:
@@ -241,7 +243,7 @@ class Database:
         return await trying_other_nodes(save)
 
     async def snapshot(self) -> DatabaseSnapshot:
-        """Fix the current state, to save it later. This copies nothing. Close it afterwards.
+        """Pin the current state, to save it later. This copies nothing. Close it afterwards.
 
         Raises InvalidRequest if the database does not exist, or a node runs an older release.
         """
@@ -258,12 +260,12 @@ class Database:
         on_progress: OnProgress | None = None,
         replace: bool = False,
     ) -> int:
-        """Make a copy of a SQLite file this database, at once. Return the number of its rows.
+        """Atomically load a SQLite file as this database, and return the number of rows.
 
-        The file may be in use. `on_progress` gets how many of the rows are sent, and their number.
-        The database must be empty, unless you `replace` it: then it may be in use or unavailable.
-        Raises InvalidRequest if it is not empty, or if the file can't be loaded. After any error
-        but OutcomeUnknown, the database is unchanged.
+        The file may be in use. `on_progress` is called with the rows sent so far and the total. The
+        database must be empty unless you pass `replace`, in which case it may even be in use or
+        unavailable. Raises InvalidRequest if it is not empty, or if the file can't be loaded. After
+        any error but OutcomeUnknown, the database is unchanged.
         """
         report = on_progress or _ignore_progress
         check_name(self.name)
@@ -310,37 +312,42 @@ class Database:
             await router.close()
 
     async def check(self) -> list[CopyCheck]:
-        """Compare the content of all copies with the leader's, and check their files.
+        """Compare the content of all replicas with the leader's, and check their files.
 
-        Others can write meanwhile. A copy that differs is kept as a file, and replaced. Raises
-        InvalidRequest if the database does not exist or a node runs an older release.
+        Others can keep writing. A replica that differs is replaced, and its old content is kept as
+        a file. Raises InvalidRequest if the database does not exist or a node runs an older
+        release.
         """
         check_name(self.name)
         return await check_copies(self._router, self.name)
 
     async def recover(self, *, force: bool = False) -> DatabaseRecovery:
-        """Bring the database back from its best copy, after most of its copies were lost.
+        """Recover the database from its best replica, after it has lost its majority.
 
-        Without `force` it changes nothing, and only returns which copy it would take. Writes that
-        only the lost copies have are gone for good. Raises InvalidRequest if the database has a
-        majority or does not exist, and Unavailable if no copy can be reached.
+        Without `force`, it changes nothing, and only returns which replica it would use. Writes
+        that only the lost replicas had are permanently lost. Raises InvalidRequest if the database
+        still has a majority or does not exist, and Unavailable if no replica is reachable.
         """
         check_name(self.name)
         found = await self._router.recover(self.name, force=force)
         if found is None:
             if not await ask_about(self._router, self.name):
                 raise no_database(self.name)
-            raise InvalidRequest(f"the database {self.name} has a majority: it needs no recovery")
+            raise InvalidRequest(
+                f"the database {self.name} still has a majority: it needs no recovery"
+            )
         self._sessions.current = None
         return DatabaseRecovery(self.name, found.source, found.last_write_ms, found.lost, force)
 
     async def _require_loads(self, what: str) -> None:
         check_name(self.name)
         if not await can_load(self._router, self.name):
-            raise InvalidRequest(f"{what} needs the new release on all nodes: upgrade them first")
+            raise InvalidRequest(
+                f"{what} requires all nodes to run the new release: upgrade them first"
+            )
 
     async def identity(self) -> int:
-        """Return a number that changes when the database is deleted or replaced; 0 without it."""
+        """Return a number that changes when the database is dropped or replaced; 0 if absent."""
         return await self._group("following a table") or 0
 
     async def position(self) -> Position:
@@ -351,12 +358,12 @@ class Database:
     def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
     ) -> AsyncGenerator[ChangedRow, None]:
-        """Iterate over the changes of a table's rows, or of all rows: in order, and each once.
+        """Iterate over the row changes of one table or all tables, in order and exactly once.
 
-        Without `since` it begins with the changes after the first call. With the `position` of a
-        change it goes on after that one. Raises Compacted if the nodes don't keep the changes since
-        then any more: then read the tables again. A loop ends after `timeout` seconds without a
-        change, and another one goes on where it ended.
+        Without `since`, it starts with the changes after the first call. Pass the `position` of a
+        change to resume after it. Raises Compacted if the nodes no longer have the changes since
+        then, in which case you must read the tables again. A loop ends after `timeout` seconds
+        without a change, and the next loop resumes where it stopped.
         """
         return Changes(self.change_pages(table, since=since), timeout)
 
@@ -370,7 +377,7 @@ class Database:
     async def change_pages(
         self, table: str = "", *, since: Position | None = None
     ) -> AsyncGenerator[list[ChangedRow], None]:
-        """Iterate over the changes like `watch`, but get all that are there at once."""
+        """Iterate over the changes like `watch`, in lists of all that are available."""
         since = since or await self.position()
         while True:
             try:
@@ -381,7 +388,7 @@ class Database:
                 yield changes
 
     async def poll_changes(self, table: str, since: Position) -> tuple[list[ChangedRow], Position]:
-        """Wait a moment for changes. Return them, and the position up to which that is all."""
+        """Wait briefly for changes. Return them, and the position up to which they are complete."""
         # A part of this entry may be known already.
         after = since[0] if since[1] == LAST else max(since[0] - 1, 0)
         answer = await self._router.ask_changes(self.name, partial(self._ask_changed, table, after))
@@ -392,16 +399,18 @@ class Database:
         return AskChangedRows(request, self.name, table, after, self.timeout / 2)
 
     def transaction(self) -> Transaction:
-        """Return a transaction over several calls, for use with `async with`.
+        """Return an interactive transaction, for use with `async with`.
 
-        Leaving the body commits, an exception rolls back. Others can't write meanwhile: be quick.
+        It commits when the block ends, and rolls back if the block raises. Other writers are
+        blocked while it is open, so keep it short.
         """
         return Transaction(self, self._randomness.bits(62))
 
     async def run(self, function: Callable[[Transaction], Awaitable[Value]]) -> Value:
         """Call a function with a transaction, and commit it. Return the function's result.
 
-        If the transaction is lost, for example with its node, the function is called again.
+        If the transaction is lost, for example because its node failed, the function is called
+        again.
         """
         tries = Tries(asyncio.get_running_loop().time, self.timeout)
         while True:
@@ -415,7 +424,7 @@ class Database:
     async def commit_prepared(self, name: str) -> None:
         """Commit a transaction that was prepared with this name. Any client may do so, repeatedly.
 
-        Raises StatementFailed if there is none, and there was none lately.
+        Raises StatementFailed if there is no such transaction, and none has finished recently.
         """
         await self._ask_in_transaction(0, (), End.COMMIT_PREPARED, begins=False, name=name)
 
@@ -424,7 +433,7 @@ class Database:
         await self._ask_in_transaction(0, (), End.ROLL_BACK_PREPARED, begins=False, name=name)
 
     async def prepared(self) -> str | None:
-        """Return the name of the transaction that waits for its decision, or None."""
+        """Return the name of the prepared transaction that awaits its decision, or None."""
         (found,) = await self._ask_in_transaction(0, (), End.LIST_PREPARED, begins=False)
         name: str | None = found.scalar()
         return name
@@ -572,7 +581,7 @@ class Tries:
 
 @checked
 class Transaction:
-    """A transaction over several calls: use it with `async with`."""
+    """An interactive transaction, which can span several calls. Use it with `async with`."""
 
     def __init__(self, database: Database, number: int) -> None:
         self._database = database
@@ -599,11 +608,11 @@ class Transaction:
         return (await self._run((Statement(plain(sql), tuple(map(storable, rows))),)))[0]
 
     async def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
-        """Run several statements with one request. If one fails, the others before it have run."""
+        """Run several statements in one request. If one fails, those before it have run."""
         return await self._run(tuple(map(_statement, statements)))
 
     async def commit(self) -> None:
-        """Make the changes. The end of the `async with` does this, too.
+        """Commit the transaction. This also happens at the end of the `async with`.
 
         If it fails, the transaction has ended, and another call raises the same error.
         """
@@ -612,13 +621,13 @@ class Transaction:
         await self._end(End.COMMIT)
 
     async def prepare(self, name: str) -> bool:
-        """Let the transaction wait until it is committed or rolled back by its `name`.
+        """Prepare the transaction for a two-phase commit, under this `name`.
 
-        This is for transactions over several databases. Until then, nobody else can write. Return
-        False if it has changed nothing: then it has ended.
+        Nobody else can write until it is committed or rolled back by that name. Returns False if
+        the transaction changed nothing, in which case it has ended.
         """
         if self._ended:
-            raise InvalidRequest("the transaction has ended, and can't be prepared any more")
+            raise InvalidRequest("the transaction has ended, and can no longer be prepared")
         self._ended, self._is_provisional = True, False  # as for a commit
         if not self._begun:
             return False
@@ -628,7 +637,7 @@ class Transaction:
         return found.scalar() is not None
 
     async def rollback(self) -> None:
-        """Take the changes back. An exception in the `async with` does this, too."""
+        """Roll back the transaction. An exception in the `async with` also does this."""
         await self._end(End.ROLL_BACK)
 
     async def __aenter__(self) -> Self:

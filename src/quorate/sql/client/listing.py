@@ -11,19 +11,19 @@ from quorate.sql.requests import DatabaseAbout, DatabasesListed, ListDatabases
 
 @dataclass(frozen=True)
 class DatabaseInfo:
-    """What is known of one database."""
+    """Information about one database."""
 
     name: str
     nodes: tuple[str, ...]
     """The addresses of the nodes that hold it. Empty for `memory:`."""
     leader: str
-    """The address of the node that takes its writes, or "" if no node that was reached knows it."""
+    """The address of its leader, or "" if none of the reachable nodes knows it."""
     size_bytes: int | None
-    """What the largest copy takes on its node's disk; None if no copy was reached."""
+    """The size on disk of its largest replica; None if no replica was reachable."""
     copies: int = 3
-    """How many copies it should have, if the cluster has so many nodes."""
+    """How many copies it should have, given enough nodes."""
     own_copies: int | None = None
-    """What `set_copies` has set; None if it follows the cluster."""
+    """The number from `set_copies`; None if it uses the cluster's setting."""
 
 
 async def list_databases(router: SqlRouter, name: str = "") -> list[DatabaseInfo]:

@@ -41,7 +41,7 @@ def check_empty(database: str, found: Result) -> None:
     if names and MARK not in names:
         shown = ", ".join(names[:5]) + (", ..." if len(names) > 5 else "")
         raise InvalidRequest(
-            f"the database {database} has tables already ({shown}): load the file into a new one, "
+            f"the database {database} already has tables ({shown}): load the file into a new one, "
             "or ask to replace it"
         )
 
@@ -145,7 +145,7 @@ class Load:
                 continue
             if isinstance(error, Unavailable):
                 raise Unavailable(
-                    f"too few nodes took the file, and {self._database} is unchanged: {error}"
+                    f"too few nodes accepted the file, and {self._database} is unchanged: {error}"
                 ) from error
             raise error
 

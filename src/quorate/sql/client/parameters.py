@@ -20,7 +20,8 @@ def storable(given: Given) -> Parameters:
         return tuple(given)
     if isinstance(given, str | bytes) or not isinstance(given, Sequence | Mapping):
         raise InvalidRequest(
-            f"parameters are a list, a tuple or a dict, not {given!r:.60}: write (value,) for one"
+            f"parameters must be a list, a tuple or a dict, not {given!r:.60}: for a single one, "
+            "write (value,)"
         )
     if isinstance(given, Mapping):
         # No placeholder has another name than a text, and nodes take no other key.
@@ -65,11 +66,11 @@ def _checked_value(value: Any) -> Any:
     value = plain(value)
     if type(value) in STORABLE:
         if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
-            raise InvalidRequest(f"the number {value} has more than 64 bits")
+            raise InvalidRequest(f"the number {value} does not fit in 64 bits")
         if isinstance(value, str | bytes) and len(value) > ROW_BYTES_MAX:
             raise LimitExceeded(
-                f"a value has {len(value)} bytes, the limit is {ROW_BYTES_MAX}: store it in parts, "
-                "or in a file"
+                f"a value is {len(value)} bytes, but the limit is {ROW_BYTES_MAX}: store it in "
+                "parts, or in a file"
             )
         return value
     if isinstance(value, bytearray | memoryview):

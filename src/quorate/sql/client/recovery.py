@@ -9,13 +9,13 @@ from quorate.engines.cluster.group_recovery import GroupRecovery
 
 @dataclass(frozen=True)
 class DatabaseRecovery:
-    """What a recovery of a database has done, or would do. `str` says it in sentences."""
+    """What a database recovery did, or would do. `str()` gives a readable summary."""
 
     database: str
     source: str
     """The address of the node with the best copy."""
     last_write_ms: int
-    """When the last write of that copy was made, since 1970; 0 if this is unknown."""
+    """The time of that copy's last write, in Unix milliseconds; 0 if unknown."""
     lost: tuple[str, ...]
     """The nodes whose copies can't be used. They may have later writes."""
     is_done: bool = False

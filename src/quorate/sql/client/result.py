@@ -15,7 +15,7 @@ Item = TypeVar("Item")
 
 
 class Row(tuple[Any, ...]):
-    """A row: a tuple whose values are also found by the names of their columns."""
+    """A row: a tuple whose values you can also access by column name."""
 
     __slots__ = ()
     _columns: ClassVar[tuple[str, ...]] = ()
@@ -27,7 +27,7 @@ class Row(tuple[Any, ...]):
                 return tuple.__getitem__(self, self._places[key.lower()])
             except KeyError:
                 known = ", ".join(self._columns) or "none"
-                raise KeyError(f"no column is named {key!r}; there are: {known}") from None
+                raise KeyError(f"no column is named {key!r}; the columns are: {known}") from None
         return tuple.__getitem__(self, key)
 
     def keys(self) -> list[str]:
@@ -46,7 +46,7 @@ class Result(Sequence[Row]):
         self.lastrowid: int | None = rows.last_row or None
         """The rowid of the last inserted row, if any."""
         self.content: Rows = rows
-        """All that the node sent."""
+        """The node's complete response."""
         self._rows = rows.rows
 
     @cached_property

@@ -67,7 +67,7 @@ async def load_file(database: str, run: Run, path: str, on_progress: OnProgress)
                 reason = str(error) or type(error).__name__
                 raise QuorateError(
                     f"the load of {path} was interrupted ({reason}), and {database} has a part of "
-                    "it: load the file again, which begins anew"
+                    "it: load the file again, which starts over"
                 ) from trouble
             raise
         return file.rows

@@ -88,8 +88,7 @@ class _NewFile:
     def __init__(self, path: str) -> None:
         if beside := next((end for end in IN_USE if Path(path + end).exists()), None):
             raise InvalidRequest(
-                f"{path} is a database in use, since there is {path}{beside}: save under another "
-                "name"
+                f"{path} is a database in use, since {path}{beside} exists: save under another name"
             )
         self._path = path
         self._unfinished = Path(path + UNFINISHED)
@@ -126,6 +125,6 @@ class _NewFile:
             yield
         except OSError as error:
             if error.errno in NO_SPACE:
-                message = f"no space left for {self._path}: make room on its disk"
+                message = f"no space left for {self._path}: free some space on its disk"
                 raise DiskFull(message) from error
             raise StorageFailed(f"{self._path} can't be written: {error.strerror}") from error

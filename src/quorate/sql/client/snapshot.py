@@ -15,10 +15,10 @@ from quorate.sql.requests import NO_PIN, SavePinned, UnpinState
 
 
 class DatabaseSnapshot:
-    """One state of a database, from `Database.snapshot`. It ends with `close`, or with its client.
+    """A snapshot from `Database.snapshot`. It lasts until you close it, or its client.
 
-    Until then its node keeps all later changes twice on its disk. The node lets it go if the
-    client's event loop stands still for a minute.
+    While it is open, its node stores all later changes twice on disk. The node releases it if the
+    client's event loop is blocked for a minute.
     """
 
     def __init__(self, router: SqlRouter, name: str, node: str, pin: int) -> None:
@@ -36,8 +36,8 @@ class DatabaseSnapshot:
     ) -> int:
         """Write this state to a SQLite file like `Database.save`, and return its size in bytes.
 
-        Raises Unavailable if its node was lost or has let it go, InvalidRequest after
-        `close`, StatementFailed if the node's copy is damaged, DiskFull and StorageFailed.
+        Raises Unavailable if its node was lost or has released it, InvalidRequest after `close`,
+        StatementFailed if the node's copy is damaged, DiskFull and StorageFailed.
         """
         if self._closed:
             raise InvalidRequest(f"the snapshot of {self.name} is closed: take another")
@@ -52,7 +52,7 @@ class DatabaseSnapshot:
             return await save_file(self._router, parts, fspath(path), on_progress)
 
     async def close(self) -> None:
-        """Release the state. This may be repeated, and raises nothing."""
+        """Release the snapshot. It is safe to call this more than once, and it never raises."""
         closed, self._closed = self._closed, True
         if not closed:
             self._stop_signs()

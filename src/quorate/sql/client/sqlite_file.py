@@ -137,8 +137,8 @@ class SqliteFile:
             module = MODULE.match(item.text)
             if module and module[1].lower().startswith("fts") and NO_CONTENT.search(item.text):
                 raise InvalidRequest(
-                    f"{self.path}: the full-text table {item.name} does not keep its text, so that "
-                    "it can't be copied: drop it there, and fill a new one after the load"
+                    f"{self.path}: the full-text table {item.name} does not keep its text, so it "
+                    "can't be copied: drop it there, and fill a new one after the load"
                 )
             if item.kind == "table" and not module:
                 self._check_keys(item.name)
@@ -181,14 +181,16 @@ def explained(error: apsw.Error, path: str) -> QuorateError:
     if isinstance(error, apsw.NotADBError):
         return _no_database(path)
     if isinstance(error, apsw.BusyError | apsw.LockedError):
-        return InvalidRequest(f"{path} is in use: another program is writing to it; end that first")
+        return InvalidRequest(
+            f"{path} is in use: another program is writing to it; stop that program first"
+        )
     if isinstance(error, apsw.CorruptError):
         return damaged(path, str(error))
     if isinstance(error, apsw.ReadOnlyError | apsw.CantOpenError):
         return InvalidRequest(
-            f"{path} can't be read as it is ({error}): its last program did not end properly, "
-            "or you may not write to its directory; copy it with the files beside it, and open "
-            "the copy once with sqlite3"
+            f"{path} can't be read as it is ({error}): the last program that used it did not "
+            "close it properly, or you may not write to its directory; copy it with the files "
+            "beside it, and open the copy once with sqlite3"
         )
     return InvalidRequest(f"{path} can't be loaded: {error}")
 
@@ -206,7 +208,7 @@ def check_size(path: str) -> None:
     except OSError as error:
         raise InvalidRequest(f"{path} can't be read: {error.strerror}") from error
     if not stat.S_ISREG(status.st_mode):
-        raise InvalidRequest(f"{path} is no file")
+        raise InvalidRequest(f"{path} is not a file")
     if not status.st_size:
         raise InvalidRequest(f"{path} is empty")
 
@@ -218,7 +220,7 @@ def _no_database(path: str) -> InvalidRequest:
     # What is encrypted looks random, and has whole pages.
     if len(begin) == BEGIN_BYTES and size % 512 == 0 and len(zlib.compress(begin)) >= len(begin):
         return InvalidRequest(
-            f"{path} is no SQLite database, or it is encrypted: decrypt it first, for example with "
-            "sqlcipher_export()"
+            f"{path} is not a SQLite database, or it is encrypted: decrypt it first, for example "
+            "with sqlcipher_export()"
         )
-    return InvalidRequest(f"{path} is no SQLite database")
+    return InvalidRequest(f"{path} is not a SQLite database")

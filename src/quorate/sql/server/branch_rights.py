@@ -48,7 +48,7 @@ class BranchRights:
         else:
             allowed = self._may_without_record(request, rights)
         if not (allowed or rights.root):
-            raise permission_denied("no role of this user allows to end this branch's transaction")
+            raise permission_denied("this user has no permission to end this branch's transaction")
         if request.end is End.PREPARE:
             self._preparers.setdefault(request.name, rights)
             if len(self._preparers) > PREPARERS_KEPT:

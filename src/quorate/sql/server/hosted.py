@@ -254,8 +254,8 @@ class Databases(GroupService[DatabaseReplica]):
         if place is not None and not any(map(self.host.address_of, place.nodes)):
             return f"it has no copy: {restore}"
         if place is not None and len(place.nodes) == 1:
-            return f"if its only copy is damaged or gone for good, {restore}"
-        return f"if its nodes are gone for good, run quorate database recover {word}"
+            return f"if its only copy is damaged or permanently lost, {restore}"
+        return f"if its nodes are permanently lost, run quorate database recover {word}"
 
     def on_client_lost(self, client: object) -> None:
         """Roll back the open transactions of a client, and end its stream."""

@@ -33,7 +33,7 @@ def check_request(request: SqlRequest, rights: Rights) -> None:
     )
     if not may_read(name, rights) or (changes and not may_write(name, rights)):
         raise permission_denied(
-            f"no role of this user allows to {'change' if changes else 'read'} the database "
+            f"this user has no permission to {'change' if changes else 'read'} the database "
             f"{name!r}: grant the keys under {_keys_of(name)[0].decode()!r}"
         )
 

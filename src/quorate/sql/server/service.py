@@ -68,8 +68,8 @@ DIFFERS: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy differs, and 
 DAMAGED: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy of the database is damaged")
 NO_SPACE: Final = Refusal(RefusalCode.NOT_LEADER, "this node's disk is full")
 NOT_UPGRADED: Final = (
-    "the database has the format of earlier releases, until all its nodes are up with this one, "
-    "and without keep_formats"
+    "the database keeps the format of earlier releases until all its nodes run this one without "
+    "keep_formats"
 )
 QUERIES: Final = ("select", "values", "with", "explain", "pragma")
 """How statements begin that probably write nothing. It only decides where they are tried first."""
@@ -345,7 +345,7 @@ class DatabaseService:
             code = RefusalCode.UNAVAILABLE if is_near else RefusalCode.INVALID_REQUEST
             tell(Failed(request.id, Refusal(code, NOT_UPGRADED)))
         elif older := self._log.older_member(SERVICE, VOTES):
-            message = f"a check needs the new release on all nodes: upgrade {older} first"
+            message = f"a check requires all nodes to run the new release: upgrade {older} first"
             tell(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
             self._log.read(lambda _: self._comparison.start(begun))  # the group may be resting
@@ -728,7 +728,7 @@ def _seems_to_read(text: str) -> bool:
 
 def refuse_write(request: DatabaseRequest, tell: Tell) -> None:
     """Answer a request that writes, of a user who may only read."""
-    message = f"no role of this user allows to write to the database {request.database!r}"
+    message = f"this user has no permission to write to the database {request.database!r}"
     if isinstance(request, RunInTransaction):
         message += ", and this kind of transaction takes its write lock: read with batch() instead"
     tell(Failed(request.id, Refusal(RefusalCode.PERMISSION_DENIED, message)))

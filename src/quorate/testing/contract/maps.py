@@ -290,7 +290,7 @@ class MapsContract:
                 await plain.put("ann", b"1", consistency=MapConsistency.SERIAL)
             with pytest.raises(InvalidRequest, match="read and written at SERIAL"):
                 await serial.get("ann", consistency=MapConsistency.ONE)
-            with pytest.raises(InvalidRequest, match="no max_idle"):
+            with pytest.raises(InvalidRequest, match="does not support max_idle"):
                 await serial.put("ann", b"1", max_idle=1)
             assert (await plain.count(), await serial.count()) == (0, 0)
 

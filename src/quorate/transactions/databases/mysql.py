@@ -177,7 +177,9 @@ def check_server(connection: Connection) -> Setup:
             f"lose prepared transactions: use {'.'.join(map(str, oldest))} or newer"
         )
     if not (database := _database(connection)):
-        raise ConfigurationError("name a database in the engine's URL: branches keep a table in it")
+        raise ConfigurationError(
+            "specify a database in the engine's URL: branches keep a table in it"
+        )
     try:
         _control(connection, "XA RECOVER")
     except Exception as error:
@@ -198,9 +200,9 @@ def commit_prepared(connection: Connection, name: str, mark: str) -> None:
         return
     if mark == UNPROVEN:
         raise BranchLost(
-            f"the server does not have the prepared branch {name}, and its user could not write to "
-            "quorate_branches, so nothing tells whether it was committed. Look whether its changes "
-            "are there"
+            f"the server does not have the prepared branch {name}, and its user could not write "
+            "to quorate_branches, so it is unknown whether it was committed. Check whether its "
+            "changes are there"
         )
     key, _, number = mark.partition(":")
     query = "SELECT 1 FROM quorate_branches WHERE connection = %s AND committed >= %s"

@@ -115,7 +115,7 @@ class Participant(ABC):
             # A driver that gives up waiting, as after asyncpg's command_timeout, knows nothing.
             if isinstance(error, OSError) or is_lost(error, driver, None):
                 raise OutcomeUnknown(
-                    f"the connection was lost during the commit of {self.name}: look whether its "
+                    f"the connection was lost during the commit of {self.name}: check whether its "
                     "changes are there"
                 ) from error
             raise BranchRefused(

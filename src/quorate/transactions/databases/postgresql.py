@@ -175,7 +175,7 @@ class PostgresParticipant(Participant):
     def _explain(self, error: Exception) -> None:
         if is_state(error, FAILED_TRANSACTION):
             raise BranchRefused(
-                f"the branch {self.name} can't be committed: one of its statements has failed"
+                f"the branch {self.name} can't be committed: one of its statements failed"
             ) from error
 
     def _commit(self, connection: Connection) -> None:
@@ -366,8 +366,8 @@ def _doubt(driver: Driver, name: str, mark: str) -> str:
             "that did not have them, or this engine reaches another database"
         )
     return (
-        "the server was restarted or replaced since, and without the table quorate_branches "
-        "nothing tells whether it was committed. Look whether its changes are there"
+        "the server was restarted or replaced since, and without the table quorate_branches it is "
+        "unknown whether it was committed. Check whether its changes are there"
     )
 
 
@@ -420,4 +420,4 @@ def _literal(value: str) -> str:
 
 
 def _in_use(name: str) -> BranchInUse:
-    return BranchInUse(f"another connection works on the branch {name}: try again soon")
+    return BranchInUse(f"another connection is working on the branch {name}: try again soon")

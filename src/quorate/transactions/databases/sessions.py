@@ -162,8 +162,8 @@ class Sessions:
         """Write what the sessions still hold. Raises BranchRefused, and the database's errors."""
         if self._failure is not None:
             raise BranchRefused(
-                "a `with` block of a session has failed after it had written: put what may fail "
-                "into session.begin_nested()"
+                "a `with` block of a session failed after it had written: put what may fail into "
+                "session.begin_nested()"
             ) from self._failure
         for session in list(self._found):
             transaction: Any = session.get_transaction()
@@ -284,8 +284,8 @@ def engine_of(session: AnySession) -> AnyEngine:
     transaction: Any = blocking.get_transaction()
     if transaction is not None and transaction._connections:  # noqa: SLF001  nothing public tells
         raise InvalidRequest(
-            "the session is in a database transaction of its own: commit it or roll it back before "
-            "you enlist it"
+            "the session is already in its own database transaction: commit it or roll it back "
+            "before you enlist it"
         )
     return engine
 

@@ -281,5 +281,5 @@ def _check_name(name: str) -> None:
     # The databases take these names in quotes only, never as parameters.
     if not NAME.fullmatch(name):
         raise InvalidRequest(
-            f"{name!r} is not a name for a branch: use 1 to 63 letters, digits and any of : . _ -"
+            f"invalid branch name {name!r}: use 1 to 63 letters, digits and any of : . _ -"
         )

@@ -164,7 +164,7 @@ def _check_values(layout: Layout, new: Row, old: Row) -> None:
     for value, before in zip_longest(new, old):
         if size(value) > max(ROW_BYTES_MAX, size(before)):
             raise LimitExceeded(
-                f"a value for {layout.table} has {size(value)} bytes, the limit is "
+                f"a value for {layout.table} is {size(value)} bytes, but the limit is "
                 f"{ROW_BYTES_MAX}: store it in parts, or in a file"
             )
 

@@ -178,7 +178,7 @@ class CheckedFile(_Checked):
     def _page(self, number: int) -> bytes:
         page = self.fetch(self.descriptor, self.page_bytes, number * self.page_bytes)
         if not self._is_intact(number, page):
-            self.fail(f"page {number + 1} of {self.path} does not have its checksum")
+            self.fail(f"page {number + 1} of {self.path} does not match its checksum")
         return page
 
     def _is_intact(self, number: int, page: bytes) -> bool:
@@ -297,7 +297,7 @@ class _CheckedLog(_Checked):
                 self.note(number, checksum)
             self._file.is_behind = True
         elif checksum != known[0]:
-            self._file.fail(f"frame {number + 1} of {self.path} does not have its checksum")
+            self._file.fail(f"frame {number + 1} of {self.path} does not match its checksum")
         return page
 
 

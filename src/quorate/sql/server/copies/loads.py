@@ -53,7 +53,9 @@ class Loads:
         elif request.step is Step.DISCARD:
             staging.discard(name, request.token, answer)
         elif older := self.older_member():
-            message = f"loading a file needs the new release on all nodes: upgrade {older} first"
+            message = (
+                f"loading a file requires all nodes to run the new release: upgrade {older} first"
+            )
             answer(Refusal(RefusalCode.INVALID_REQUEST, message))
         elif request.step is Step.STAGE:
             staging.stage(name, request.token, answer)

@@ -108,7 +108,7 @@ class Upload:
         with closing(apsw.Connection(path)) as file:
             if file.table_exists("main", STATE_TABLE) != request.is_copy:
                 if request.is_copy:
-                    raise InvalidRequest("the file is no copy of a database")
+                    raise InvalidRequest("the file is not a copy of a database")
                 drop_state(file)
         with closing(Replica(path, self._sync, self._cluster)) as replica:
             replica.begin_at(self._start)

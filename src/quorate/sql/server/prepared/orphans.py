@@ -52,9 +52,9 @@ class Orphans:
         show = f"see quorate transaction info {ledger.id}"
         record = ledger.transaction
         if record.owner and await self._store.get(OWNERS + record.owner.encode()) is not None:
-            return f"its process is alive, and has not ended it: {show}"
+            return f"its process is alive, and has not finished it: {show}"
         if record.phase is Phase.OPEN and record.planned:
-            return f"its process has ended: run quorate transaction work, or {show}"
+            return f"its process has exited: run quorate transaction work, or {show}"
         if record.phase is Phase.OPEN:
             ledger.summarize(error=PROCESS_ENDED)
             await ledger.take_over(replace(record, phase=Phase.UNDOING))

@@ -84,13 +84,13 @@ class PreparedTransactions:
             waiting.is_busy = False
         if reason is None:
             reason = (
-                "this cluster's store does not have its decision: let its coordinator end it, or "
-                f"find the decision and call commit_prepared or rollback_prepared of "
+                "this cluster's store does not have its decision: let its coordinator finish it, "
+                "or find the decision and call commit_prepared or rollback_prepared of "
                 f"client.database({database!r}) with that name"
             )
         is_current = self._waiting.get((database, name)) is waiting
         if reason and is_current and waiting.polls >= REPORT_POLLS:
-            text = f"writes wait for the prepared transaction {name!r:.200}; {reason}"
+            text = f"writes are waiting for the prepared transaction {name!r:.200}; {reason}"
             if database not in self.blocked:
                 logger.warning("the database %r: %s", database, text)
             self.blocked[database] = text

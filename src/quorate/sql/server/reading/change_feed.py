@@ -73,8 +73,8 @@ class _Backlog(msgspec.Struct):
             size += len(each.encoded)
             if size > PART_BYTES_MAX and not part:
                 raise Compacted(
-                    f"the rows that entry {each.entry} has changed are too large to be told: read "
-                    f"the tables that you need, and follow the changes from entry {self.until} on",
+                    f"the rows that entry {each.entry} changed are too large to report: read the "
+                    f"tables that you need, and follow the changes from entry {self.until} on",
                     self.until,
                 )
             if size > PART_BYTES_MAX or len(part) >= PART_MAX:
@@ -221,8 +221,8 @@ class ChangeFeed:
         try:
             if entries is None:
                 raise Compacted(
-                    f"the changes after entry {request.after} are not kept any more: read the "
-                    f"tables that you need, and follow the changes from entry {index} on",
+                    f"the changes after entry {request.after} are no longer kept: read the tables "
+                    f"that you need, and follow the changes from entry {index} on",
                     index,
                 )
             found = changed_rows(self._connection, entries, request.table)

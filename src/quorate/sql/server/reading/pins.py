@@ -32,7 +32,7 @@ from quorate.sql.server.writing.write_queue import ignore
 
 NOT_PINNED: Final = Refusal(
     RefusalCode.UNAVAILABLE,
-    "the snapshot was lost with the connection to its node, or because its client was silent for "
+    "the snapshot was lost with the connection to its node, or because its client was idle for "
     f"{SILENCE_SECONDS:g} s: take another",
 )
 

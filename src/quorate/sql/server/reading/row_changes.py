@@ -121,7 +121,7 @@ class _EarlierRows:
     def _pass(self, index: int, part: Part) -> None:
         """Go back over a part that has no rows to tell. Raises Compacted if it hides some."""
         if isinstance(part, Spooled):
-            raise self._compacted(f"entry {index} is a transaction too large to be told")
+            raise self._compacted(f"entry {index} is a transaction that is too large to report")
         if isinstance(part, SchemaChange):
             self._is_reshaped |= part.statement.lstrip()[:5].lower().startswith(RESHAPES)
         elif isinstance(part, Rowids) and self._is_wanted(part.table):  # noqa: SIM102  one line for each kind

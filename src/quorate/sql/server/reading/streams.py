@@ -103,7 +103,9 @@ class StreamConnection(UserConnection):
 
     def _before(self, cursor: apsw.Cursor, text: str, values: Any) -> bool:
         if self._begun:
-            raise InvalidRequest("a stream has the rows of one statement: run the others alone")
+            raise InvalidRequest(
+                "a stream returns the rows of one statement: run the others separately"
+            )
         self._begun = True
         goes_on = super()._before(cursor, text, values)
         if not self._is_readonly and verb_of(text) not in ("PRAGMA", "EXPLAIN"):
@@ -146,7 +148,7 @@ def read_rows(path: str, statement: Statement, stop: Event) -> Generator[Part]:
 
 def _too_large(row: int, size: int) -> LimitExceeded:
     return LimitExceeded(
-        f"row {row} of the result has {size} bytes, the limit is {ROW_BYTES_MAX}: select fewer "
+        f"row {row} of the result is {size} bytes, but the limit is {ROW_BYTES_MAX}: select fewer "
         "columns, or read large values in parts with substr()"
     )
 
@@ -245,7 +247,7 @@ class Stream:
         """End the stream if its client has not asked for a part for so long."""
         is_silent = self._waiting is None and self._loop.time() - self._answered_at >= seconds
         if is_silent and not self._is_file:
-            self._give_up(f"{seconds:g} s while others wrote much")
+            self._give_up(f"{seconds:g} s during heavy writes")
 
     def close(self, reason: Refusal) -> None:
         """End the stream. Later requests are refused for this reason."""
@@ -299,7 +301,7 @@ class Stream:
         self._set_timer(SILENCE_SECONDS, partial(self._give_up, f"{SILENCE_SECONDS:g} s"))
 
     def _give_up(self, silence: str) -> None:
-        reason = f"its reader was silent for {silence}: read it again, and faster"
+        reason = f"its reader was idle for {silence}: start it again, and read faster"
         self.close(Refusal(RefusalCode.UNAVAILABLE, f"the stream was closed, because {reason}"))
 
     def _set_timer(self, seconds: float, function: Callable[[], None]) -> None:
@@ -334,7 +336,7 @@ class Streams:
             return
         if sum(stream.is_open for stream in self._streams.values()) >= STREAMS_MAX:
             message = (
-                f"this node serves {STREAMS_MAX} streams of the database already: close one first"
+                f"this node already serves {STREAMS_MAX} streams of the database: close one first"
             )
             tell(Failed(request.id, Refusal(RefusalCode.LIMIT_EXCEEDED, message)))
             return

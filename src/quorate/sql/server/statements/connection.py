@@ -498,7 +498,7 @@ class UserConnection:
         elif not self.has_savepoints and self.own(TEMPORARY):
             raise InvalidRequest(
                 "a temporary table or view needs a connection or a transaction: use "
-                "quorate.sql.connect(), or begin one before"
+                "quorate.sql.connect(), or begin a transaction first"
             )
 
     def _with_temporary(self, last: Rows) -> Rows:
@@ -702,8 +702,8 @@ class UserConnection:
         verdict = self._rules.judge(text, is_readonly=cursor.is_readonly)
         for table in filter(self._has_unequal_rowids, verdict.rowids_read):
             raise InvalidRequest(
-                f"{table} has a primary key of its own, so that its rowids differ between the "
-                "nodes: upgrade all nodes, or use the primary key"
+                f"{table} has its own primary key, so its rowids differ between the nodes: "
+                "upgrade all nodes, or use the primary key"
             )
         self._columns, self._is_readonly = cursor.get_description(), cursor.is_readonly
         is_savepoint = verdict.kind in (Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO)
@@ -720,7 +720,7 @@ class UserConnection:
             is_savepoint and not self.has_savepoints
         ):
             raise InvalidRequest(
-                "these statements are in a transaction already: leave out BEGIN, COMMIT, ROLLBACK"
+                "these statements are already in a transaction: leave out BEGIN, COMMIT, ROLLBACK"
             )
         self._rules.trusts = True
         try:
@@ -817,8 +817,8 @@ def _is_usual(text: str) -> bool:
 def stopped() -> StatementFailed:
     """Return the error of a statement that nobody waits for any more."""
     return StatementFailed(
-        "interrupted: the statement was stopped, because it took longer than its client waits: "
-        "make it faster, or raise the timeout",
+        "interrupted: the statement was stopped, because it took longer than the client's "
+        "timeout: make it faster, or raise the timeout",
         apsw.SQLITE_INTERRUPT,
     )
 

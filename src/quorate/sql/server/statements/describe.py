@@ -28,7 +28,7 @@ def add_describe(connection: apsw.Connection) -> None:
             return False
 
         if not isinstance(text, str) or "\0" in text:
-            raise apsw.SQLError("a statement is a text without null characters")
+            raise apsw.SQLError("a statement must be a string without null characters")
         cursor = connection.cursor()
         cursor.exec_trace = prepared
         with suppress(apsw.ExecTraceAbort):

@@ -96,7 +96,7 @@ def _start_of(unit: str, moment: datetime) -> datetime:
     if unit == "week":
         return _start_of("day", moment - timedelta(days=moment.weekday()))
     if unit not in UNITS:
-        raise ValueError(f"a time has no {unit!r:.20}: there are {', '.join(UNITS)}")
+        raise ValueError(f"unknown time unit {unit!r:.20}: the units are {', '.join(UNITS)}")
     length = UNITS.index(unit) + 1
     return datetime(*moment.timetuple()[:length], *(1,) * (3 - length))  # type: ignore[arg-type]  # noqa: DTZ001  SQL times have no zone
 
@@ -114,7 +114,7 @@ def _part_of(unit: str, moment: datetime | time) -> int:
         if unit in parts:
             return parts[unit]
     if unit not in (*UNITS, "microsecond"):
-        raise ValueError(f"a time has no {unit!r:.20}")
+        raise ValueError(f"unknown time unit {unit!r:.20}")
     return int(getattr(moment, unit))
 
 
@@ -250,7 +250,7 @@ class Variance:
     def step(self, value: Any) -> None:
         """Add a number. NULL does not count."""
         if isinstance(value, str | bytes):
-            raise apsw.SQLError(f"{value!r:.20} is no number")
+            raise apsw.SQLError(f"{value!r:.20} is not a number")
         if value is not None:
             self._count += 1
             distance = value - self._mean

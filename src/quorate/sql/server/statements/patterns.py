@@ -61,7 +61,7 @@ class Automaton:
             parsed = _parser.parse(pattern)
             self._first = self._sequence(parsed, 0, parsed.state.flags)
         except (re.error, RecursionError, OverflowError, Warning) as error:
-            raise ValueError(f"the pattern of REGEXP is wrong: {error}") from None
+            raise ValueError(f"invalid REGEXP pattern: {error}") from None
         self._forget()
 
     def search(self, text: str) -> bool:
@@ -76,7 +76,7 @@ class Automaton:
                     following, visited = self._step(state, character)
                     state[character] = following
                     if (work := work + visited) > WORK_MAX:
-                        raise ValueError("the pattern of REGEXP takes too long: use a simpler one")
+                        raise ValueError("the REGEXP pattern takes too long: use a simpler one")
                 if following is FOUND:
                     return True
                 state = following
@@ -133,8 +133,8 @@ class Automaton:
             return self._sequence(items, following, (kept | added) & ~removed)
         if kind not in ("MAX_REPEAT", "MIN_REPEAT"):
             raise ValueError(
-                "REGEXP knows no look-around, back references, atomic groups or possessive "
-                "repetitions: combine several conditions with AND and NOT"
+                "REGEXP does not support lookaround, backreferences, atomic groups or possessive "
+                "quantifiers: combine several conditions with AND and NOT"
             )
         least, most, items = value
         first = following
@@ -156,7 +156,7 @@ class Automaton:
     def _count(self, more: int) -> None:
         self._built += more
         if self._built > PATTERN_MAX:
-            raise ValueError("the pattern of REGEXP is too large, with its repetitions written out")
+            raise ValueError("the REGEXP pattern is too large once its repetitions are expanded")
 
 
 @lru_cache(maxsize=32)

@@ -232,7 +232,7 @@ class Rules:
         elif operation == apsw.SQLITE_PRAGMA:
             return self._check_pragma((first or "").lower(), second, database)
         elif operation in (apsw.SQLITE_ATTACH, apsw.SQLITE_DETACH):
-            return self._refuse("a database can't attach others, or files of a node")
+            return self._refuse("a database can't attach other databases, or files on a node")
         elif operation == apsw.SQLITE_FUNCTION and second == KEY_FUNCTION:
             if not (trigger or "").startswith(KEY_TRIGGER):
                 return self._refuse(f"{KEY_FUNCTION} belongs to the replica")
@@ -261,7 +261,7 @@ class Rules:
         if name in _OF_THE_NODE or name not in self._pragmas:
             return apsw.SQLITE_IGNORE  # as SQLite does with unknown ones
         if name == "incremental_vacuum":
-            return self._refuse("PRAGMA incremental_vacuum has to be a statement of its own")
+            return self._refuse("PRAGMA incremental_vacuum must be run as a separate statement")
         if pragma_writes(Pragma(name, value)):
             if database == _TEMPORARY:
                 return self._refuse(f"PRAGMA {name} can't be changed for temporary tables")
@@ -270,9 +270,12 @@ class Rules:
             self.saw_deferral = True
         elif value is not None and name not in _QUESTIONS and name != "optimize":
             return self._refuse(
-                f"PRAGMA {name} is for one connection: use one of quorate.sql.connect()"
+                (
+                    f"PRAGMA {name} applies to a single connection: open one with "
+                    "quorate.sql.connect()"
+                )
                 if name in DEFAULTS or name == "busy_timeout"
-                else f"PRAGMA {name} can't be changed: the nodes choose how files are kept"
+                else f"PRAGMA {name} can't be changed: the nodes choose how files are stored"
             )
         return apsw.SQLITE_OK
 

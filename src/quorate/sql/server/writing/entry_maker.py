@@ -30,8 +30,8 @@ def first_effects(effects: Iterator[Effect]) -> tuple[list[bytes], bool]:
 def too_large(reason: str) -> LimitExceeded:
     """Return the error for a transaction that has to fit into one entry, and does not."""
     return LimitExceeded(
-        f"the transaction changes over {ENTRY_BYTES_MAX} bytes, the limit {reason}: "
-        "change fewer rows at once, and cut a large value into several rows"
+        f"the transaction changes over {ENTRY_BYTES_MAX} bytes, the limit {reason}: change fewer "
+        "rows at once, and split a large value into several rows"
     )
 
 

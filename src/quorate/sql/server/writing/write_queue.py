@@ -88,7 +88,8 @@ STOPPED: Final = Refusal(RefusalCode.STATEMENT_FAILED, "interrupted", apsw.SQLIT
 MILLISECOND: Final = 1_000_000
 FULL: Final = Refusal(
     RefusalCode.STORAGE,
-    "the disk of the database's leader is full, and no other node can lead: make room on it",
+    "the disk of the database's leader is full, and no other node can take over: free some space "
+    "on it",
 )
 
 SERVICE: Final = "databases"
@@ -210,7 +211,7 @@ class WriteQueue:
                 turn.stop.is_set = True  # nobody waits any more for the statement that runs
             self._serve(turn)
         elif request.end is End.ROLL_BACK:
-            self._withdraw(turn, rolled_back("its client has asked for it"))
+            self._withdraw(turn, rolled_back("its client asked for it"))
             tell(StatementsRan(request.id, self._last(), NO_RESULTS))
         else:
             turn.requests.append((request, tell))
@@ -255,9 +256,9 @@ class WriteQueue:
         self.stop(owner)
         for turn in [turn for turn in self._turns.values() if turn.owner is owner]:
             if turn is self._turn:
-                self._end(turn, rolled_back("its client is gone"))
+                self._end(turn, rolled_back("its client disconnected"))
             elif turn in self._queue:
-                self._withdraw(turn, rolled_back("its client is gone"))
+                self._withdraw(turn, rolled_back("its client disconnected"))
 
     def update(self) -> None:
         """Go on, or send all writes away if this node doesn't lead any more.
@@ -765,7 +766,7 @@ class WriteQueue:
             # It may have been committed before: find out, and make sure that it won't be later.
             self._enqueue(QueuedWrite(request, tell))
         else:
-            self._refuse([(request.id, tell)], rolled_back("it was silent, or its node was lost"))
+            self._refuse([(request.id, tell)], rolled_back("it was idle, or its node was lost"))
 
     # Waiting for the file.
 
@@ -831,7 +832,7 @@ class WriteQueue:
         if self._decisions:
             ends.append(turn.silent_since + IDLE_SECONDS)
         if self._loop.time() >= min(ends, default=math.inf):
-            reason = f"it was silent for {IDLE_SECONDS:g} s while others waited"
+            reason = f"it was idle for {IDLE_SECONDS:g} s while others waited"
             self._ask_again()
             self._end(turn, rolled_back(reason))
         else:
@@ -917,6 +918,6 @@ def _too_early(address: str) -> Refusal:
     return Refusal(
         RefusalCode.STATEMENT_FAILED,
         f"the transaction was rolled back, because the node at {address} has a version that does "
-        "not know transactions over several databases: upgrade it",
+        "not support transactions over several databases: upgrade it",
         apsw.SQLITE_ERROR,
     )

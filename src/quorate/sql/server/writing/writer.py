@@ -222,7 +222,7 @@ class Writer:
         except (apsw.Error, QuorateError) as error:
             if is_of_the_file(error):
                 raise
-        raise error_of(rolled_back("what it has read is not so any more"))
+        raise error_of(rolled_back("the data that it read has changed"))
 
     @property
     def is_upgraded(self) -> bool:
@@ -256,7 +256,9 @@ class Writer:
         """Return the next entry of the large transaction. Raises as `run`."""
         large = self._large
         if large is None or self._replica.index != after:
-            raise DiskFull("the leader's disk had no room for a large write: make room on it")
+            raise DiskFull(
+                "the leader's disk had no space for a large write: free some space on it"
+            )
         try:
             with self._connection.trusted():
                 part = next(large.parts)
@@ -586,7 +588,9 @@ class Writer:
 
     def _check_position(self, after: int) -> None:
         if self._replica.index != after:
-            raise DiskFull("the leader's disk had no room for earlier writes: make room on it")
+            raise DiskFull(
+                "the leader's disk had no space for earlier writes: free some space on it"
+            )
 
 
 def prepared_names(names: list[str]) -> bytes:

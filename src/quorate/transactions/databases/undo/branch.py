@@ -217,8 +217,8 @@ async def _catalog(engine: AnyEngine) -> Catalog:
 def _known(engine: AnyEngine) -> Catalog:
     if engine.dialect.name not in DIALECTS:
         raise ConfigurationError(
-            f"automatic undo does not know {engine.dialect.name}: use PostgreSQL, MariaDB, MySQL "
-            "or SQLite"
+            f"automatic undo does not support {engine.dialect.name}: use PostgreSQL, MariaDB, "
+            "MySQL or SQLite"
         )
     own = vars(sync_engine(engine))
     catalog: Catalog = own.get(CATALOG) or own.setdefault(CATALOG, Catalog())
@@ -275,7 +275,7 @@ def _beginner(engine: AnyEngine, claim: Claim) -> Begin:
     def begin_in_thread(_: Any, *arguments: Any) -> Callable[[], None]:
         with suppress(RuntimeError):
             if asyncio.get_running_loop() is loop:
-                raise InvalidRequest("commit in a thread: this would stop the event loop")
+                raise InvalidRequest("commit in a thread: this would block the event loop")
         return asyncio.run_coroutine_threadsafe(_awaited(claim(*arguments)), loop).result
 
     return begin_in_greenlet if isinstance(engine, AsyncEngine) else begin_in_thread
@@ -307,6 +307,6 @@ def _check_transactional(connection: Connection) -> None:
 def _check_name(transaction: str) -> None:
     if not 0 < len(transaction) <= records.NAME_MAX:
         raise InvalidRequest(
-            f"the name of a transaction has 1 to {records.NAME_MAX} characters, not "
+            f"the name of a transaction must have 1 to {records.NAME_MAX} characters, not "
             f"{len(transaction)}"
         )

@@ -58,8 +58,8 @@ class Changes:
         """Raise InvalidRequest if so many further rows are too many."""
         if len(self.log) + len(self.locked) + more > ROWS_MAX:
             raise InvalidRequest(
-                f"under automatic undo, a local transaction changes or locks at most {ROWS_MAX:,} "
-                "rows: commit in smaller steps, or enlist without undo=True"
+                "under automatic undo, a local transaction can change or lock at most "
+                f"{ROWS_MAX:,} rows: commit in smaller steps, or enlist without undo=True"
             )
 
     def savepoint(self, name: str) -> None:

@@ -91,13 +91,13 @@ class Execution:
 
     def _last(self, row: Any, added: int) -> tuple[Any, ...]:
         if not isinstance(row, dict) and not hasattr(row, "__getitem__"):
-            self.statement.refuse(f"its cursor makes rows of the type {type(row).__name__}")
+            self.statement.refuse(f"its cursor returns rows of type {type(row).__name__}")
         return self.queries.plain(list(row.values() if isinstance(row, dict) else row)[-added:])
 
     def _without(self, row: Any, added: int) -> Any:
         if isinstance(row, dict):
             return dict(list(row.items())[:-added])
         if isinstance(row, sqlite3.Row) or hasattr(row, "_fields"):
-            self.statement.refuse("with RETURNING, its cursor has to make tuples or dictionaries")
+            self.statement.refuse("with RETURNING, its cursor must return tuples or dictionaries")
         self._last(row, added)
         return tuple(row)[:-added]

@@ -100,7 +100,7 @@ def _replace(execution: Execution, table: Table) -> list[tuple[Row | None, Row |
         queries.run(insertion(queries, table, [row.image for row in rows]))
     now = queries.rows_at(table, (table.key_of(row.image) for row in kept.values()))
     if now != kept:
-        statement.refuse("its rows can't be written again as they were on trial")
+        statement.refuse("its rows can't be written again exactly as in the trial run")
     execution.outcome = execution.outcome._replace(rowcount=2 * len(tried) - len(kept) + len(old))
     return [(old.get(name), now.get(name)) for name in {**old, **now}]
 

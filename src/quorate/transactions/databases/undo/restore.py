@@ -59,8 +59,8 @@ def undo(queries: Queries, name: str, number: int) -> None:
         if not (isinstance(error, Blocked) or queries.breaks_constraint(error)):
             raise
         raise RowChanged(
-            f"the rows of the transaction {name} can't be put back beside what others have written "
-            f"since: {error}"
+            f"the rows of the transaction {name} can't be restored, because that conflicts with "
+            f"later writes: {error}"
         ) from error
 
 
@@ -167,7 +167,9 @@ class Undo:
             if rest := self._differences(self._rows_now()):
                 self._steps.take(rest)
                 if rest := self._differences(self._rows_now()):
-                    raise Blocked(f"rows of {rest[0].table.name} don't take their former values")
+                    raise Blocked(
+                        f"rows of {rest[0].table.name} can't be restored to their former values"
+                    )
 
     def _table(self, label: str, shape: Shape) -> Table:
         """Return a table as it is now. Raises RowChanged if the record does not fit it any more."""
@@ -198,8 +200,8 @@ class Undo:
             or (len(kept) < len(table.columns) and not only_updates)
         ):
             raise RowChanged(
-                f"the columns of {shown} have changed since the transaction {self._name}: put its "
-                "rows back by hand"
+                f"the columns of {shown} have changed since the transaction {self._name}: restore "
+                "its rows manually"
             )
         return table
 

@@ -346,7 +346,7 @@ class Session:
             or "FAIL" in statement.modifiers
             or any(each.kind == "mark" and each.text[1:].isdigit() for each in statement.tokens)
         ):
-            return "it may meet other rows"
+            return "it may affect other rows"
         if statement.upserts and "IGNORE" in statement.modifiers:
             statement.refuse("it has both IGNORE and ON DUPLICATE KEY UPDATE")
         deletes = statement.kind is Kind.DELETE or statement.replaces
@@ -381,7 +381,7 @@ class Session:
         settings = queries.settings(table)
         if execution.statement.kind is not Kind.INSERT:
             is_done = pinning.run(execution, table, settings)
-            return "" if is_done else "primary keys change other than one by one"
+            return "" if is_done else "it changes primary keys other than one by one"
         has_returning = queries.dialect == "sqlite" or queries.is_mariadb
         (inserts if has_returning else given_keys).run(execution, table, settings)
         return ""
@@ -389,7 +389,7 @@ class Session:
     def _failed(self, error: BaseException, *, has_changed: bool) -> None:
         """Keep the log true after an error."""
         if has_changed or not isinstance(error, Exception):
-            self.changes.failure = f"a statement has failed halfway ({error!r})"
+            self.changes.failure = f"a statement failed halfway ({error!r})"
         if isinstance(error, self.queries.error) and self._was_rolled_back(error):
             self.reset()
 

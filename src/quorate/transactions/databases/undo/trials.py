@@ -41,7 +41,7 @@ def check(queries: Queries, name: str, changes: Changes, changed: Sequence[Chang
             raise
         reason = "the undo can't find its rows" if isinstance(error, RowChanged) else error
         raise InvalidRequest(
-            f"the local transaction was rolled back, since its changes of {doubtful} could not be "
+            f"the local transaction was rolled back, since its changes to {doubtful} could not be "
             f"undone: {reason}"
         ) from error
     queries.run("ROLLBACK TO SAVEPOINT quorate_trial")

@@ -150,7 +150,7 @@ def _postgresql(
     queries: Queries, changes: Changes, statement: Statement, why: str
 ) -> Iterator[None]:
     if not queries.run(f"SELECT 1 FROM pg_trigger WHERE {postgresql.IS_OWN_TRIGGER} LIMIT 1"):
-        statement.refuse(f"{why}, so that it needs the triggers of {COMMAND}")
+        statement.refuse(f"{why}, so it needs the triggers of {COMMAND}")
     if queries.run(f"SELECT to_regclass('pg_temp.{LOG}') IS NULL")[0][0]:
         queries.run(
             f"CREATE TEMPORARY TABLE {LOG} (id bigint GENERATED ALWAYS AS IDENTITY, source oid, "

@@ -73,10 +73,10 @@ def version(queries: Queries, name: tuple[str, ...]) -> str:
         raise
     definition = queries.run(f"SHOW CREATE TABLE {quoted}")[0][1]
     if not definition.startswith("CREATE TABLE"):
-        refuse(".".join(name), "only lasting tables can be changed")
+        refuse(".".join(name), "only permanent tables can be changed")
     schema = _schema(queries, name)
     if any(not each.startswith(TRIGGER) for each, _ in queries.run(TRIGGERS, schema, name[-1])):
-        refuse(".".join(name), "it has triggers, whose changes would stay")
+        refuse(".".join(name), "it has triggers, whose changes would not be undone")
     return f"{schema} {re.sub(' AUTO_INCREMENT=[0-9]+', '', definition)}"
 
 

@@ -181,9 +181,9 @@ def describe(queries: Queries, name: tuple[str, ...], version: str) -> Table:
     oid, schema, bare, kind, persistence, has_rules, has_triggers, is_foreign, hides, *rest = found
     has_heirs, policies, expressions, _ = rest
     if kind not in {"r", "p"} or persistence == "t" or is_foreign:
-        refuse(shown, "only lasting tables of this database can be changed")
+        refuse(shown, "only permanent tables of this database can be changed")
     if has_rules:
-        refuse(shown, "it has rules, whose changes would stay")
+        refuse(shown, "it has rules, whose changes would not be undone")
     stamps = stamps_of(queries, oid, shown, OTHER_TRIGGERS) if has_triggers else ()
     rows = queries.run(COLUMNS, oid)
     keys = sorted((row[5], place) for place, row in enumerate(rows) if row[5] is not None)

@@ -94,7 +94,7 @@ def version(queries: Queries, name: tuple[str, ...]) -> str:
     if kinds & {"temporary table", "temporary view"}:
         refuse(shown, "a temporary table has the same name")
     if any(kind.endswith("trigger") for kind in kinds):
-        refuse(shown, "it has triggers, whose changes would stay")
+        refuse(shown, "it has triggers, whose changes would not be undone")
     if any(row[0] == "table" and row[2].upper().startswith("CREATE VIRTUAL") for row in found):
         refuse(shown, "it is a virtual table")
     return hashlib.sha256(repr(found).encode()).hexdigest()

@@ -41,8 +41,8 @@ def stamps_of(queries: Queries, oid: int, shown: str, which: str) -> tuple[Stamp
         if not is_before_row or columns is None or columns & unique:
             refuse(
                 shown,
-                f"it has triggers whose changes would stay: {name} does more than fill in columns "
-                "of its own row that are not unique",
+                f"it has triggers whose changes would not be undone: {name} does more than fill "
+                "in columns of its own row that are not unique",
             )
         if not is_owner:
             refuse(shown, f"only its owner can turn the trigger {name} off during an undo")
