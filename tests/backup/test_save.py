@@ -155,7 +155,7 @@ def test_what_the_cluster_has_lost_is_named_and_the_rest_is_saved(tmp_path: Path
             await backups.restore_path("safe", to="again", backup=info.id)
             assert await client.files.read("again/file") == b"1"
             await client.files.drop("once")
-            with pytest.raises(Unavailable, match="lacks the database 'alone'"):
+            with pytest.raises(Unavailable, match="is missing the database 'alone'"):
                 await backups.save()
 
     Cluster().run(test)

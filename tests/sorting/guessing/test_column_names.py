@@ -54,7 +54,7 @@ def test_another_spelling_far_down_in_json_lines_makes_a_key_ambiguous(tmp_path:
     source.write_text('{"AMOUNT": 1, "unit": "Amount"}\n' * 5000)
     assert check_sorted(source, format=Auto.by("amount")).rows == 5000
     source.write_text(source.read_text() + '{"Amount": 0}\n')
-    with pytest.raises(ConfigurationError, match="they have AMOUNT, unit, Amount"):
+    with pytest.raises(ConfigurationError, match="the fields are AMOUNT, unit, Amount"):
         check_sorted(source, format=Auto.by("amount"))
 
 

@@ -116,7 +116,7 @@ class ExternalEngine(MapEngine):
     def lacks(self, what: str, others: str = "Quorate's nodes") -> UnsupportedByEngine:
         """Return the error for something that the engine does not offer."""
         return UnsupportedByEngine(
-            f"the maps in {self.url} don't support {what}: only maps on {others} do"
+            f"the maps in {self.url} have no {what}: only those on {others} do"
         )
 
     def for_move(self, move: int) -> MapEngine:
