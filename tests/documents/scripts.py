@@ -171,10 +171,10 @@ SCRIPTS = [
     ),
     Script("docs/how-to/maps.md", shows=('"visits"',), nodes=1),
     Script(
-        "docs/how-to/maps-backup.md",
+        "docs/how-to/snapshots.md",
         """
         quorate map put users ann 10
-        @ *
+        @ map restore
         quorate map get users-of-june ann | has 10
         """,
         nodes=1,
@@ -325,7 +325,12 @@ SCRIPTS = [
     ),
     Script(
         "docs/how-to/snapshots.md",
-        "quorate kv put greeting hello\n@ *",
+        """
+        quorate kv put greeting hello
+        @ snapshot status
+        @ snapshot restore
+        @ quorate serve
+        """,
         shows=("hello\n",),
         marks=SOAK,
         nodes=3,
