@@ -74,21 +74,21 @@ class Blur(NamedTuple):
 
 
 BLURS = (
-    Blur("The time of the last access is not kept: it shows that of the last write.", ("atime",)),
+    Blur("The access time is not stored, and always equals the modification time.", ("atime",)),
     Blur("`fallocate` reserves no space, and `st_blocks` counts only written bytes.", ("blocks",)),
-    Blur("A directory has the size 0.", ("size",), lambda seen: stat.S_ISDIR(seen.mode)),
+    Blur("A directory's size is always 0.", ("size",), lambda seen: stat.S_ISDIR(seen.mode)),
     Blur(
-        "A directory's times and link count follow another mount's changes a moment later.",
+        "A directory's times and link count briefly lag behind changes on other mounts.",
         ("mtime", "ctime", "links"),
         lambda seen: stat.S_ISDIR(seen.mode) and seen.mounts > 1,
     ),
     Blur(
-        "Bytes that pass through a named pipe don't change its times.",
+        "Reading or writing a named pipe does not update its times.",
         ("mtime", "ctime"),
         lambda seen: stat.S_ISFIFO(seen.mode),
     ),
     Blur(
-        "A write or `chown` leaves the setgid bit of a file that its group can't execute.",
+        "A write or `chown` keeps the setgid bit of a file that is not group-executable.",
         ("setgid",),
         lambda seen: not stat.S_ISDIR(seen.mode) and not seen.mode & stat.S_IXGRP,
     ),

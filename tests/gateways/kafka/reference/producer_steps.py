@@ -119,13 +119,13 @@ class ProducerSteps:
         both, place = self.both, (self.topics.some_topic(), self.topics.some_index())
         version, acks = both.version("Produce", 3), both.sometimes(-1, 1, 1, 2)
         user, batch = both.user(), self._some_batch()
-        if acks == 2 and differs("Of several faults"):
+        if acks == 2 and differs("If a request has several errors"):
             user, place, batch = "root", self._working_place(), self._some_batch(is_valid=True)
         self._produce(version, user, None, place, batch, acks)
 
     def _send_as(self, producer, place, *, is_valid=False):
         both, sequence, epoch = self.both, producer.sequences[place], producer.epoch
-        is_sound = is_valid or (producer.name and differs("Of several faults"))
+        is_sound = is_valid or (producer.name and differs("If a request has several errors"))
         batch = self._some_batch(is_valid=is_sound)
         if not is_valid and (sequence or not differs("A producer's first batch")):
             # After too low a sequence, Kafka refuses the right one too until the transaction ends.
@@ -185,7 +185,7 @@ class ProducerSteps:
 
     def _fill_partitions(self, producer):
         """Write to the partitions of a transaction that have none of its messages."""
-        if not producer.name or not differs("A partition that a transaction has not written"):
+        if not producer.name or not differs("A partition without writes"):
             return
         kafka = self.both.theirs
         values = {"transactional_ids": [producer.name]}
@@ -241,7 +241,7 @@ class ProducerSteps:
             (ended.discard if version == 5 else ended.add)(producer.name)
         if "producer_epoch" in answer:
             producer.renew(answer)
-        if not producer.is_new and differs("A batch that is sent again after its transaction"):
+        if not producer.is_new and differs("A batch that is retried after its transaction"):
             for each in self.producers:
                 each.sent = [] if each.name == producer.name else each.sent
         both.wait_for_markers(producer.name)

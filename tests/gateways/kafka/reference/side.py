@@ -160,7 +160,7 @@ class Side:
             struct["protocol_type"] = "consumer"
         if "authorized_operations" in struct:  # groups have no configs here
             struct["authorized_operations"] = set(struct["authorized_operations"] or ()) - {10, 11}
-        if "config_source" in struct and differs("A topic's configs that were not set"):
+        if "config_source" in struct and differs("Unset topic configs"):
             is_set = struct.pop("config_source") == 1
             struct = struct if is_set else {}
         plain = {key: self.plain(each, key) for key, each in struct.items() if key not in OWN}

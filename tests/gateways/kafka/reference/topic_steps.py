@@ -141,7 +141,7 @@ class TopicSteps:
             configs = [
                 e | {"config_operation": both.sometimes(0, 1, 2, 3, share=0.3)} for e in configs
             ]
-        if name not in self.working and differs("Of several faults"):
+        if name not in self.working and differs("If a request has several errors"):
             configs = [each | {"name": "retention.ms", "value": "-1"} for each in configs[:1]]
             configs = [each for each in configs if not each.get("config_operation")]
         both.ask(
@@ -246,7 +246,7 @@ class TopicSteps:
 
     def ask_about_replicas(self):
         both = self.both
-        user = "root" if differs("No right is needed for the cluster") else both.user()
+        user = "root" if differs("The cluster resource needs no permission") else both.user()
         topics = [{"topic": self.some_topic(), "partitions": [self.some_index()]}]
         both.ask("DescribeLogDirs", both.version("DescribeLogDirs"), user, topics=topics)
         version = both.version("ElectLeaders")

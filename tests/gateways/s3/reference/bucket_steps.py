@@ -24,7 +24,7 @@ class BucketSteps:
     def set_versioning(self, status: str = "") -> None:
         both = self.both
         status = status or both.sometimes(both.random.choice(("Enabled", "Suspended")), "On")
-        if differs("An upload in parts becomes a version"):
+        if differs("A multipart upload becomes a version"):
             self.uploads.abort_all()
         body = element("VersioningConfiguration", Status=status)
         if both.ask("PUT", "", {"versioning": ""}, {}, body).status == 200:

@@ -56,7 +56,7 @@ def only_ours(ours: Answer, theirs: Answer, *names: str) -> None:
     drop_headers(ours, *(name for name in names if name not in theirs.headers))
 
 
-@difference("Errors say less")
+@difference("Error responses have fewer details")
 def _details_of_errors(_request, ours, theirs):
     for answer in (ours, theirs):
         if answer.status >= 400:
@@ -65,7 +65,7 @@ def _details_of_errors(_request, ours, theirs):
         drop_headers(theirs, *(name for name in theirs.headers if name not in ours.headers))
 
 
-@difference("Responses have AWS's headers")
+@difference("Response headers follow AWS")
 def _headers(request, ours, theirs):
     only_ours(ours, theirs, "x-amz-bucket-region", "x-amz-checksum-type", SOURCE_VERSION)
     names_version = bool(request.query.keys() & {"versionId", "tagging", "attributes"})
@@ -86,7 +86,7 @@ def _headers(request, ours, theirs):
         drop_headers(theirs, "accept-ranges")
 
 
-@difference("Documents have AWS's elements")
+@difference("XML responses follow AWS")
 def _elements(request, ours, theirs):
     _without_minios_elements(theirs.document)
     for node in ours.document.all("Contents"):
@@ -154,7 +154,7 @@ def outcomes(*answers: Answer) -> tuple[str | int, ...]:
     return tuple(each.code or each.status for each in answers)
 
 
-@difference("Statuses and error codes are AWS's")
+@difference("Status and error codes follow AWS")
 def _codes(request, ours, theirs):
     if re.match(OTHER_OUTCOMES.get(outcomes(ours, theirs), "none"), request.name):
         accept(ours, theirs)
@@ -163,7 +163,7 @@ def _codes(request, ours, theirs):
             code.text = code.text.replace("InvalidRequest", "AccessDenied")  # of a locked version
 
 
-@difference("If a request has several faults")
+@difference("If a request has several errors")
 def _order_of_checks(request, ours, theirs):
     is_read = request.name in ("GET object", "HEAD object")
     has_two = len({name for name in request.headers if name.startswith("if-")}) > 1
@@ -217,14 +217,14 @@ def _empty_last_page(request, ours, theirs):
             node.text = "false"
 
 
-@difference("The first version of ListObjects")
+@difference("ListObjects V1")
 def _plain_prefix(request, ours, theirs):
     if request.name == "GET bucket" and ours.document.get("EncodingType"):
         for node in theirs.document.all("Prefix"):
             node.text = unquote_plus(node.text)  # as was done with ours, which had no encoding
 
 
-@difference("A range that is malformed")
+@difference("A malformed range")
 def _ranges(request, ours, theirs):
     wanted = request.headers.get("range")
     if wanted in ("bytes=3-1", "bytes=-0") and theirs.status == 416 and ours.status != 206:
@@ -234,7 +234,7 @@ def _ranges(request, ours, theirs):
         accept(ours, theirs)
 
 
-@difference("A part that an object lacks")
+@difference("A request for a missing part")
 def _parts(request, ours, theirs):
     if request.name in ("GET object", "HEAD object") and "partNumber" in request.query:
         if (ours.status, theirs.status) == (400, 416):

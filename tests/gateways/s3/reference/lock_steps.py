@@ -18,9 +18,9 @@ class LockSteps:
     def configure(self) -> None:
         both, objects = self.both, self.objects
         is_late = objects.versioning == "Enabled" and not objects.has_lock
-        if is_late and differs("Object lock can be switched on later"):
+        if is_late and differs("Object lock can be enabled later"):
             return
-        if differs("An upload in parts becomes a version"):
+        if differs("A multipart upload becomes a version"):
             self.uploads.abort_all()
         period = both.sometimes(both.random.choice(PERIODS), *BAD_PERIODS)
         mode = both.sometimes(both.random.choice(MODES), "STRICT")
@@ -32,7 +32,7 @@ class LockSteps:
 
     def _ask(self, method: str, what: str, headers: dict[str, str], body: str = "") -> None:
         key = self.objects.key()
-        if not (key.endswith("/") and differs("A folder has no bytes")):
+        if not (key.endswith("/") and differs("A folder has no content")):
             self.both.ask(method, key, {what: "", **self.objects.version(key)}, headers, body)
 
     def retain(self) -> None:

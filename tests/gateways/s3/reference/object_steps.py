@@ -133,7 +133,7 @@ class ObjectSteps:
     def new_headers(self, key: str) -> dict[str, str]:
         both, tags = self.both, ["a=1", "a=1&b=x%20y", "a="]
         headers = both.some(0.2, {**CONTENT_HEADERS, "x-amz-tagging": tags})
-        if key.endswith("/") and differs("A folder has no bytes"):
+        if key.endswith("/") and differs("A folder has no content"):
             return headers
         share = 0.3 if self.has_lock else 0.01
         if both.random.random() < share:
@@ -160,7 +160,7 @@ class ObjectSteps:
         elif both.random.random() < 0.04:
             headers["content-md5"] = b64encode(md5(b"other").digest()).decode()  # noqa: S324  S3's
         is_locked = key.endswith("/") and self.has_lock  # in MinIO, by the default retention
-        if (is_locked and differs("A folder has no bytes")) or self.is_in_the_way(key):
+        if (is_locked and differs("A folder has no content")) or self.is_in_the_way(key):
             return
         if self.matches_nothing(key, headers):
             both.ask_only_us("NoSuchKey", "PUT", key, {}, {"if-match": headers["if-match"]})
@@ -218,7 +218,7 @@ class ObjectSteps:
         headers |= self.both.some(
             0.4, {"x-amz-metadata-directive": directives, "x-amz-tagging-directive": directives}
         )
-        if key.endswith("/") and differs("A folder has no bytes"):
+        if key.endswith("/") and differs("A folder has no content"):
             return
         source, _, version = headers["x-amz-copy-source"].partition("?versionId=")
         request = self.both.request("HEAD", unquote(source).lstrip("/").partition("/")[2])
@@ -244,7 +244,7 @@ class ObjectSteps:
 
     def _is_deleted_alike(self, key: str, version: dict[str, str]) -> bool:
         marks_nothing = self.versioning and not version and (key, True) not in self.stored(key)
-        if marks_nothing and differs("Every deletion in a bucket with versions adds"):
+        if marks_nothing and differs("Every delete in a versioned bucket adds"):
             return False
         if version == {"versionId": "null"} and self.versioning == "Enabled":
             is_marker = self.both.theirs.ask(self.both.request("HEAD", key, version)).status == 405

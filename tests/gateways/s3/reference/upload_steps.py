@@ -28,7 +28,7 @@ class UploadSteps:
 
     def create(self) -> None:
         key = self.objects.key()
-        if key.endswith("/") and differs("A folder has no bytes"):
+        if key.endswith("/") and differs("A folder has no content"):
             return
         answer = self.both.ask("POST", key, {"uploads": ""}, self.objects.new_headers(key))
         if answer.status == 200:
