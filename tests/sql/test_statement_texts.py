@@ -88,3 +88,20 @@ def test_each_statement_of_a_text_is_judged_alone() -> None:
             f"CREATE TABLE k(x); {trigger}; SELECT sql FROM sqlite_master"
         )
         assert [sql for (sql,) in found] == ["CREATE TABLE k(x)", trigger]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("SELECT 'ann' AS name; SELECT 100 AS balance", [{"balance": 100}]),
+        ("SELECT 1 AS a, 2 AS b; SELECT 3 AS c WHERE 0", []),
+        ("SELECT 1 AS a; SELECT 2 AS a", [{"a": 1}, {"a": 2}]),
+        ("INSERT INTO t VALUES (7) RETURNING x; DELETE FROM t", [{"x": 7}]),
+    ],
+)
+def test_no_row_appears_under_the_columns_of_another_query(text, expected) -> None:
+    with quorate.Client("memory:") as client:
+        shop = client.database("shop")
+        shop.execute("CREATE TABLE t(x)")
+        result = shop.execute(text)
+        assert [dict(zip(result.columns, row, strict=True)) for row in result] == expected

@@ -81,7 +81,10 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         *,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> Result:
-        """Run a statement. Raises StatementFailed if SQLite refuses it."""
+        """Run a statement. Raises StatementFailed if SQLite refuses it.
+
+        If `sql` has several queries, you get the rows of the last one. `batch` returns all results.
+        """
         return self._portal.call(
             lambda: self._wrapped.execute(sql, parameters, consistency=consistency)
         )

@@ -116,7 +116,10 @@ class Database:
         *,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> Result:
-        """Run a statement. Raises StatementFailed if SQLite refuses it."""
+        """Run a statement. Raises StatementFailed if SQLite refuses it.
+
+        If `sql` has several queries, you get the rows of the last one. `batch` returns all results.
+        """
         statement = Statement(plain(sql), (storable(parameters),))
         return (await self._run((statement,), consistency))[0]
 

@@ -38,6 +38,7 @@ from quorate.sql.server.statements import brief
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 from quorate.sql.server.statements.functions import add_functions
 from quorate.sql.server.statements.rules import KEY_TRIGGER, OUTDATED, STATE_TABLE, Kind, Rules
+from quorate.sql.server.statements.scripts import ScriptResult
 from quorate.sql.server.statements.turns import TURNS
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import DEFAULTS, NO_TRIGGERS, PRIVATE_MARK
@@ -122,6 +123,9 @@ class UserConnection:
 
     To write, set `capture` first: it records what the transaction changes.
     """
+
+    _script: ScriptResult | None = None
+    """Set while a text with several statements runs."""
 
     def __init__(self, path: str, *, foreign_keys: bool) -> None:
         self.sqlite = connect(path)
@@ -322,13 +326,18 @@ class UserConnection:
         # Looking would fix the state that a private transaction sees. The rules guard that one.
         if self.capture is not None or not self.private:
             self.own(RELOAD_SCHEMA)
-        self._follow_ends(SEVERAL.search(text) is not None)
+        self._script = script = ScriptResult(rows) if SEVERAL.search(text) else None
+        self._follow_ends(script is not None)
         try:
             visible = self._visible.rewritten(text) if lists else text
             done = self._execute(statement, visible, rows, room)
         except apsw.Error as error:
             error.args = (restored(str(error)),)
             raise
+        finally:
+            self._script = None
+        if script is not None and rows:
+            self._columns = self._columns or script.columns
         if lists:
             rows[:] = self._visible.without_own(text, rows)
             self._columns = tuple((restored(name), kind) for name, kind in self._columns)
@@ -706,6 +715,8 @@ class UserConnection:
                 "upgrade all nodes, or use the primary key"
             )
         self._columns, self._is_readonly = cursor.get_description(), cursor.is_readonly
+        if self._script is not None:
+            self._script.begin_statement(self._columns)
         is_savepoint = verdict.kind in (Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO)
         if self.capture is None:
             is_control = is_savepoint or verdict.kind in (Kind.COMMIT, Kind.ROLLBACK)
