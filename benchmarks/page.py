@@ -20,18 +20,28 @@ PAGE: Final = ROOT / "docs" / "benchmarks.md"
 README: Final = ROOT / "README.md"
 HEADLINE: Final = re.compile(r"(?<=<!-- written by make bench -->\n).*?(?=<!-- end -->)", re.DOTALL)
 HEADLINE_ROWS: Final = (
-    ("etcd_gateway", "puts/s, 256 in flight", "etcd", "store: puts/s, 256 in flight, same client"),
-    ("coordination", "puts/s, 256 in flight", "etcd", "the same, each with its own client"),
-    ("coordination", "no writes after kill -9 (s)", "zookeeper", "store: failover (s)"),
+    (
+        "etcd_gateway",
+        "puts/s, 256 in flight",
+        "etcd",
+        "key puts/s, 256 in flight, both with etcd's client",
+    ),
+    (
+        "coordination",
+        "puts/s, 256 in flight",
+        "etcd",
+        "key puts/s, 256 in flight, each with its native client",
+    ),
+    ("coordination", "no writes after kill -9 (s)", "zookeeper", "failover (s)"),
     ("coordination", "lock and release (ms)", "etcd", "lock and release (ms)"),
     ("maps.equals", "get, 64 in flight", "cassandra", "map: quorum gets/s, 64 in flight"),
     ("maps.equals", "get, 1 in flight", "cassandra", "map: quorum gets/s, one at a time"),
-    ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, three copies to one"),
+    ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, one at a time"),
     ("blocking", "SQL read", "postgresql", "database: reads/s, one blocking call at a time"),
     ("database", "insert, 64 in flight", "postgresql", "database: inserts/s, 64 in flight"),
     ("database", "transfer, 64 in flight", "postgresql", "database: transfers/s, 64 in flight"),
     ("files", "read, MiB/s", "juicefs", "files: read (MiB/s)"),
-    ("files", "S3 put 1 MiB, objects/s", "juicefs", "S3: puts/s of 1 MiB, three copies to one"),
+    ("files", "S3 put 1 MiB, objects/s", "juicefs", "S3: puts/s of 1 MiB"),
     ("transactions", "saga of three steps, 64 at once", "DBOS", "sagas/s, 64 in flight"),
     (
         "transactions",
@@ -47,16 +57,21 @@ HEADLINE_ROWS: Final = (
         "zookeeper",
         "znodes: writes/s, 256 in flight",
     ),
-    ("znodes", "lock hand-overs/s, kazoo", "zookeeper", "znodes: hand-overs/s of kazoo's lock"),
+    (
+        "znodes",
+        "lock hand-overs/s, kazoo",
+        "zookeeper",
+        "znodes: lock handovers/s, both with kazoo",
+    ),
     ("sorting", "1 GiB, 1 GiB of memory (MB/s)", "DuckDB", "sorting 1 GiB of lines (MB/s)"),
 )
 """For the README: a benchmark, a row of its first table, the peer, and the README's label."""
 PEER_NAMES: Final = {
     "zookeeper": "ZooKeeper",
-    "redis always": "one Redis",
+    "redis always": "Redis, not replicated",
     "postgresql": "PostgreSQL",
     "cassandra": "Cassandra",
-    "juicefs": "JuiceFS",
+    "juicefs": "JuiceFS, not replicated",
 }
 LOWER_IS_BETTER: Final = ("(s)", "(ms)")
 
@@ -100,7 +115,7 @@ def page(results: Results) -> str:
 def readme(results: Results) -> str:
     """Return the README with the headline figures of these results."""
     text = README.read_text(encoding="utf-8")
-    lines = ["| | Quorate | peer | which peer | |", "|---|---:|---:|---|---|"]
+    lines = ["| | Quorate | other system | compared with | |", "|---|---:|---:|---|---|"]
     for benchmark, name, peer, label in HEADLINE_ROWS:
         rows = results[benchmark].tables[0].rows if benchmark in results else ()
         values = next((row.values for row in rows if row.label == name), {})
@@ -111,8 +126,9 @@ def readme(results: Results) -> str:
             lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
     machine = next(iter(results.values())).machine
     how = (
-        f"Three nodes and their client on one machine ({machine}), in [the compiled build]"
-        "(docs/install.md#the-compiled-build). A plain install reaches 10 to 20 % fewer puts."
+        f"We measured three nodes and their client on one machine ({machine}), with "
+        "[the compiled build](docs/install.md#the-compiled-build). A plain install is 10 to 20 % "
+        "slower on puts."
     )
     return HEADLINE.sub(lambda _: "\n".join([_wrapped(how), "", *lines, ""]), text)
 
