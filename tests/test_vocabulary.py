@@ -7,12 +7,14 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import aclosing
 from datetime import date
 from importlib import import_module
 from pathlib import Path
 
 import pydantic
 import pytest
+from tests.conformance.cluster import Cluster
 
 import quorate
 from quorate import errors
@@ -71,8 +73,28 @@ def test_all_that_changes_is_watched_with_a_timeout(client: quorate.Client) -> N
     FILL["database"](client.database("a"))
     client.files.make_directory("a")
     recipes = client.config("a", 1), client.group("a"), client.registry("a")
-    for each in (client.kv, client.files, client.map("a"), client.database("a"), *recipes):
+    for each in (client.kv, client.files, *(getattr(client, kind)("a") for kind in FILL), *recipes):
         assert "timeout" in inspect.signature(each.watch).parameters
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_watching_a_topic_gives_the_later_messages(*, exists: bool) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            topic = client.topic("news")
+            if exists:
+                await topic.send(b"old")
+            async with aclosing(topic.watch(timeout=5)) as messages:
+                assert [each async for each in messages] == []
+                await topic.send(b"new")
+                assert [each.value async for each in messages] == [b"new"]
+
+    Cluster(1).run(test)
+
+
+def test_a_statement_is_not_taken_for_the_name_of_a_database(capsys) -> None:
+    assert main.run(["sql", "CREATE TABLE t(n)", "--url", "memory:"]) == 2
+    assert "name the database first" in capsys.readouterr().err
 
 
 def test_both_clients_offer_the_same() -> None:

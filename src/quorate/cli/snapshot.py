@@ -31,8 +31,8 @@ from quorate.runtime.real_ports import RealRandomness
 from quorate.runtime.snapshots import SnapshotMeta
 
 LEFT_OUT = (
-    "note: a snapshot leaves out maps, databases, topics and file contents: quorate backup save "
-    "saves everything"
+    "note: a snapshot leaves out maps, databases, topics, znodes and file contents: "
+    "quorate backup save saves everything"
 )
 RESTORE_ABOUT = """\
 This creates the member's data directory. Run it on each member's machine,

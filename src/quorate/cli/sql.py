@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import argparse
 import io
+import re
 import sys
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from quorate.cli import database
 from quorate.cli.connection import credentials_of, with_client
@@ -23,6 +25,10 @@ from quorate.cli.sql_shell import talk
 from quorate.cli.sql_statements import Statements, without_comments
 from quorate.client.sync_client import Client
 from quorate.errors import InvalidRequest, QuorateError
+
+STATEMENT: Final = re.compile(
+    r"\s*(SELECT|INSERT|UPDATE|DELETE|REPLACE|CREATE|ALTER|DROP|WITH|PRAGMA)\s", re.IGNORECASE
+)
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -117,6 +123,11 @@ def _run_statements(parsed: argparse.Namespace, query_timeout: float | None) -> 
     ) as client:
         name = parsed.database or only([each.name for each in client.list_databases()])
         opened = client.database(name)
+        if parsed.statement is None and STATEMENT.match(name) and opened.info() is None:
+            raise InvalidRequest(
+                f"{name!r:.60} looks like a statement: name the database first, as in "
+                "quorate sql DATABASE STATEMENT"
+            )
         session = Session(opened, form, talks=talks, query_timeout=query_timeout)
         if talks:
             if opened.info() is None:

@@ -141,6 +141,8 @@ def _check_length(length: int, limit: int) -> None:
             "received an empty frame: the other side does not speak Quorate's protocol"
         )
     if length > limit:
+        if length == int.from_bytes(b"HTTP"):
+            raise FrameInvalid("this is an HTTP port: use the node's client port, by default 7400")
         raise FrameInvalid(
             f"received a frame of {length} bytes, over the limit of {limit}: the other side has a "
             "different limit, or does not speak Quorate's protocol"

@@ -77,5 +77,5 @@ def _checked_value(value: Any) -> Any:
         return bytes(memoryview(value))
     raise InvalidRequest(
         f"a database stores numbers, text, bytes and None, not {type(value).__name__}: "
-        f"convert {value!r:.60}"
+        f"convert {value!r:.60}, for example with str()"
     )

@@ -15,6 +15,7 @@ from quorate.codecs.kafka import compression as compressions
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.changes import Changes
 from quorate.runtime.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
@@ -145,6 +146,14 @@ class Topic(Generic[Value]):
                 yield consumer.take(size)
         finally:
             await consumer.close()
+
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Message[Value], None]:
+        """Iterate over the messages that are sent after the first iteration begins.
+
+        A loop ends after `timeout` seconds without a message, and the next loop resumes where it
+        stopped. Use `consume` to read older messages, or to share them within a group.
+        """
+        return Changes(self.batches(start="latest"), timeout)
 
     async def work(  # noqa: PLR0913  those of `consume`, and how to handle failures
         self,
