@@ -1,4 +1,4 @@
-"""Books each payment exactly once, and sends one receipt for it, whatever dies meanwhile.
+"""Records each payment exactly once, and sends one receipt for it, whatever dies meanwhile.
 
 Run `quorate dev`, and this program as often as you like. Then send payments:
 `quorate topic send payments 25 --key kim`. QUORATE_URL names another cluster.
@@ -9,10 +9,10 @@ import asyncio
 import quorate
 
 TABLE = "CREATE TABLE IF NOT EXISTS account(name TEXT PRIMARY KEY, total INTEGER)"
-BOOK = "INSERT INTO account VALUES (?, ?) ON CONFLICT DO UPDATE SET total = total + excluded.total"
+ADD = "INSERT INTO account VALUES (?, ?) ON CONFLICT DO UPDATE SET total = total + excluded.total"
 
 
-async def book(client: quorate.AsyncClient, ttl: float) -> None:
+async def record(client: quorate.AsyncClient, ttl: float) -> None:
     """Consume payments. If this process dies, others take over after `ttl` seconds."""
     payments = client.topic("payments", values=int)
     receipts = client.topic("receipts", values=int)
@@ -23,18 +23,18 @@ async def book(client: quorate.AsyncClient, ttl: float) -> None:
                 tx.consume(batch)
                 bank = await tx.enlist(client.database("bank"))
                 for payment in batch:
-                    await bank.execute(BOOK, ((payment.key or b"").decode(), payment.value))
+                    await bank.execute(ADD, ((payment.key or b"").decode(), payment.value))
                     tx.send(receipts, payment.value, key=payment.key)
         except quorate.QuorateError as error:
-            print("what was not committed comes again:", error)
+            print("uncommitted payments will be redelivered:", error)
             await asyncio.sleep(0.2)
 
 
 async def main(ttl: float = 10) -> None:
-    """Book payments, and finish the transactions of processes that have died."""
+    """Record payments, and finish the transactions of processes that have died."""
     async with quorate.AsyncClient() as client, asyncio.TaskGroup() as tasks:
         tasks.create_task(client.transactions.work())
-        tasks.create_task(book(client, ttl))
+        tasks.create_task(record(client, ttl))
 
 
 if __name__ == "__main__":

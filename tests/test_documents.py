@@ -54,7 +54,7 @@ DOCUMENTS = [
     "docs/internals/paxos.md",
     "docs/internals/placement.md",
 ]
-ENDLESS = block_with("docs/how-to/streams.md", "async def book")
+ENDLESS = block_with("docs/how-to/streams.md", "async def record")
 SNIPPETS = [
     pytest.param(code, id=f"{name}-{number}", marks=() if name in FIRST_PAGES else pytest.mark.slow)
     for name in DOCUMENTS
@@ -155,7 +155,7 @@ def test_the_page_of_streams_shows_the_example_that_is_tested() -> None:
 @pytest.mark.root
 def test_files_survive_a_node_as_the_page_says(tmp_path: Path) -> None:
     output = first_script_of("docs/how-to/files.md", tmp_path, after="umount cluster")
-    assert "bytes by S3" in output
+    assert "bytes via S3" in output
     assert "sales.parquet" in output
     assert output.endswith("0  apples     10\n1   pears      3\n")
 
