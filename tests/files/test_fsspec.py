@@ -269,7 +269,7 @@ def test_a_file_that_nobody_closes_is_not_written(
         file.write("half")
         del file
         gc.collect()
-    assert "a was not written, since nobody closed it" in caplog.text
+    assert "a was not written, because it was never closed" in caplog.text
     assert not fs.exists("a")
 
 

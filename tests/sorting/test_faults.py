@@ -95,7 +95,7 @@ def test_a_task_that_kills_every_worker_ends_the_sort(
                     os.kill(process, signal.SIGKILL)
             time.sleep(POLL_SECONDS)
         assert sorting.returncode == 1
-        assert b"3 workers died of the same task" in sorting.stderr.read()
+        assert b"3 workers died on the same task" in sorting.stderr.read()
     assert not list(tmp_path.iterdir())
 
 

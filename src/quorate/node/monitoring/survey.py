@@ -23,8 +23,11 @@ from quorate.store.health import DISK_FULL, DISK_HANGS, STORE, DiskHealth
 
 SURVEY_SECONDS: Final = 2.0
 """How long a survey waits for a node that seems to be alive."""
-LEGACY_HARMLESS: Final = (DISK_FULL, "no space left", "has no leader", "is being opened")
-"""Nodes of earlier releases show by these parts of a fault that the copy is whole."""
+LEGACY_HARMLESS: Final = (DISK_FULL, "no space left", "finds no leader", "is being opened")
+"""Nodes of earlier releases show by these parts of a fault that the copy is whole.
+
+This is the text that they send: don't reword it.
+"""
 
 
 class NodeReport(msgspec.Struct, frozen=True):
