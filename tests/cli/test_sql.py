@@ -71,7 +71,7 @@ def test_rows_are_printed_for_people_and_programs(sql: Sql) -> None:
 
 def test_what_fails_says_so_with_its_exit_code(sql: Sql) -> None:
     unknown = sql("SELECT 1")
-    assert (unknown.code, f"there is no database {sql.name}" in unknown.error) == (2, True)
+    assert (unknown.code, f"there is no database {sql.name!r}" in unknown.error) == (2, True)
     sql("CREATE TABLE t(x)")
     assert (sql("SELEC").code, sql("SELECT a FROM t").code) == (1, 1)
     assert (sql("SELECT 1", "--csv", "--json").code, sql(".import x").code) == (2, 2)

@@ -92,6 +92,10 @@ GROUPS: Final = {
             LazyModule("quorate.cli.database"),
             "list, load, save, check and drop databases",
         ),
+        "topic": (
+            LazyModule("quorate.cli.topic"),
+            "manage topics, send and read messages, show consumer lag",
+        ),
         "znode": (
             LazyModule("quorate.cli.znode"),
             "list, get, put and delete ZooKeeper znodes",
@@ -106,10 +110,6 @@ GROUPS: Final = {
         "semaphore": (
             LazyModule("quorate.cli.semaphore"),
             "run a command, at most N at a time across all machines",
-        ),
-        "topic": (
-            LazyModule("quorate.cli.topic"),
-            "manage topics, send and read messages, show consumer lag",
         ),
         "queue": (LazyModule("quorate.cli.queue"), "put elements into a queue, or take them"),
         "transaction": (

@@ -104,7 +104,7 @@ async def drop(client: AsyncClient, parsed: argparse.Namespace) -> int:
     name = _name(parsed)
     if not await client.database(name).drop():
         raise unknown(name)
-    print(json.dumps({"dropped": name}) if parsed.json else f"{name} was deleted")
+    print(json.dumps({"dropped": name}) if parsed.json else f"deleted database {name!r}")
     return 0
 
 

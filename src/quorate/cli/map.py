@@ -311,7 +311,8 @@ async def _drop(client: AsyncClient, arguments: argparse.Namespace) -> int:
         return EXIT_ABSENT
     name = arguments.map
     place = client.maps.engine.url or f"the nodes of {client.url}"
-    print(json.dumps({"dropped": name}) if arguments.json else f"{name} was deleted from {place}")
+    done = f"deleted map {name!r} from {place}"
+    print(json.dumps({"dropped": name}) if arguments.json else done)
     return 0
 
 

@@ -131,7 +131,7 @@ def _run_statements(parsed: argparse.Namespace, query_timeout: float | None) -> 
         session = Session(opened, form, talks=talks, query_timeout=query_timeout)
         if talks:
             if opened.info() is None:
-                print(f"there is no database {name} yet: the first write creates it")
+                print(f"there is no database {name!r} yet: the first write creates it")
             talk(session)
             return 0
         if parsed.statement is not None:

@@ -29,7 +29,7 @@ def only(known: Sequence[str]) -> str:
 
 def unknown(name: str) -> InvalidRequest:
     """Return the error for a database that does not exist."""
-    return InvalidRequest(f"there is no database {name}: see quorate database list")
+    return InvalidRequest(f"there is no database {name!r}: see quorate database list")
 
 
 async def load(client: AsyncClient, parsed: argparse.Namespace) -> int:

@@ -274,7 +274,7 @@ async def _list(client: AsyncClient, arguments: argparse.Namespace) -> None:
         else (each.name, UNAVAILABLE, "", "", _kept(each))
         for each in topics
     ]
-    _print_table(("topic", "partitions", "offsets", "size", "keeps"), rows, "there is no topic")
+    _print_table(("topic", "partitions", "offsets", "size", "keeps"), rows, "there are no topics")
 
 
 async def _info(client: AsyncClient, arguments: argparse.Namespace) -> None:
@@ -320,28 +320,29 @@ async def _create(client: AsyncClient, arguments: argparse.Namespace) -> None:
             f"the topic {arguments.name!r} already exists: use quorate topic configure to change "
             "its settings"
         )
-    _report(arguments, "created")
+    _report(arguments, "topic", "created")
 
 
 async def _configure(client: AsyncClient, arguments: argparse.Namespace) -> None:
     if not _settings(arguments):
         raise InvalidRequest("specify a setting to change, such as --keep 7d")
     await client.topic(arguments.name).configure(**_settings(arguments))
-    _report(arguments, "configured")
+    _report(arguments, "topic", "configured")
 
 
 async def _drop(client: AsyncClient, arguments: argparse.Namespace) -> None:
     if not await client.topic(arguments.name).drop():
         raise no_topic(arguments.name)
-    _report(arguments, "deleted")
+    _report(arguments, "topic", "deleted")
 
 
 async def _recover(client: AsyncClient, arguments: argparse.Namespace) -> None:
     report(await client.topic(arguments.name).recover(force=arguments.force), arguments)
 
 
-def _report(arguments: argparse.Namespace, done: str) -> None:
-    print(json.dumps({done: arguments.name}) if arguments.json else f"{done} {arguments.name}")
+def _report(arguments: argparse.Namespace, kind: str, done: str) -> None:
+    name = arguments.name
+    print(json.dumps({done: name}) if arguments.json else f"{done} {kind} {name!r}")
 
 
 async def _seek(client: AsyncClient, arguments: argparse.Namespace) -> None:
@@ -354,7 +355,7 @@ async def _list_groups(client: AsyncClient, arguments: argparse.Namespace) -> No
     if arguments.delete and name is None:
         raise InvalidRequest("specify the group to delete")
     if arguments.delete and await client.drop_consumer_group(name):
-        _report(argparse.Namespace(name=name, json=arguments.json), "deleted")
+        _report(argparse.Namespace(name=name, json=arguments.json), "consumer group", "deleted")
         return
     groups = await client.list_consumer_groups(name)
     if name is not None and not groups:

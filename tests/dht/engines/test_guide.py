@@ -37,7 +37,7 @@ def move_and_use(maps: str, directory: Path) -> None:
         client.map("sessions", values=dict).put("bob", {"cart": []}, ttl=1800)
     assert "1 entries: all are equal" in output_of(["sh", "-ec", code_with("migrate")], store)
     listed = output_of(["sh", "-ec", code_with("map drop")], store)
-    assert listed == f"plain    sessions\nsessions was deleted from the nodes of {store}\n"
+    assert listed == f"plain    sessions\ndeleted map 'sessions' from the nodes of {store}\n"
     shown = output_of([sys.executable, "-c", code_with("import quorate")], store)
     assert shown == "{'cart': ['tea']}\nTrue\n"
     with Client(store, maps=maps, timeout=60) as client:

@@ -210,9 +210,10 @@ def test_the_advice_for_old_copies_leaves_the_maps_in_use_alone(
     back = "migrate", store, "--source-maps", url, "--target-maps", "nodes"
     for name in ("sessions", "stock"):
         _, *advised = shlex.split(quorate(*back).error.split("`")[1])
-        assert quorate(*advised).out == f"{name} was deleted from the nodes of {store}\n"
+        assert quorate(*advised).out == f"deleted map {name!r} from the nodes of {store}\n"
     check_content(store, url)
-    assert quorate("map", "drop", "stock", "--url", store).out == f"stock was deleted from {url}\n"
+    dropped = quorate("map", "drop", "stock", "--url", store)
+    assert dropped.out == f"deleted map 'stock' from {url}\n"
     done = quorate("map", "get", "a", "b", "--url", store, "--consistency", "all")
     assert "only those on Quorate's nodes and Cassandra do" in done.error
 

@@ -151,8 +151,8 @@ class Engines:
         if not hasattr(found, "dialect") or not hasattr(found, "url"):
             raise InvalidRequest(
                 "expected a SQLAlchemy engine or session, a Django database alias or "
-                f"client.database(...), not a {type(found).__name__}. To change a map, use a step "
-                "with an undo"
+                f"client.database(...), not a {type(found).__name__}. To change a map, use "
+                "tx.run(change, undo=...)"
             )
         blocking = getattr(found, "sync_engine", found)
         name = name or blocking.get_execution_options().get(NAME_OPTION, "")

@@ -47,7 +47,8 @@ def message_to(
     """Return a message as a part. Raises InvalidRequest if the receiver does not take it."""
     if isinstance(target, Queue):
         if len(arguments) != 1 or not isinstance(arguments[0], str | bytes):
-            raise InvalidRequest("a queue takes a single str or bytes value")
+            given = ", ".join(type(each).__name__ for each in arguments) or "nothing"
+            raise InvalidRequest(f"a queue takes a single str or bytes value, but got {given}")
         receiver = QUEUE + target.place().decode()
         arguments = [arguments[0].encode() if isinstance(arguments[0], str) else arguments[0]]
     else:
