@@ -28,8 +28,8 @@ METRICS: Final = (
     report.Metric("restore", "restore, MiB/s", True),  # noqa: FBT003  more is better
 )
 METHOD: Final = (
-    "Four large files on three nodes, to and from a local directory, by the command line. The "
-    "backup computes SHA-256 and syncs what it writes."
+    "Four large files on three nodes are backed up to a local directory and restored, using the "
+    "command line. The backup computes SHA-256 and syncs what it writes."
 )
 
 

@@ -27,7 +27,7 @@ def main() -> int:
         summary = json.loads(ran.stdout)
         times.append(summary["simulated_seconds"] / summary["cpu_seconds"])
     metric = report.Metric("speed", "times real time", higher=True, limit=GOAL)
-    method = "Five nodes with every fault, on one core, by CPU time."
+    method = "Five nodes with all kinds of faults injected, on one core, measured in CPU time."
     table = report.table("Simulator", method, {report.OURS: {"speed": times}}, [metric])
     return report.publish([table], options.output)
 

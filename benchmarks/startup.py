@@ -71,9 +71,12 @@ def compare(commands: dict[str, list[str]], rounds: int) -> report.Table:
         report.Metric(name, f"`{name}`", higher=False, limit=None if name == LIBRARIES else GOAL)
         for name in taken
     ]
-    method = "The least CPU seconds of each. The sort's are without those of its libraries."
+    method = (
+        "The lowest CPU time of each program, in seconds. The figure for the sort excludes its "
+        "libraries."
+    )
     samples = {report.OURS: {name: [least] for name, least in taken.items()}}
-    return report.table("Starts of programs", method, samples, metrics)
+    return report.table("Startup time", method, samples, metrics)
 
 
 def seconds(command: list[str]) -> float:

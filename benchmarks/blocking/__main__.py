@@ -24,10 +24,10 @@ from benchmarks.streams.peers import Redis
 LOG: Final = "CREATE TABLE log(who INTEGER, id INTEGER, name VARCHAR(50), PRIMARY KEY (who, id))"
 GOALS: Final = {"SQL insert": 1.1, "SQL read": 0.9, "SQL transfer": 0.9}
 METHOD: Final = (
-    "Calls a second, each after the one before. Every system has three nodes, and answers a write "
-    "when two have it. The clients are `Client` and our PEP 249 driver, psycopg, PyMySQL, kazoo "
-    "and redis-py. Redis does not wait for the replica's sync, and reads without asking a "
-    "majority. `AsyncClient` is shown, but not compared."
+    "Sequential calls per second. Every system has three nodes, and acknowledges a write once "
+    "two have it. The clients are `Client` and our PEP 249 driver, psycopg, PyMySQL, kazoo and "
+    "redis-py. Redis does not wait for the replica's sync, and reads without asking a majority. "
+    "`AsyncClient` is shown, but not compared."
 )
 
 

@@ -17,9 +17,10 @@ from benchmarks import report
 CALLS: Final = 300
 SIDES: Final = ("client", "nodes")
 METHOD: Final = (
-    f"The mean of {CALLS} blocking calls of one process, with background work. The three nodes are "
-    "added up. A wake-up is a thread that had gone to sleep. `strace` counts the system calls, in "
-    "a run of its own. Syncs and messages are in `tests/simulation/test_costs.py`."
+    f"The mean of {CALLS} blocking calls from one process, including background work. Figures for "
+    "the nodes are the sum of all three. A wake-up is counted whenever a sleeping thread "
+    "resumes. `strace` counts the system calls in a separate run. Syncs and messages are counted "
+    "in `tests/simulation/test_costs.py`."
 )
 
 

@@ -47,9 +47,10 @@ LINES: Final = (
     Line("transfer", 64, ("transfer",), 0.6),
 )
 METHOD: Final = (
-    "Operations a second from one Python process. Quorate, Galera and rqlite have three nodes; all "
-    "sync their writes. `sqlite` is one local file, which is not compared. A transfer takes five "
-    "requests, and one for `transfer_at_once`, where peers show the faster of the two."
+    "Operations per second from one Python process. Quorate, Galera and rqlite have three nodes; "
+    "all sync their writes. `sqlite` is one local file, which is not compared. A transfer takes "
+    "five requests. `transfer_at_once` takes one, and for that row the other systems show the "
+    "faster of the two methods."
 )
 FLOOR: Final = "sqlite"
 """It keeps no copies, so that it is shown but not compared."""

@@ -169,8 +169,8 @@ def table(peers: list[Peer], rates: Rates) -> report.Table:
     method = (
         f"Quorate syncs three copies, and `{OneCopy.name}` is a single node of it. JuiceFS keeps "
         f"one copy, and leaves it in the page cache. `{Floor.name}` writes three copies without a "
-        "server: the ratios of writes are to that. Reads come from the page cache unless root runs "
-        "this."
+        "server: write ratios are relative to it. Reads come from the page cache unless the "
+        "benchmark runs as root."
     )
     return report.table("Files and S3", method, samples, metrics)
 

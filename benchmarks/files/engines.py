@@ -199,7 +199,8 @@ def beside_hdfs(directory: Path, options: argparse.Namespace) -> report.Table:
     with ExitStack() as stack:
         peers = [Quorate(directory / "nodes"), RealHdfs(directory, _started(stack, Hdfs(3)))]
         method = (
-            "Both sync three copies. The servers of HDFS share a process, and its client is native."
+            "Both sync three copies. The HDFS servers share one process, and the HDFS client is "
+            "native code."
         )
         return uvloop.run(compare("Files on nodes beside HDFS", method, peers, None, options))
 

@@ -24,8 +24,9 @@ from quorate.gateways.s3.access_keys import add_key
 
 GOALS: Final = {"put 4 KiB": 1.5, "get 4 KiB": 1.5, "put 1 MiB": 1.0, "put 64 MiB": 1.0}
 METHOD: Final = (
-    "One node beside MinIO with one disk. Both keep one copy, sync it before they answer, compute "
-    "its MD5, and check the signature of each request. Objects are read from the page cache."
+    "One node compared with MinIO with one disk. Both keep one copy, sync it before they answer, "
+    "compute its MD5, and check the signature of each request. Objects are read from the page "
+    "cache."
 )
 
 

@@ -125,9 +125,9 @@ def _rates(samples: Samples) -> report.Table:
         goal = GOALS.get((operation, in_flight))
         metrics.append(report.Metric(label, label, higher=True, floor=goal))
     method = (
-        f"Operations a second of one client, on {KEYS:,} keys with 256 bytes. Quorate and etcd "
-        "have three nodes, each with its own copy on disk. Redis is one server without copies, "
-        "which syncs `always` or `everysec`. `kv put` goes to the store."
+        f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Quorate "
+        "and etcd have three nodes, each with its own copy on disk. Redis is a single server "
+        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store."
     )
     return report.table("Maps", method, found, metrics)
 
@@ -142,7 +142,10 @@ def _costs(sizes: Sizes, moved: dict[int, float]) -> report.Table:
         label = f"drain, values of {size:,} bytes (MB/s)"
         found[label] = [rate / 1e6]
         metrics.append(report.Metric(label, label, higher=True, limit=MOVED / 1e6))
-    method = "What a key with 256 bytes takes on each node, and how fast a drained node hands over."
+    method = (
+        "How much space a key with a 256-byte value takes on each node, and how fast a draining "
+        "node hands over its data."
+    )
     return report.table("Maps: space and drain", method, {report.OURS: found}, metrics)
 
 

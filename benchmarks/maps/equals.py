@@ -212,10 +212,10 @@ def tables(rates: Rates) -> list[report.Table]:
         return [report.Metric(x, x, higher=True, floor=floor) for x in rates[report.OURS]]
 
     method = (
-        f"Operations a second of one client, on {KEYS:,} keys with 256 bytes. Each system has "
-        "three servers, and syncs a write on two of them before it answers. Cassandra reads and "
-        "writes at QUORUM, with `commitlog_sync: batch`. MongoDB writes at majority, and its reads "
-        "are linearizable. Both are used through their own drivers."
+        f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Each "
+        "system has three servers, and syncs a write on two of them before it answers. Cassandra "
+        "reads and writes at QUORUM, with `commitlog_sync: batch`. MongoDB writes at majority, "
+        "and its reads are linearizable. Both are used through their own drivers."
     )
     equals = {name: rates[name] for name in (report.OURS, *ENGINES) if name in rates}
     found = [report.table("Maps beside their equals", method, equals, metrics(AHEAD))]

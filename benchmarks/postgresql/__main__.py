@@ -76,9 +76,10 @@ async def measure_locks(address: str, rounds: int, seconds: float) -> report.Tab
                 works = await LOCKS[peer](stack, f"postgresql://{address}", names)
                 samples[peer][label].append(await rate(shared(works), len(works), seconds))
     method = (
-        "A lock is taken and freed. The ratio is to a lock table, which also syncs both steps and "
-        "gives a fencing token, but is not fair: its last holder usually takes it again while the "
-        "others sleep. An advisory lock writes nothing, has no token, and ends with its connection."
+        "A lock is acquired and released. The ratio is relative to a lock table, which also "
+        "syncs both steps and gives a fencing token, but is not fair: its last holder usually "
+        "takes it again while the others sleep. An advisory lock writes nothing, has no token, "
+        "and ends with its connection."
     )
     metrics = [
         report.Metric(each, each, higher=True, against=("lock table",)) for each in LOCK_NAMES
@@ -108,9 +109,10 @@ async def measure_queues(address: str, rounds: int, seconds: float) -> report.Ta
                 ):
                     samples[peer][f"jobs {what}/s, {at_once} at once"].append(each * at_once / took)
     method = (
-        "Empty jobs of 100 bytes, in one process. The ratio is to Procrastinate, which also "
-        "stores the end of each job before its worker takes the next. PGQueuer takes jobs in "
-        "batches and stores their ends later, so it repeats more of them after a crash."
+        "Empty jobs of 100 bytes, in one process. The ratio is relative to Procrastinate, which "
+        "also records each job's completion before its worker takes the next. PGQueuer takes "
+        "jobs in batches and records their completion later, so it repeats more of them after a "
+        "crash."
     )
     metrics = [
         report.Metric(each, each, higher=True, floor=QUEUE_GOAL, against=("Procrastinate",))

@@ -22,9 +22,9 @@ from benchmarks.recipes.workloads import WORKLOADS, Bench, Numbers, Workload, cl
 WORKLOAD_SECONDS = 60.0
 WARM_UP_SECONDS = 1.0
 METHOD = (
-    "Three nodes each: Quorate, etcd's lock and election services, and kazoo on ZooKeeper. A pair "
-    "acquires and releases; for a queue it puts, takes and finishes. Round trips are the requests "
-    "of one pair."
+    "Three nodes each: Quorate, etcd's lock and election services, and kazoo on ZooKeeper. A "
+    "pair is one acquire and one release; for a queue, it is one put, take and finish. Round "
+    "trips are the number of requests per pair."
 )
 
 
@@ -46,7 +46,7 @@ def main() -> int:
     here = {report.OURS: samples.pop(embedded.HERE)}
     tables = [
         report.table("Recipes", METHOD, samples, METRICS),
-        report.table("Locks in the process", "On `memory:` and on `file:`.", here, EMBEDDED),
+        report.table("Locks without a server", "On `memory:` and on `file:`.", here, EMBEDDED),
     ]
     return report.publish(tables, options.output)
 

@@ -21,9 +21,9 @@ UNLIMITED_GOAL = 0.9
 FLOOR_GOAL = 0.4
 METHODS = {
     "lines": "Lines have 100 bytes; `as records` sorts the same file as binary records.",
-    "parquet": "Rows of five columns are sorted by a number, descending, then by a text. Their "
-    "size is that of the same rows as CSV.",
-    "csv": "Rows of five columns are sorted by a number, descending, then by a text.",
+    "parquet": "Rows of five columns are sorted by a number, descending, then by a string. "
+    "Sizes are those of the same rows in CSV.",
+    "csv": "Rows of five columns are sorted by a number, descending, then by a string.",
 }
 METHOD = (
     "Times run from the program's start until its output is on disk; the output is checked. `two "

@@ -44,10 +44,11 @@ METRICS: Final = [
     Metric(PAUSE, PAUSE, higher=False, floor=5),
 ]
 METHOD: Final = (
-    "Three copies on one disk, one partition, one client process. Quorate answers when two copies "
-    "are synced. Redis has `appendfsync always` and waits for one replica (`WAIT 1`); its readers "
-    "see a message before that. Debian's NATS syncs every two minutes, so rows of single messages "
-    "compare with Redis alone. The disk alone writes three files at once, and syncs each MiB."
+    "Three copies on one disk, one partition, one client process. Quorate answers when two "
+    "copies are synced. Redis has `appendfsync always` and waits for one replica (`WAIT 1`); its "
+    "readers see a message before that. Debian's NATS syncs every two minutes, so the rows for "
+    "single messages are compared only with Redis. The disk alone writes three files at once, "
+    "and syncs each MiB."
 )
 
 
@@ -193,8 +194,10 @@ async def grow(directory: Path, gigabytes: int) -> report.Table:
     finally:
         node.kill()
     metrics = [Metric(name, name, higher=False, floor=1 / 1.2) for name in (memory, start)]
-    method = f"One node with {gigabytes} GB in 8 partitions, beside itself with 1 GB."
-    return report.table("Event streams: what is stored costs no memory", method, samples, metrics)
+    method = (
+        f"One node with {gigabytes} GB in 8 partitions, compared with the same node holding 1 GB."
+    )
+    return report.table("Event streams: memory use as stored data grows", method, samples, metrics)
 
 
 if __name__ == "__main__":

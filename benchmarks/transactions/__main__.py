@@ -85,7 +85,7 @@ async def measure(directory: Path, rounds: int, seconds: float) -> report.Table:
             node.kill()
         server.close()
     method = (
-        "Transactions a second, with three nodes and PostgreSQL on one disk. `by hand` is a "
+        "Transactions per second, with three nodes and PostgreSQL on one disk. `by hand` is a "
         "two-phase commit that keeps no record of its decision."
     )
     return report.table("Transactions", method, samples, metrics)

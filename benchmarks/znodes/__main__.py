@@ -64,11 +64,12 @@ METRICS: Final = [
 ]
 METHOD: Final = (
     "Three servers that sync each write, and one client process with sessions on all of them. "
-    "ZooKeeper is Debian's, with its defaults. Both have the same warm-up. Writes set 100 "
-    "bytes in 1,000 nodes; reads are local to a server in both systems. Single writes go to a "
-    f"follower. {CONTENDERS} sessions contend for the lock. kazoo is limited by its own CPU time, "
-    "so a raw client sends the same requests, encoded beforehand. CPU time is the sum of the three "
-    "servers under the raw client, and memory is resident memory after all workloads."
+    "ZooKeeper is the Debian package, with its default settings. Both have the same warm-up. "
+    "Writes set 100 bytes in 1,000 nodes; reads are local to a server in both systems. Single "
+    f"writes go to a follower. {CONTENDERS} sessions contend for the lock. kazoo is limited by "
+    "its own CPU time, so a raw client sends the same requests, encoded beforehand. CPU time is "
+    "the sum of the three servers under the raw client, and memory is resident memory after all "
+    "workloads."
 )
 
 

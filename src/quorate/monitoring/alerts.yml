@@ -12,8 +12,8 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $labels.job }} has no leader, and takes no writes. Start the nodes that are down, until a
-            majority runs. If their disks are lost, run quorate recover.
+            {{ $labels.job }} has no leader and can't accept writes. Restart the nodes that are down until a
+            majority is running. If their disks are lost, run quorate recover.
 
       - alert: QuorateNodeDown
         expr: up{job=~"quorate.*"} == 0
@@ -21,7 +21,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.instance }} does not answer. Look whether its machine runs, then read the node's log:
+            {{ $labels.instance }} is not responding. Check that its machine is up, then read the node's log:
             journalctl -u quorate.
 
       - alert: QuorateNodeNotReady
@@ -30,8 +30,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.instance }} runs, but its disk is full or it reaches no leader. Read its log
-            (journalctl -u quorate), and check its links to the other nodes.
+            {{ $labels.instance }} is running, but its disk is full or it can't reach a leader. Read its log
+            (journalctl -u quorate), and check its connections to the other nodes.
 
       - alert: QuorateDiskNearlyFull
         # A snapshot needs room for the store once more. A node with a full disk refuses writes.
@@ -52,7 +52,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            The store of {{ $labels.instance }} has over 80 % of its largest size. Delete keys, or raise
+            The store of {{ $labels.instance }} has used over 80 % of its quota. Delete keys, or raise
             quota_bytes: a full store refuses new data.
 
       - alert: QuorateMemberLags
@@ -64,8 +64,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.instance }} stays behind the other nodes. Check its links to them, and whether its
-            disk or its CPU is slower than theirs.
+            {{ $labels.instance }} is lagging behind the other nodes. Check its connections to them, and whether
+            its disk or its CPU is slower than theirs.
 
       - alert: QuorateCertificateExpires
         expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: >-
             A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in
-            {{ $value | humanizeDuration }}. Replace its file: the node needs no restart.
+            {{ $value | humanizeDuration }}. Replace the file; you don't need to restart the node.
 
       - alert: QuorateFrequentElections
         expr: max by (job) (increase(quorate_elections_total[1h])) > 3
@@ -91,8 +91,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for some syncs, and writes
-            wait for it. Move other programs to another disk, or use a faster one.
+            Some disk syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}, which delays writes.
+            Move other programs to another disk, or use a faster one.
 
       - alert: QuorateTransactionsParked
         expr: max by (job) (quorate_transactions_parked) > 0
@@ -100,8 +100,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $value }} transactions of {{ $labels.job }} can't end by themselves. List them with quorate
-            transaction list, remove the cause, and run quorate transaction retry.
+            {{ $value }} transactions of {{ $labels.job }} need manual resolution. List them with quorate
+            transaction list, fix the cause, and run quorate transaction retry.
 
       # While accounts are enabled, only the second metric is there.
       - alert: QuorateConsumersLag
@@ -113,7 +113,7 @@ groups:
         annotations:
           summary: >-
             A consumer group of {{ $labels.job }} is {{ $value }} messages behind. Find it with quorate topic
-            groups. Start more consumers, or delete the group if it is not used any more.
+            groups. Start more consumers, or delete the group if it is no longer used.
 
       - alert: QuorateDatabaseUnusable
         expr: quorate_databases_unusable > 0
@@ -121,8 +121,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $value }} databases can't be used on {{ $labels.instance }}. Its log says why:
-            journalctl -u quorate.
+            {{ $value }} databases can't be used on {{ $labels.instance }}. Its log says why: journalctl -u
+            quorate.
 
       - alert: QuorateDataUnavailable
         # Each node surveys the cluster. One that is cut off finds more unavailable than the others.
@@ -131,8 +131,8 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            Some {{ $labels.service }} of {{ $labels.job }} can't be read or written. quorate status names
-            them, and the nodes to start.
+            Some {{ $labels.service }} of {{ $labels.job }} can't be read or written. quorate status shows which
+            ones, and which nodes to start.
 
       - alert: QuorateDataUnderReplicated
         expr: min by (job, service) (quorate_data_under_replicated{service!="store"}) > 0
@@ -140,8 +140,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            Some {{ $labels.service }} of {{ $labels.job }} lack copies. quorate status says why. Start or
-            replace the nodes that are down.
+            Some {{ $labels.service }} of {{ $labels.job }} are under-replicated. quorate status says why. Start
+            or replace the nodes that are down.
 
       - alert: QuorateDiskFailed
         expr: quorate_disk_failed > 0
@@ -160,8 +160,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.instance }} has found damage in its {{ $labels.service }}. quorate status says whether
-            it is healed. Check that machine's disks and memory.
+            {{ $labels.instance }} has found damage in its {{ $labels.service }}. quorate status shows whether
+            it has been repaired. Check that machine's disks and memory.
 
       - alert: QuorateScrubOverdue
         expr: time() - quorate_last_scrub_timestamp_seconds > 14 * 86400
@@ -177,5 +177,5 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.job }} has no whole backup of the last 30 hours. Run quorate backup save, and read what it
-            says.
+            {{ $labels.job }} has not completed a backup in the last 30 hours. Run quorate backup save and check
+            its output.

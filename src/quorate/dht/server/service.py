@@ -322,7 +322,7 @@ class MapService:
         """Return the metrics of the maps on this node; without `names`, none of single maps."""
         yield gauge(
             "quorate_maps_size_bytes",
-            "Disk space of all maps on this node, without the part that is only in the log.",
+            "Disk space used by all maps on this node, excluding data that is only in the log.",
             self.storage.size_bytes,
         )
         yield counter(
@@ -332,7 +332,7 @@ class MapService:
         )
         yield counter(
             "quorate_maps_copied_bytes_total",
-            "Bytes that were copied to this node with partitions that moved here.",
+            "Bytes received for partitions that moved to this node.",
             self.transfer.copied_bytes,
         )
         if names:

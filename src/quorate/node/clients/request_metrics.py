@@ -59,19 +59,19 @@ class RequestMetrics:
         yield Metric(
             "quorate_requests_total",
             "counter",
-            "Requests of clients. One request may carry many writes or reads.",
+            "Client requests. One request may carry many writes or reads.",
             [({"request": name}, count) for name, count in received.items()],
         )
         yield Metric(
             "quorate_request_duration_seconds",
             "histogram",
-            "Time from a request to its answer.",
+            "Time from receiving a request to sending its response.",
             [({"request": name}, times.read()) for name, times in self._times.items()],
         )
         yield Metric(
             "quorate_requests_refused_total",
             "counter",
-            "Requests that were refused as a whole, by the reason.",
+            "Requests that were rejected entirely, by reason.",
             [({"reason": code.name.lower()}, self.refused[code]) for code in RefusalCode],
         )
 

@@ -43,7 +43,7 @@ def of_status(status: Status) -> Iterator[Metric]:
     yield Metric(
         "quorate_node_info",
         "gauge",
-        "Always 1. The labels have the node's name and version.",
+        "Always 1. The labels give the node's name and version.",
         [({"name": status.name, "version": status.version}, 1)],
     )
     for name, about, value in (
@@ -54,14 +54,14 @@ def of_status(status: Status) -> Iterator[Metric]:
             status.healthy and status.leader != 0,
         ),
         ("is_leader", "1 on the node that leads.", status.leader == status.node_id),
-        ("term", "The Raft term, which rises with each attempt to elect a leader.", status.term),
-        ("commit_index", "The last entry of the log that is committed.", status.commit_index),
-        ("applied_index", "The last entry that this node has applied.", status.applied_index),
+        ("term", "The Raft term, which increases with each election attempt.", status.term),
+        ("commit_index", "Index of the last committed log entry.", status.commit_index),
+        ("applied_index", "Index of the last entry applied on this node.", status.applied_index),
         ("store_revision", "The revision of the store.", status.revision),
         ("store_size_bytes", "The size of the store.", status.store_bytes),
         (
             "store_quota_bytes",
-            "The size from which on the store refuses new data.",
+            "The size at which the store starts to reject new data.",
             status.quota_bytes,
         ),
     ):
@@ -73,7 +73,7 @@ def of_store(machine: KeyValueMachine) -> Iterator[Metric]:
     history = machine.history
     yield counter("quorate_store_puts_total", "Keys written to this node's store.", history.puts)
     for name, about, prefix in (
-        ("open", "Transactions that have not ended.", OPEN_TRANSACTIONS),
+        ("open", "Unfinished transactions.", OPEN_TRANSACTIONS),
         ("parked", "Transactions that need manual resolution.", PARKED_TRANSACTIONS),
     ):
         count = history.count(prefix, prefix_end(prefix))
@@ -82,19 +82,19 @@ def of_store(machine: KeyValueMachine) -> Iterator[Metric]:
 
 def of_group(group: RaftGroup, elections: int, leader_changes: int) -> Iterator[Metric]:
     """Count elections, and follow writes on their way through consensus."""
-    yield counter("quorate_elections_total", "Elections of a leader, also of the same.", elections)
+    yield counter("quorate_elections_total", "Leader elections, including re-elections.", elections)
     yield counter(
         "quorate_leader_changes_total", "How often another node became the leader.", leader_changes
     )
     yield gauge(
         "quorate_proposals_waiting",
-        "Writes that wait for their place in the log.",
+        "Writes waiting to be appended to the log.",
         group.waiting_proposals,
     )
     yield Metric(
         "quorate_proposals_refused_total",
         "counter",
-        "Writes and changes of members that consensus has refused, by the reason.",
+        "Writes and membership changes rejected by Raft, by reason.",
         [({"reason": reason.name.lower()}, group.refused[reason]) for reason in RejectReason],
     )
     yield Metric(
@@ -110,7 +110,7 @@ def of_log(journal: Journal, wal: Wal) -> Iterator[Metric]:
     yield gauge("quorate_log_size_bytes", "The size of the log.", wal.size_bytes)
     yield counter("quorate_log_syncs_total", "Writes to the log, each with a sync.", journal.syncs)
     yield gauge(
-        "quorate_log_writes_waiting", "Writes that wait for the current sync.", journal.waiting
+        "quorate_log_writes_waiting", "Writes waiting for the current sync.", journal.waiting
     )
     yield Metric(
         "quorate_log_sync_duration_seconds",
@@ -123,9 +123,9 @@ def of_log(journal: Journal, wal: Wal) -> Iterator[Metric]:
 def of_clients(connections: int, traffic: tuple[int, int]) -> Iterator[Metric]:
     """Measure the connections of clients."""
     received, sent = traffic
-    yield gauge("quorate_connections", "Open connections of clients and nodes.", connections)
-    yield counter("quorate_client_received_bytes_total", "Bytes that came from clients.", received)
-    yield counter("quorate_client_sent_bytes_total", "Bytes that were sent to clients.", sent)
+    yield gauge("quorate_connections", "Open connections from clients and nodes.", connections)
+    yield counter("quorate_client_received_bytes_total", "Bytes received from clients.", received)
+    yield counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", sent)
 
 
 def of_peers(
@@ -138,21 +138,21 @@ def of_peers(
     """Measure the links to other nodes. `names` has their names by their ids."""
     shown = [({"peer": names[node]}, node) for node in sorted(names)[:PEERS_MAX]]
     rows = [
-        ("connected", "1 while there is a link to the node.", links.is_up),
+        ("connected", "1 while connected to the node.", links.is_up),
         (
             "queue_bytes",
-            "Bytes for the node that the system has not taken yet.",
+            "Bytes queued for the node, not yet passed to the operating system.",
             links.queued_bytes,
         ),
-        ("sent_bytes_total", "Bytes that were sent to the node.", links.sent_bytes.__getitem__),
+        ("sent_bytes_total", "Bytes sent to the node.", links.sent_bytes.__getitem__),
         (
             "received_bytes_total",
-            "Bytes that came from the node.",
+            "Bytes received from the node.",
             inbox.received_bytes.__getitem__,
         ),
         (
             "dropped_messages_total",
-            "Messages to the node that were dropped, since there was no link or it was too slow.",
+            "Messages to the node that were dropped because the connection was down or too slow.",
             outbox.failures.__getitem__,
         ),
     ]
@@ -163,7 +163,7 @@ def of_peers(
     yield Metric(
         "quorate_peer_round_trip_seconds",
         "histogram",
-        "Time until the node answered a ping.",
+        "Round-trip time of pings to the node.",
         [
             (labels, gossip.round_trips[node].read())
             for labels, node in shown
@@ -212,13 +212,13 @@ def of_health(health: ClusterHealth | None, node: int) -> Iterator[Metric]:
         )
     yield gauge(
         "quorate_failures_tolerated",
-        "How many more nodes may fail now before some data is unavailable.",
+        "How many more nodes can fail before some data becomes unavailable.",
         health.failures_tolerated,
     )
-    yield gauge("quorate_copies", "The cluster's setting for the number of copies.", health.copies)
+    yield gauge("quorate_copies", "The cluster's replication factor.", health.copies)
     yield gauge(
         "quorate_last_backup_timestamp_seconds",
-        "The moment of the cluster's last whole backup; 0 if there was none.",
+        "The Unix time of the cluster's last complete backup; 0 if there is none.",
         health.last_backup_ms / 1000,
     )
     for own in (each for each in health.nodes if each.id == node):
@@ -241,7 +241,7 @@ def of_damage(damage: DamageLog, services: Iterable[str]) -> Iterator[Metric]:
     found, healed, names = damage.found_total, damage.healed_total, list(services)
     rows: list[tuple[str, Kind, str, Counter[str]]] = [
         ("found_total", "counter", "Damage that the node has found on its disks.", found),
-        ("unhealed", "gauge", "Damage that the node has not healed yet.", found - healed),
+        ("unhealed", "gauge", "Damage that the node has not repaired yet.", found - healed),
     ]
     for name, kind, about, counts in rows:
         values = [({"service": service}, counts[service]) for service in names]
@@ -252,7 +252,7 @@ def of_loop(watchdog: Watchdog) -> Iterator[Metric]:
     """Count how often one piece of work has kept the node from answering."""
     yield counter(
         "quorate_stalls_total",
-        "How often the node computed for half a second or more, and answered nobody meanwhile.",
+        "How often the node was too busy computing to respond for half a second or more.",
         watchdog.stalls,
     )
     yield counter(

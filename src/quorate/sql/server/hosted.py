@@ -82,10 +82,10 @@ SHOWN_MAX: Final = 100
 FIGURES: Final = {
     "usable": "1 if the copy of the database on this node can be used.",
     "is_leader": "1 on the node that leads the database.",
-    "committed_index": "The last entry of the database's log that is committed.",
-    "applied_index": "The last entry that is in this node's copy.",
-    "size_bytes": "What the copy takes on the disk.",
-    "requests_total": "Requests of clients for the database.",
+    "committed_index": "Index of the database's last committed log entry.",
+    "applied_index": "Index of the last entry applied to this replica.",
+    "size_bytes": "Disk space used by this replica.",
+    "requests_total": "Client requests for the database.",
 }
 """The metrics of a copy, with what they say."""
 CREATION_POLL_SECONDS: Final = 0.002
@@ -269,10 +269,10 @@ class Databases(GroupService[DatabaseReplica]):
         """Return the metrics of the databases on this node; without `names`, only their sums."""
         places, hosted = self.all.places.items(), self.all.hosted
         copies = {name: hosted[each.group] for name, each in places if each.group in hosted}
-        yield gauge("quorate_databases", "Databases that have a copy on this node.", len(copies))
+        yield gauge("quorate_databases", "Databases with a replica on this node.", len(copies))
         yield gauge(
             "quorate_databases_unusable",
-            "Databases whose copy on this node can't be used.",
+            "Databases whose replica on this node is unusable.",
             sum(bool(each.trouble) for each in copies.values()),
         )
         if not names:

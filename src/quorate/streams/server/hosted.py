@@ -319,15 +319,15 @@ class Streams(GroupService[ShardReplica]):
         """Return the metrics of the shards on this node."""
         copies = self.open_replicas()
         leaders = [self._running[each][0] for each in copies]
-        yield gauge("quorate_shards", "Shards of topics that have a copy here.", len(copies))
+        yield gauge("quorate_shards", "Topic shards with a replica on this node.", len(copies))
         leads = sum(each.log.leads for each in copies)
         yield gauge("quorate_shards_led", "Shards that this node leads.", leads)
         size = sum(each.size_bytes for each in copies)
         yield gauge("quorate_streams_size_bytes", "The size of the messages on this node.", size)
         produced = sum(each.appended_bytes for each in leaders)
-        yield counter("quorate_produced_bytes_total", "Batches that producers sent here.", produced)
+        yield counter("quorate_produced_bytes_total", "Batches produced to this node.", produced)
         fetched = sum(each.fetched_bytes for each in leaders)
-        yield counter("quorate_fetched_bytes_total", "Batches that consumers read here.", fetched)
+        yield counter("quorate_fetched_bytes_total", "Batches consumed from this node.", fetched)
         led = {
             int(name): copy.replica.storage.shard
             for name in self.all.places

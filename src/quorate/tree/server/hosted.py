@@ -288,8 +288,10 @@ class Znodes(GroupService[TreeReplica]):
         replica = self.replica
         znodes, size, sessions = (0, 0, 0) if replica is None else _figures(replica)
         yield gauge("quorate_znodes", "Znodes in this node's copy of the tree.", znodes)
-        yield gauge("quorate_znodes_size_bytes", "The size of their paths, ACLs and data.", size)
-        yield gauge("quorate_zookeeper_sessions", "Sessions of ZooKeeper's clients.", sessions)
+        yield gauge(
+            "quorate_znodes_size_bytes", "The size of all znode paths, ACLs and data.", size
+        )
+        yield gauge("quorate_zookeeper_sessions", "ZooKeeper client sessions.", sessions)
 
 
 def _figures(replica: TreeReplica) -> tuple[int, int, int]:

@@ -9,8 +9,8 @@ const KEPT = 600;
 const HEIGHT = 160;
 const KINDS = ["writes", "reads", "maps", "databases", "files"];
 const CHARTS = [
-  { figure: "rates", title: "Requests a second, all nodes", lines: KINDS },
-  { figure: "times", title: "Average time of a request in ms", lines: [...KINDS, "log syncs"] },
+  { figure: "rates", title: "Requests per second, all nodes", lines: KINDS },
+  { figure: "times", title: "Average request time in ms", lines: [...KINDS, "log syncs"] },
 ];
 
 export function Charts({ overview }) {

@@ -11,7 +11,7 @@ const EVENTS = {
   leaderless: () => html`there is <b>no leader</b>`,
   alive: (each) => html`<b>${each.node}</b> can be reached`,
   suspect: (each) => html`<b>${each.node}</b> is silent`,
-  dead: (each) => html`<b>${each.node}</b> is taken for dead`,
+  dead: (each) => html`<b>${each.node}</b> is considered dead`,
   left: (each) => html`<b>${each.node}</b> was stopped`,
   joined: (each) => html`<b>${each.node}</b> joined the cluster`,
   removed: (each) => html`<b>${each.node}</b> was removed from the cluster`,
@@ -20,7 +20,7 @@ const BAD = new Set(["leaderless", "suspect", "dead"]);
 
 export function Cluster({ overview, state }) {
   const { result: health, error } = useCall("ShowHealth", {}, { seconds: 1 });
-  if (!overview) return html`<p class="empty">Asking the nodes …</p>`;
+  if (!overview) return html`<p class="empty">Contacting the nodes …</p>`;
   const { nodes, elected } = overview;
   const leader = nodes.find((node) => node.leads);
   // A node that answers this page, but not other nodes, is cut off. It may be the one that is asked.
@@ -30,8 +30,8 @@ export function Cluster({ overview, state }) {
   return html`
     <h1>Cluster <small>${overview.cluster}</small></h1>
     <p class=${leader ? "" : "bad"}>${leader
-      ? html`<b>${leader.name}</b> leads${elected && html`, elected ${ago(elected.at, overview.at)} ago in term ${elected.term}`}.`
-      : "There is no leader, so keys and the names of files can't be used."}</p>
+      ? html`<b>${leader.name}</b> is the leader${elected && html`, elected ${ago(elected.at, overview.at)} ago in term ${elected.term}`}.`
+      : "There is no leader, so keys and file metadata are unavailable."}</p>
     <${Failure} error=${error} />
     ${health && html`<${Health} health=${health} />`}
     <div class="cards">
@@ -86,8 +86,8 @@ function Timeline({ overview }) {
       .catch(() => (last.current = after));
   }, [overview.happened]);
   return html`<section>
-    <h2>What has happened</h2>
-    <p class="note">As ${overview.node} has seen it since its start.</p>
+    <h2>Recent events</h2>
+    <p class="note">As seen by ${overview.node} since it started.</p>
     <ol class="timeline">
       ${events.map((each) => html`<li key=${each.number} class=${BAD.has(each.kind) ? "bad" : ""}>
         <time>${clock(each.at)}</time> <span>${EVENTS[each.kind]?.(each) ?? each.kind}</span>

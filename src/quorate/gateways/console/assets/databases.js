@@ -16,8 +16,8 @@ export function Databases({ rest, state }) {
   return html`<h1>Databases</h1>
     <${Failure} error=${error} reading="databases" />
     ${result?.length === 0 && html`<p class="empty">${state.root
-      ? "There is no database yet. Open a new name: its first write creates it."
-      : "There is no database that your roles allow you to see."}</p>`}
+      ? "There are no databases yet. Enter a name to open one; the first write creates it."
+      : "Your roles don't allow you to see any databases."}</p>`}
     <div class="tools">
       ${result?.map((each) => html`<button type="button" key=${each.name} aria-pressed=${String(each.name === name)}
         title=${`leader ${each.leader || "unknown"}`} onClick=${() => open(each.name)}>${each.name} <small>${bytes(each.size_bytes)}</small></button>`)}
@@ -25,11 +25,11 @@ export function Databases({ rest, state }) {
         event.preventDefault();
         const given = new FormData(event.target).get("name").trim();
         if (given) open(given);
-      }}><input name="name" aria-label="Name of a database" placeholder="new or other name" spellcheck=${false} autocapitalize="none" /> <button>Open</button></form>
+      }}><input name="name" aria-label="Database name" placeholder="database name" spellcheck=${false} autocapitalize="none" /> <button>Open</button></form>
     </div>
     ${name && html`<${Database} key=${name} name=${name} onChange=${load} />`}
     ${result?.some((each) => each.name === name) && html`<div class="tools further"><${Action} key=${name} class="danger" run=${drop} typed=${name}
-      ask=${`Delete the database ${name} with all its tables? This can't be undone.`}>Delete database</${Action}></div>`}`;
+      ask=${`Delete the database ${name} and all its tables? This can't be undone.`}>Delete database</${Action}></div>`}`;
 }
 
 function Database({ name, onChange }) {

@@ -89,7 +89,7 @@ export function Files({ rest, state }) {
     <${Failure} error=${error} />
     <${Table} name="Files" columns=${COLUMNS} rows=${files.files.map((row) => ({ ...row, key: row.name }))} onEnd=${more}
       onOpen=${(row) => (row.kind === "directory" ? setPath(join(row.name)) : setOpen(row))}
-      isOpen=${(row) => row.name === open?.name} empty=${path || state.root ? "This directory is empty." : "There is no directory that your roles allow you to see."} />
+      isOpen=${(row) => row.name === open?.name} empty=${path || state.root ? "This directory is empty." : "Your roles don't allow you to see any directories."} />
     ${open && html`<div class="tools chosen"><b>${open.name}</b>
       <${Action} run=${() => download(open)}>Download</${Action}>
       <${Action} class="danger" run=${act("RemovePath", { path: join(open.name) })} ask=${`Remove ${open.name}?`}>Remove</${Action}>
@@ -99,5 +99,5 @@ export function Files({ rest, state }) {
         await connection.call("RemovePath", { path });
         setPath(names.slice(0, -1).join("/"));
       }}
-      ask=${`Remove the directory ${path} with all that is in it?`}>Remove this directory</${Action}></div>`}`;
+      ask=${`Remove the directory ${path} and everything in it?`}>Remove this directory</${Action}></div>`}`;
 }

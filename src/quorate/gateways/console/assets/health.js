@@ -9,14 +9,14 @@ export function Health({ health }) {
   const verdict = !available ? "Some data is unavailable." : problems.length ? "All data is available, but there are problems." : "All data is available.";
   return html`<section aria-label="Health">
     <p><b class=${available && !problems.length ? "good" : "bad"}>${verdict}</b>${" "}
-      ${available && (tolerated ? `${count(tolerated, "more node")} may fail.` : "No further node may fail.")}${" "}
+      ${available && (tolerated ? `${count(tolerated, "more node")} may fail.` : "Another node failure would make some data unavailable.")}${" "}
       <span class="note">The cluster is set to ${copies} ${copies === 1 ? "copy" : "copies"}.${" "}
-        ${health.last_backup_ms ? `Its last backup is from ${new Date(health.last_backup_ms).toLocaleString()}.` : "It has no backup."}</span></p>
+        ${health.last_backup_ms ? `The last backup was made on ${new Date(health.last_backup_ms).toLocaleString()}.` : "There is no backup yet."}</span></p>
     ${problems.length > 0 && html`<ul class="problems">${problems.map((each) => html`<li class=${each.unavailable ? "bad" : ""}>${each.text}</li>`)}</ul>`}
     ${notes.map((each) => html`<p class="note">${each}</p>`)}
     ${health.nodes.filter((each) => each.healed).map((each) => html`<p class="note">${each.name} has repaired damaged data since it started (${number(each.healed)} in total). Check its disks.</p>`)}
     <div class="result"><table class="services">
-      <thead><tr><th>Data</th><th>In all</th><th>Unavailable</th><th>Under-replicated</th><th>Nodes that may fail</th></tr></thead>
+      <thead><tr><th>Data</th><th>Total</th><th>Unavailable</th><th>Under-replicated</th><th>Nodes that may fail</th></tr></thead>
       <tbody>${services.filter((each) => each.total).map((each) => html`<tr key=${each.name}>
         <th>${capital(each.name)}</th>
         <td>${number(each.total)} ${each.total === 1 ? each.unit.replace(/s$/, "") : each.unit}</td>

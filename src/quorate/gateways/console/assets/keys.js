@@ -95,7 +95,7 @@ export function Keys({ rest }) {
     <div class="split" hidden=${isDenied(error)}>
       <${Table} key=${prefix} name="Keys" columns=${COLUMNS} rows=${pages.rows} onEnd=${more}
         onOpen=${(row) => (row.folder ? enter(row.key) : setOpen({ key: row.key }))}
-        isOpen=${(row) => !row.folder && row.key === open?.key} empty=${pages === NOTHING ? "" : "No key begins with this."} />
+        isOpen=${(row) => !row.folder && row.key === open?.key} empty=${pages === NOTHING ? "" : "No keys have this prefix."} />
       ${open && html`<${Key} key=${open.key ?? ""} id=${open.key} prefix=${text} changed=${changed}
         onClose=${() => setOpen(null)} onWritten=${(key) => setOpen({ key })} />`}
     </div>`;
@@ -123,14 +123,14 @@ function Key({ id, prefix, changed, onClose, onWritten }) {
     const value = toBytes(pretty(text) === text ? edited.text : compact(edited.text));
     const done = await connection.call("WriteKey", { key, value, expected: id ? base : 0 });
     if (!done.written) {
-      throw new Error(id ? "Somebody has changed this key meanwhile. Look at its new value first." : "There is such a key already.");
+      throw new Error(id ? "Somebody has changed this key in the meantime. Check its new value first." : "This key already exists.");
     }
     setEdited(null);
     onWritten(key);
   };
   const remove = async () => {
     const done = await connection.call("DeleteKey", { key: id, expected: value.revision });
-    if (!done.written) throw new Error("Somebody has changed this key meanwhile.");
+    if (!done.written) throw new Error("Somebody has changed this key in the meantime.");
     onClose();
   };
   return html`<${Detail} title=${id ? shown(id) : "New key"} onClose=${onClose}>
@@ -138,7 +138,7 @@ function Key({ id, prefix, changed, onClose, onWritten }) {
     ${!id && html`<label>Key <input value=${name} onInput=${(event) => setName(event.target.value)} spellcheck=${false} /></label>`}
     ${gone && html`<p class="bad">This key does not exist.</p>`}
     ${value && html`<p class="note">Written ${value.at ? html`${ago(value.at)} ago, ` : ""}revision ${number(value.revision)},
-      ${" "}${bytes(toArray(value.value).length)}${value.lease && html`, ends with the lease ${value.lease}`}
+      ${" "}${bytes(toArray(value.value).length)}${value.lease && html`, expires with lease ${value.lease}`}
       ${revision !== 0 && html` – <b>an earlier version</b> <button type="button" class="plain" onClick=${() => setRevision(0)}>show the newest</button>`}</p>`}
     ${value && !isText && html`<pre class="hex">${hex(toArray(value.value))}</pre>`}
     ${(!id || (value && isText)) && html`<textarea aria-label="Value" spellcheck=${false} readonly=${revision !== 0}
@@ -148,7 +148,7 @@ function Key({ id, prefix, changed, onClose, onWritten }) {
     <div class="buttons">
       <${Action} run=${write} disabled=${!edited && Boolean(id)}>Save</${Action}>
       ${edited && html`<button type="button" onClick=${() => setEdited(null)}>Discard</button>`}
-      ${value && !revision && html`<${Action} class="danger" run=${remove} ask=${`Delete ${shown(id)}? Programs that use it lose its value.`}>Delete</${Action}>`}
+      ${value && !revision && html`<${Action} class="danger" run=${remove} ask=${`Delete ${shown(id)}? Programs that use it will no longer find it.`}>Delete</${Action}>`}
     </div>
     ${versions.result?.length > 0 && html`<h3>History</h3><ol class="versions">${versions.result.map((each) => html`<li>
       <button type="button" class="plain" aria-pressed=${String(revision === each.revision)} onClick=${() => setRevision(each.revision)}>

@@ -73,7 +73,7 @@ function Page() {
       <strong>Quorate</strong>
       <span class="state" role="status">${
         lost
-          ? html`<b class="bad">This node does not answer. Looking for another one …</b>`
+          ? html`<b class="bad">This node is not responding. Looking for another one …</b>`
           : overview && !state?.login && (leader ? html`<b class="good">${leader.name}</b> leads` : html`<b class="bad">no leader</b>`)
       }</span>
       ${state?.user && html`<span class="user">${state.user}</span>
@@ -118,8 +118,8 @@ function LogIn() {
 
 function Closed() {
   return html`<section class="empty">
-    <h1>Data is shown after a login only</h1>
-    <p>Everybody who reaches this page sees the state of the cluster. To see data here, too, add users and run
+    <h1>Viewing data requires a login</h1>
+    <p>Anyone who can reach this page can see the state of the cluster. To see data here, too, add users and run
       <code>quorate auth enable</code>. Or start the nodes with <code>--console open</code>, if only people who may
       see and change everything can reach this page.</p>
   </section>`;

@@ -4,7 +4,7 @@ import { connection } from "./connection.js";
 import { Action, bytes, Failure, html, number, Table, useCall } from "./elements.js";
 import { useState } from "./libraries/hooks.js";
 
-const STATES = { holding: "holds data", copying: "copies data", ready: "has copied its data", waiting: "gets data soon", leaving: "gives its data away", drained: "holds no data" };
+const STATES = { holding: "holds data", copying: "copying data", ready: "has copied its data", waiting: "waiting for data", leaving: "handing over its data", drained: "holds no data" };
 
 const KINDS = { plain: "plain", serial: "serial (linearizable)", merging: "merging (CRDT)" };
 const COLUMNS = [
@@ -27,7 +27,7 @@ export function Maps({ state }) {
       empty=${state.root ? "No map has entries." : "No map that your roles allow you to see has entries."} />`}
     ${open && html`<div class="tools chosen"><b>${open.name}</b>
       <${Action} key=${open.key} class="danger" run=${drop} typed=${open.name}
-        ask=${`Delete the ${open.kind} map ${open.name} with all its entries? This can't be undone.`}>Delete map</${Action}>
+        ask=${`Delete the ${open.kind} map ${open.name} and all its entries? This can't be undone.`}>Delete map</${Action}>
     </div>`}
     <${Placement} mayRepair=${state.root} />`;
 }
@@ -38,19 +38,19 @@ function Placement({ mayRepair }) {
   const repair = async () => setRepaired(await connection.call("RepairMaps"));
   return html`<h2 class="further">Placement</h2>
     <p class="note">The keys of all maps are spread over the parts of this ring. The outer colour is the first owner of a part, the
-      inner ones have its further copies. A red edge marks parts that move.</p>
+      inner ones are its other replicas. A red edge marks parts that are moving.</p>
     <${Failure} error=${error} reading="the placement" />
     ${result && html`<div class="ring">
       <${Ring} ring=${result} />
       <div>
-        <p>${result.moving.length ? `${number(result.moving.length)} of ${number(result.owners.length)} parts move.` : "Nothing moves."}</p>
+        <p>${result.moving.length ? `${number(result.moving.length)} of ${number(result.owners.length)} parts are moving.` : "No parts are moving."}</p>
         <ul class="nodes">${result.nodes.map((node, place) => html`<li key=${node.name}>
           <svg width="14" height="14" aria-hidden="true"><rect width="14" height="14" rx="3" class=${`node${place % 8}`} /></svg>
           <b>${node.name}</b> ${STATES[node.state] ?? node.state}${node.zone && `, zone ${node.zone}`}, weight ${node.weight},
           ${" "}${bytes(node.bytes)} on disk${node.repaired ? `, ${number(node.repaired)} records repaired` : ""}
         </li>`)}</ul>
         ${mayRepair && html`<${Action} run=${repair}>Compare and repair all copies</${Action}>`}
-        ${repaired && html`<p>${number(repaired.checked)} parts checked, all copies of ${number(repaired.agreed)} agree.</p>`}
+        ${repaired && html`<p>${number(repaired.checked)} parts checked; the replicas agree for ${number(repaired.agreed)} of them.</p>`}
       </div>
     </div>`}`;
 }

@@ -41,7 +41,7 @@ export function Recipes({ rest }) {
   return html`<h1>Locks and recipes</h1>
     <div class="tools">
       <${Search} label="Begins with" value=${prefix} onChange=${search} />
-      <span class="note">${number(result?.count ?? 0)}${result && !result.whole && ", and more: type how the name begins"}</span>
+      <span class="note">${number(result?.count ?? 0)}${result && !result.whole && ", and more: type a prefix to narrow the list"}</span>
       ${result?.count > PAGE && html`<span class="pages">
         <button type="button" disabled=${!start} onClick=${() => setStart(start - PAGE)}>Previous</button>
         ${number(start + 1)} to ${number(Math.min(start + PAGE, result.count))}
@@ -51,7 +51,7 @@ export function Recipes({ rest }) {
     <${Failure} error=${error} reading=${prefix ? "locks and recipes that begin with this" : "locks and recipes"} />
     <div class="split" hidden=${isDenied(error)}>
       <${Table} name="Locks and recipes" columns=${COLUMNS} rows=${rows} onOpen=${setOpen}
-        isOpen=${(row) => row.key === open?.key} empty="Nobody uses a lock, a queue or another recipe with such a name." />
+        isOpen=${(row) => row.key === open?.key} empty="No lock, queue or other recipe with such a name is in use." />
       ${open && html`<${Recipe} key=${open.key} recipe=${open} onClose=${() => setOpen(null)} onChange=${load} />`}
     </div>`;
 }
@@ -75,22 +75,22 @@ function Clients({ kind, clients, total, onChange }) {
   if (!clients) return null;
   if (!clients.length) return html`<p>Nobody holds it now.</p>`;
   const part = (place) => {
-    if (kind === "lock") return place ? `waits, ${place + 1}. in the queue` : "holds it";
-    return CLAIMS.includes(kind) ? `${place + 1}. in the queue` : "";
+    if (kind === "lock") return place ? `waiting, number ${place + 1} in the queue` : "holds it";
+    return CLAIMS.includes(kind) ? `number ${place + 1} in the queue` : "";
   };
   const end = (each) => async () => {
     const done = await connection.call("EndHold", { key: each.key, token: each.token });
     onChange();
-    if (!done.ended) throw new Error("It was over already.");
+    if (!done.ended) throw new Error("It had already ended.");
   };
   const warning = (each) =>
-    `Take it away from ${each.client || "this client"}? Its program is told that it has lost it, but may still be in the ` +
-    `middle of its work. Others get it at once. Only those who check the token ${each.token} are safe from both.`;
+    `Take it away from ${each.client || "this client"}? The program is notified, but may still be in the ` +
+    `middle of its work. Another client can get it at once. Only resources that check the fencing token ${each.token} are safe from both writing.`;
   return html`<ol class="clients">${clients.map((each, place) => html`<li key=${each.key}>
       <b>${each.client || "unknown client"}</b> <span>${part(place)}</span>
       <dl>
         <div><dt>token</dt><dd>${each.token}</dd></div>
-        <div><dt>since</dt><dd>${each.since ? ago(each.since) : "before this node's start"}</dd></div>
+        <div><dt>since</dt><dd>${each.since ? ago(each.since) : "before this node started"}</dd></div>
       </dl>
       ${each.lease && html`<${Action} class="danger" run=${end(each)} ask=${warning(each)}>Take it away</${Action}>`}
     </li>`)}</ol>
@@ -99,7 +99,7 @@ function Clients({ kind, clients, total, onChange }) {
 
 function Failed({ queue, elements, onChange }) {
   if (!elements) return null;
-  if (!elements.length) return html`<p>No element was set aside.</p>`;
+  if (!elements.length) return html`<p>No elements have been set aside.</p>`;
   const decide = (element, action) => async () => {
     await connection.call("DecideElement", { queue, element, action });
     onChange();
@@ -108,6 +108,6 @@ function Failed({ queue, elements, onChange }) {
     <ol class="clients">${elements.map((each) => html`<li key=${each.id}>
       <pre>${shown(each.value)}</pre>
       <${Action} run=${decide(each.id, "retry")}>Try again</${Action}>
-      <${Action} class="danger" run=${decide(each.id, "drop")} ask="Delete this element? Nobody will work on it.">Delete</${Action}>
+      <${Action} class="danger" run=${decide(each.id, "drop")} ask="Delete this element? It will never be processed.">Delete</${Action}>
     </li>`)}</ol>`;
 }

@@ -27,7 +27,7 @@ export function Topics({ state }) {
     <${Failure} error=${error} reading="topics" />
     <div class="split">
       ${result && html`<${Table} name="Topics" columns=${TOPICS} rows=${rows} onOpen=${(row) => choose(row.name)} isOpen=${(row) => row === open}
-        empty=${state.root ? "There is no topic. The first message creates one." : "Your roles allow you to use no topic."} />`}
+        empty=${state.root ? "There are no topics yet. Sending the first message creates one." : "Your roles don't allow you to use any topics."} />`}
       ${open && html`<${Topic} key=${chosen} topic=${open} onClose=${() => choose(null)} onChange=${load} />`}
     </div>
     <${Groups} />`;
@@ -47,10 +47,10 @@ function Topic({ topic, onClose, onChange }) {
       ${partitions > 1 && html`<label>Partition <select value=${partition} onChange=${(event) => setPartition(Number(event.target.value))}>
         ${Array.from({ length: partitions }, (_, index) => html`<option value=${index}>${index}</option>`)}</select></label>`}
       <${Action} class="danger" run=${remove} typed=${name}
-        ask=${`Delete the topic ${name} with all its messages and its groups' offsets? This can't be undone.`}>Delete topic</${Action}>
+        ask=${`Delete the topic ${name} with all its messages and consumer group offsets? This can't be undone.`}>Delete topic</${Action}>
     </div>
     <${Failure} error=${error} reading="its messages" />
-    ${result?.length === 0 && html`<p class="note">This partition has no recent message.</p>`}
+    ${result?.length === 0 && html`<p class="note">This partition has no recent messages.</p>`}
     <div class="messages">${result?.map((message) => html`<${Message} key=${message.offset} ...${{ message }} />`)}</div>
   </${Detail}>`;
 }
@@ -66,7 +66,7 @@ function Groups() {
   const { result, error } = useCall("ListConsumerGroups", {}, { seconds: 2 });
   const rows = (result ?? []).map((row) => ({ ...row, key: `${row.topic} ${row.group}` }));
   return html`<h2 class="further">Consumer groups</h2>
-    <p class="note">The lag is how many messages a group has still to consume.</p>
+    <p class="note">The lag is how many messages a group has not consumed yet.</p>
     <${Failure} error=${error} reading="consumer groups" />
     ${result && html`<${Table} name="Consumer groups" columns=${GROUPS} rows=${rows} empty="No group has consumed anything." />`}`;
 }

@@ -12,7 +12,7 @@ const COLUMNS = [
 const DECISIONS = {
   retry: ["Try again", ""],
   rollback: ["Undo", "Undo it, even if its process is alive and wants to commit it?"],
-  forget: ["Forget", "Delete its records? Nobody will end its parts: you must have done that by hand."],
+  forget: ["Forget", "Delete its records? Its parts will not be resolved automatically: you must have resolved them by hand."],
 };
 
 export function Transactions() {
@@ -22,11 +22,11 @@ export function Transactions() {
   const current = rows.find((row) => row.id === open);
   if (isDenied(error)) return html`<h1>Transactions</h1><${Failure} error=${error} reading="transactions" />`;
   return html`<h1>Transactions</h1>
-    <p class="note">Those that have not ended, then the latest 100 finished ones. A process that runs <code>quorate transaction work</code> ends what dead ones left.</p>
+    <p class="note">Unfinished transactions, then the latest 100 finished ones. Run <code>quorate transaction work</code> to resolve those left by crashed processes.</p>
     <${Failure} error=${error} />
     <div class="split">
       <${Table} name="Transactions" columns=${COLUMNS} rows=${rows} onOpen=${(row) => setOpen(row.id)}
-        isOpen=${(row) => row.id === open} empty="No transaction is open, and none has finished lately." />
+        isOpen=${(row) => row.id === open} empty="No transaction is open, and none has finished recently." />
       ${current && html`<${Transaction} key=${open} transaction=${current} onClose=${() => setOpen(null)} onChange=${load} />`}
     </div>`;
 }

@@ -18,7 +18,7 @@ const READ_TO_WRITE = ["database", "directory", "transactions"];
 const USERS = [
   { title: "User", class: "text", cell: (row) => row.name },
   { title: "Roles", class: "text", cell: (row) => row.roles.join(", ") || "–" },
-  { title: "Logs in by", width: "10rem", class: "wide", cell: (row) => (row.password ? "password" : "certificate or token") },
+  { title: "Logs in with", width: "10rem", class: "wide", cell: (row) => (row.password ? "password" : "certificate or token") },
 ];
 const ROLES = [
   { title: "Role", class: "text", cell: (row) => row.name },
@@ -47,14 +47,14 @@ export function Users({ state }) {
     <${Failure} error=${error} />
     ${complete
       ? html`<${Switch} accounts=${result} isOpen=${state.open} />`
-      : html`<p class="note">You see yourself and your roles. Only users with the role root see and change all.</p>`}
+      : html`<p class="note">You see yourself and your roles. Only users with the root role can see and change the others.</p>`}
     <h2>Users</h2>
     ${complete && html`<${Form} button="Add user" run=${(given) => change("ChangeUser", { action: "add", ...given })}>
       <label>New user <input name="user" required autocomplete="off" autocapitalize="none" spellcheck=${false} /></label>
-      <label>Password (empty: by certificate or token) <input name="password" type="password" autocomplete="new-password" /></label>
+      <label>Password (empty: use a certificate or token) <input name="password" type="password" autocomplete="new-password" /></label>
     </${Form}>`}
     <div class="split">
-      <${Table} name="Users" columns=${USERS} rows=${keyed(users)} empty="There is no user yet."
+      <${Table} name="Users" columns=${USERS} rows=${keyed(users)} empty="There are no users yet."
         onOpen=${(row) => setOpen({ user: row.name })} isOpen=${(row) => row.name === open.user} />
       ${user && html`<${User} key=${user.name} user=${user} roles=${roles} isSelf=${user.name === state.user} ...${shared} />`}
     </div>
@@ -63,7 +63,7 @@ export function Users({ state }) {
       <label>New role <input name="role" required autocomplete="off" autocapitalize="none" spellcheck=${false} /></label>
     </${Form}>`}
     <div class="split">
-      <${Table} name="Roles" columns=${ROLES} rows=${keyed(roles)} empty="There is no role but root, which allows everything."
+      <${Table} name="Roles" columns=${ROLES} rows=${keyed(roles)} empty="The only role is root, which allows everything."
         onOpen=${(row) => setOpen({ role: row.name })} isOpen=${(row) => row.name === open.role} />
       ${role && html`<${Role} key=${role.name} role=${role} ...${shared} />`}
     </div>`;
@@ -72,7 +72,7 @@ export function Users({ state }) {
 function Switch({ accounts, isOpen }) {
   const run = () => connection.call("SwitchAccounts", { on: !accounts.enabled });
   if (accounts.enabled) {
-    const here = isOpen ? "Everybody who reaches this page can, too." : "This page then shows no data, and only quorate auth enable turns them on again.";
+    const here = isOpen ? "So can anyone who can reach this page." : "This page then shows no data, and only quorate auth enable turns them on again.";
     return html`<div class="tools"><span>Accounts are <b>on</b>: every client must log in.</span>
       <${Action} class="danger" run=${run} typed="off"
         ask=${`Turn accounts off? Every client that reaches a node can then read, change and delete all data, without a login. ${here}`}
@@ -84,14 +84,14 @@ function Switch({ accounts, isOpen }) {
     <${Action} class="danger" run=${run} typed="on" disabled=${!root}
       ask=${`Turn accounts on? Programs without a login are refused at once, and you must log in here. Only users with the role root can undo this.${locked}`}
     >Turn accounts on</${Action}>
-    ${!root && html`<span class="note">First add a user root, and grant it the role root.</span>`}</div>`;
+    ${!root && html`<span class="note">First add a user named root, and grant it the root role.</span>`}</div>`;
 }
 
 function User({ user, roles, isSelf, complete, change, onClose }) {
   const act = (action) => (given) => change("ChangeUser", { action, user: user.name, ...given });
   const others = [...new Set([...roles.map((role) => role.name), "root"])].filter((name) => !user.roles.includes(name));
   return html`<${Detail} title=${user.name} onClose=${onClose}>
-    ${user.roles.length === 0 && html`<p class="note">Without a role, this user may do nothing.</p>`}
+    ${user.roles.length === 0 && html`<p class="note">Without a role, this user can't do anything.</p>`}
     <ul class="clients">${user.roles.map((role) => html`<li key=${role}>${role}${" "}
       ${complete && html`<${Action} run=${() => act("revoke")({ role })}
         ask=${isSelf && role === "root" && "Give up the role root? You can't grant it to yourself again."}>Revoke</${Action}>`}</li>`)}</ul>
@@ -122,6 +122,6 @@ function Role({ role, complete, change, onClose }) {
         : html`<option key=${value} value=${value}>${text}</option>`))}</select></label>
     </${Form}>
     <div class="buttons"><${Action} class="danger" run=${() => change("ChangeRole", { action: "delete", role: role.name })}
-      ask=${`Delete the role ${role.name}? Its users lose what it allows.`}>Delete role</${Action}></div>`}
+      ask=${`Delete the role ${role.name}? Its users will lose its permissions.`}>Delete role</${Action}></div>`}
   </${Detail}>`;
 }
