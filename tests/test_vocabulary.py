@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+import typing
 from contextlib import aclosing
 from datetime import date
 from importlib import import_module
@@ -115,6 +116,11 @@ def test_every_error_and_every_returned_type_can_be_imported(monkeypatch) -> Non
     del sys.modules["public_api"]
     exported = {id(each) for each in api.exported().values()}
     assert [each for each in api.classes_and_functions() if id(each) not in exported] == []
+    for result in api.exported().values():
+        if inspect.isclass(result) and result.__name__.endswith(("Info", "List", "Report")):
+            hints = typing.get_type_hints(result).values()
+            fields = [each for hint in hints for each in api._classes_in(hint) if api.is_ours(each)]
+            assert [each for each in fields if id(each) not in exported] == []
 
 
 def test_former_names_work_without_a_warning(client: quorate.Client) -> None:

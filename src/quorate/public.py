@@ -95,7 +95,7 @@ from quorate.store.credentials import Credentials
 
 if TYPE_CHECKING:
     from quorate.backup.backups import Backups
-    from quorate.backup.manifest import BackupInfo
+    from quorate.backup.manifest import BackupContent, BackupInfo
     from quorate.client.event_stream import EventStream
     from quorate.client.sync_backups import SyncBackups
     from quorate.client.sync_base import SyncAccounts
@@ -155,7 +155,7 @@ if TYPE_CHECKING:
     from quorate.dht.functions import EditableEntry
     from quorate.dht.requests import Version
     from quorate.engines.cluster.group_recovery import GroupRecovery
-    from quorate.files.client.check import CopyReport, NodeDisk
+    from quorate.files.client.check import CopyProblem, CopyReport, NodeDisk
     from quorate.files.client.editor import FileEditor
     from quorate.files.client.files import (
         ChunkPlace,
@@ -164,6 +164,7 @@ if TYPE_CHECKING:
         Files,
         PathChange,
         PathInfo,
+        PathKind,
         RemovedPath,
     )
     from quorate.files.client.quotas import DirectoryQuota
@@ -179,9 +180,9 @@ if TYPE_CHECKING:
     from quorate.sql.client.result import Result, Row
     from quorate.sql.client.snapshot import DatabaseSnapshot
     from quorate.sql.requests import ChangedRow
-    from quorate.store.accounts import AccountList, Accounts
+    from quorate.store.accounts import AccountList, Accounts, Role, User
     from quorate.store.compare import Attribute
-    from quorate.streams.client.listing import GroupInfo, TopicInfo
+    from quorate.streams.client.listing import GroupInfo, GroupOffset, PartitionRange, TopicInfo
     from quorate.streams.client.message import Message
     from quorate.streams.client.producer import Producer
     from quorate.streams.client.sender import Position
@@ -198,6 +199,7 @@ __all__ = [
     "Alarmed",
     "AsyncClient",
     "Attribute",
+    "BackupContent",
     "BackupInfo",
     "Backups",
     "BranchInUse",
@@ -214,6 +216,7 @@ __all__ = [
     "ConfigurationError",
     "ConnectionLost",
     "CopyCheck",
+    "CopyProblem",
     "CopyReport",
     "Credentials",
     "Database",
@@ -245,6 +248,7 @@ __all__ = [
     "FutureRevision",
     "Grant",
     "GroupInfo",
+    "GroupOffset",
     "GroupRecovery",
     "HandshakeRefused",
     "InvalidRequest",
@@ -278,10 +282,12 @@ __all__ = [
     "NodeDisk",
     "NotLeader",
     "OutcomeUnknown",
+    "PartitionRange",
     "PathChange",
     "PathExists",
     "PathInfo",
     "PathIsDirectory",
+    "PathKind",
     "PathMissing",
     "PathNotDirectory",
     "Permission",
@@ -295,6 +301,7 @@ __all__ = [
     "Refused",
     "RemovedPath",
     "Result",
+    "Role",
     "Row",
     "RowChanged",
     "ServiceFailed",
@@ -357,6 +364,7 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "UnsupportedByEngine",
+    "User",
     "Version",
     "WaitTimeout",
     "WatchDetail",
@@ -376,7 +384,7 @@ __all__ = [
 
 _NAMES_BY_MODULE: Final = {
     LazyModule("quorate.backup.backups"): "Backups",
-    LazyModule("quorate.backup.manifest"): "BackupInfo",
+    LazyModule("quorate.backup.manifest"): "BackupContent BackupInfo",
     LazyModule("quorate.client.event_stream"): "EventStream",
     LazyModule("quorate.client.sync_backups"): "SyncBackups",
     LazyModule("quorate.client.sync_base"): "SyncAccounts",
@@ -410,11 +418,11 @@ _NAMES_BY_MODULE: Final = {
     LazyModule("quorate.dht.functions"): "EditableEntry",
     LazyModule("quorate.dht.requests"): "Version",
     LazyModule("quorate.engines.cluster.group_recovery"): "GroupRecovery",
-    LazyModule("quorate.files.client.check"): "CopyReport NodeDisk",
+    LazyModule("quorate.files.client.check"): "CopyProblem CopyReport NodeDisk",
     LazyModule("quorate.files.client.editor"): "FileEditor",
     LazyModule(
         "quorate.files.client.files"
-    ): "ChunkPlace FileCapabilities FileReader Files PathChange PathInfo RemovedPath",
+    ): "ChunkPlace FileCapabilities FileReader Files PathChange PathInfo PathKind RemovedPath",
     LazyModule("quorate.files.client.quotas"): "DirectoryQuota",
     LazyModule("quorate.files.client.writers"): "FileTransaction FileWriter",
     LazyModule("quorate.protocol.leaderless"): "MapConsistency",
@@ -428,9 +436,9 @@ _NAMES_BY_MODULE: Final = {
     LazyModule("quorate.sql.client.result"): "Result Row",
     LazyModule("quorate.sql.client.snapshot"): "DatabaseSnapshot",
     LazyModule("quorate.sql.requests"): "ChangedRow",
-    LazyModule("quorate.store.accounts"): "AccountList Accounts",
+    LazyModule("quorate.store.accounts"): "AccountList Accounts Role User",
     LazyModule("quorate.store.compare"): "Attribute",
-    LazyModule("quorate.streams.client.listing"): "GroupInfo TopicInfo",
+    LazyModule("quorate.streams.client.listing"): "GroupInfo GroupOffset PartitionRange TopicInfo",
     LazyModule("quorate.streams.client.message"): "Message",
     LazyModule("quorate.streams.client.producer"): "Producer",
     LazyModule("quorate.streams.client.sender"): "Position",

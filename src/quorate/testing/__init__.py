@@ -12,11 +12,12 @@ from random import Random
 from typing import Final, TypeAlias
 
 from quorate.client.async_client import AsyncClient
+from quorate.simulation.history import Violation
 from quorate.simulation.plan import FaultKind, draw_plan
 from quorate.simulation.workloads import Mix, Workload, WorkloadContext
 from quorate.simulation.world import Result, World
 
-__all__ = ["ALL", "FaultKind", "Result", "Service", "SimulationFailed", "simulate"]
+__all__ = ["ALL", "FaultKind", "Result", "Service", "SimulationFailed", "Violation", "simulate"]
 
 Service: TypeAlias = Callable[[AsyncClient], Awaitable[None]]
 ALL: Final = tuple(FaultKind)
