@@ -39,7 +39,12 @@ HEADLINE_ROWS: Final = (
     ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, one at a time"),
     ("blocking", "SQL read", "postgresql", "database: reads/s, one blocking call at a time"),
     ("database", "insert, 64 in flight", "postgresql", "database: inserts/s, 64 in flight"),
-    ("database", "transfer, 64 in flight", "postgresql", "database: transfers/s, 64 in flight"),
+    (
+        "database",
+        "transfer, 64 in flight",
+        "postgresql",
+        "database: bank transfers/s, 64 in flight",
+    ),
     ("files", "read, MiB/s", "juicefs", "files: read (MiB/s)"),
     ("files", "S3 put 1 MiB, objects/s", "juicefs", "S3: puts/s of 1 MiB"),
     ("transactions", "saga of three steps, 64 at once", "DBOS", "sagas/s, 64 in flight"),
@@ -115,7 +120,7 @@ def page(results: Results) -> str:
 def readme(results: Results) -> str:
     """Return the README with the headline figures of these results."""
     text = README.read_text(encoding="utf-8")
-    lines = ["| | Quorate | other system | compared with | |", "|---|---:|---:|---|---|"]
+    lines = ["| | Quorate | baseline | baseline system | |", "|---|---:|---:|---|---|"]
     for benchmark, name, peer, label in HEADLINE_ROWS:
         rows = results[benchmark].tables[0].rows if benchmark in results else ()
         values = next((row.values for row in rows if row.label == name), {})

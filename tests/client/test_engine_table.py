@@ -43,7 +43,7 @@ def test_an_entry_point_adds_an_engine() -> None:
 
 
 def test_an_unknown_scheme_is_told_all_known_ones() -> None:
-    with pytest.raises(InvalidRequest, match=r"unknown engine.*postgresql://.*paper: or torn:"):
+    with pytest.raises(InvalidRequest, match=r"unsupported URL.*postgresql://.*paper: or torn:"):
         quorate.Client("stone://desk")
 
 
@@ -53,6 +53,6 @@ def test_an_engine_that_cannot_be_loaded_says_why() -> None:
 
 
 def test_a_connection_string_of_libpq_is_refused_without_its_password() -> None:
-    with pytest.raises(InvalidRequest, match="unknown engine") as caught:
+    with pytest.raises(InvalidRequest, match="unsupported URL") as caught:
         quorate.Client("host=127.0.0.1 password=s3cr3t dbname=app")
     assert "s3cr3t" not in str(caught.value)

@@ -218,7 +218,7 @@ def _added_engine(url: str) -> OpenStore:
             *map("{}:".format, sorted(added.names)),
         )
         raise InvalidRequest(
-            f"unknown engine in {without_password(url)!r}: use {', '.join(others)} or {last}"
+            f"unsupported URL {without_password(url)!r}: use {', '.join(others)} or {last}"
         )
     try:
         opener: OpenStore = added[scheme].load()

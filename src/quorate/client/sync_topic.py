@@ -59,7 +59,8 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
         """Iterate over the messages that are sent after the first iteration begins.
 
         A loop ends after `timeout` seconds without a message, and the next loop resumes where it
-        stopped. Use `consume` to read older messages, or to share them within a group.
+        stopped. Use `consume` to read older messages, or to share them within a group. Added
+        partitions are noticed after a few seconds. Raises InvalidRequest if the topic is dropped.
         """
         return follow(self._portal, self._wrapped.watch(timeout=timeout))
 

@@ -118,7 +118,8 @@ class Database:
     ) -> Result:
         """Run a statement. Raises StatementFailed if SQLite refuses it.
 
-        If `sql` has several queries, you get the rows of the last one. `batch` returns all results.
+        If `sql` has several queries, you get the rows of the last one, and of those directly before
+        it that have the same columns. Use `batch` to get each result separately.
         """
         statement = Statement(plain(sql), (storable(parameters),))
         return (await self._run((statement,), consistency))[0]
@@ -366,7 +367,8 @@ class Database:
         Without `since`, it starts with the changes after the first call. Pass the `position` of a
         change to resume after it. Raises Compacted if the nodes no longer have the changes since
         then, in which case you must read the tables again. A loop ends after `timeout` seconds
-        without a change, and the next loop resumes where it stopped.
+        without a change, and the next loop resumes where it stopped. Changes that are committed
+        together are reported as their net effect.
         """
         return Changes(self.change_pages(table, since=since), timeout)
 

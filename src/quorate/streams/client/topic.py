@@ -151,7 +151,8 @@ class Topic(Generic[Value]):
         """Iterate over the messages that are sent after the first iteration begins.
 
         A loop ends after `timeout` seconds without a message, and the next loop resumes where it
-        stopped. Use `consume` to read older messages, or to share them within a group.
+        stopped. Use `consume` to read older messages, or to share them within a group. Added
+        partitions are noticed after a few seconds. Raises InvalidRequest if the topic is dropped.
         """
         return Changes(self.batches(start="latest"), timeout)
 
