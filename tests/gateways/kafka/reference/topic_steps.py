@@ -246,7 +246,7 @@ class TopicSteps:
 
     def ask_about_replicas(self):
         both = self.both
-        user = "root" if differs("The cluster resource needs no permission") else both.user()
+        user = "root" if differs("Cluster-level requests need no permission") else both.user()
         topics = [{"topic": self.some_topic(), "partitions": [self.some_index()]}]
         both.ask("DescribeLogDirs", both.version("DescribeLogDirs"), user, topics=topics)
         version = both.version("ElectLeaders")

@@ -59,7 +59,7 @@ class BucketSteps:
         query |= both.some(0.6, {"max-keys": ["1", "1", "2", "3", "5", "0", "1000", "5000"]})
         query |= both.some(0.2, {marker: [self.beginning(), self.objects.key()]})
         is_outside = not query.get(marker, "").startswith(query.get("prefix", ""))
-        if is_outside and differs("A listing can start outside of its prefix"):
+        if is_outside and differs("A listing's starting point"):
             query.pop(marker, None)
         return query | both.some(0.02, {"max-keys": ["-1", "x"], "encoding-type": ["hex"]})
 

@@ -119,7 +119,7 @@ class ObjectSteps:
         """Return whether a key is above or below another one. Then only we are asked."""
         near = [e for e in self.keys if e.startswith(f"{key}/") or key.startswith(f"{e}/")]
         found = [is_current for each, is_current in self.stored() if each in near] if near else []
-        if found and differs("A key can't be above or below"):
+        if found and differs("A key can't be the parent path"):
             if any(found):
                 self.both.ask_only_us("InvalidRequest", "PUT", key)
             return True
