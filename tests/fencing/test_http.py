@@ -76,7 +76,7 @@ def test_a_stale_token_is_refused_before_the_application_runs() -> None:
         assert problem["type"] == "urn:quorate:fencing:stale"
         assert problem["status"] == 412
         assert (problem["resource"], problem["token"], problem["highest"]) == ("ledger", 5, 8)
-        assert "stop" in problem["detail"]
+        assert "Stop" in problem["detail"]
         assert ledger.entries == ["one", "two", "three"]
         assert (await written(guarded, "/four", held(5, "another"))).status_code == 200
 

@@ -11,7 +11,7 @@ def test_the_error_names_the_resource_and_both_tokens() -> None:
     error = StaleToken("ledger", 6, 9)
     assert isinstance(error, LockError)
     assert (error.resource, error.token, error.highest) == ("ledger", 6, 9)
-    for part in ("'ledger'", "6", "9", "stop"):
+    for part in ("'ledger'", "6", "9", "Stop"):
         assert part in str(error)
 
 

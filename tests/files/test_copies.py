@@ -126,7 +126,7 @@ def test_a_number_of_its_own_is_refused_if_it_is_invalid_or_a_member_is_older(
             with pytest.raises(PathMissing):
                 await client.files.set_copies("docs", 2)
             await client.files.make_directory("docs")
-            with pytest.raises(InvalidRequest, match="1 to 9"):
+            with pytest.raises(InvalidRequest, match="between 1 and 9"):
                 await client.files.set_copies("docs", 0)
             monkeypatch.setattr(node_module, "VERSIONS", {})
             with pytest.raises(InvalidRequest, match=f"upgrade .*{cluster.nodes[0].name}"):

@@ -262,7 +262,9 @@ class ClusterAndDirectory(RuleBasedStateMachine):
         self.before(face, path)
         self.say(f"{face.name} reads {path}")
         if self.inode_at(path) is None:
-            with pytest.raises((FileNotFoundError, ClientError), match=r"no /|No ?[sS]uch"):
+            with pytest.raises(
+                (FileNotFoundError, ClientError), match=r"does not exist|No ?[sS]uch"
+            ):
                 face.read(path)
         else:
             assert_same(face.read(path), self.local.read(path))

@@ -107,7 +107,7 @@ def test_a_file_that_nobody_closes_is_not_written(
 ) -> None:
     with caplog.at_level(logging.WARNING):
         files.open("a", "w").write("half")
-    assert "a was not written, since nobody closed it" in caplog.text
+    assert "a was not written, because it was never closed" in caplog.text
     assert not files.exists("a")
 
 
@@ -204,7 +204,7 @@ def test_an_exit_within_a_with_is_logged(
 ) -> None:
     with pytest.raises(SystemExit), files.open("a", "w"):
         raise SystemExit(0)
-    assert "a was not written: SystemExit(0)" in caplog.text
+    assert "a was not written, because its `with` block raised SystemExit(0)" in caplog.text
 
 
 def test_no_file_has_a_negative_size(files: SyncFiles) -> None:

@@ -22,8 +22,8 @@ def test_a_repeated_message_is_logged_once_and_later_counted(
         assert caplog.messages == ["nonsense of a", "nonsense of b"]
         await asyncio.sleep(REPORT_SECONDS + 1)
         assert caplog.messages[2:] == [
-            "nonsense of a (999 times more in a minute)",
-            "nonsense of b (999 times more in a minute)",
+            "nonsense of a (repeated 999 more times in a minute)",
+            "nonsense of b (repeated 999 more times in a minute)",
         ]
         await asyncio.sleep(REPORT_SECONDS)
         log.warning("nonsense of a")

@@ -107,7 +107,7 @@ def test_a_body_that_ends_before_a_nested_block_is_undone() -> None:
                     tx.put("first half", "")
                     await asyncio.Event().wait()
 
-            with pytest.raises(InvalidRequest, match="still runs"):
+            with pytest.raises(InvalidRequest, match="still running"):
                 async with client.transaction():
                     task = asyncio.create_task(nested())
                     await asyncio.sleep(0)

@@ -31,7 +31,7 @@ from quorate.runtime.real_ports import RealRandomness
 from quorate.runtime.snapshots import SnapshotMeta
 
 LEFT_OUT = (
-    "note: a snapshot leaves out maps, databases, topics, znodes and file contents: "
+    "note: a snapshot leaves out maps, databases, topics, znodes and the contents of files: "
     "quorate backup save saves everything"
 )
 RESTORE_ABOUT = """\
