@@ -17,7 +17,7 @@ from quorate.cli.local_cluster import LocalCluster, free_ports
 ROOT = Path(__file__).parents[2]
 SHOP = ROOT / "examples/shop"
 PAGE = (ROOT / "docs/shop.md").read_text()
-FILES = dict(re.findall(r"Save this as `(\S+)`:\n\n```python\n(.*?)```", PAGE, re.DOTALL))
+FILES = dict(re.findall(r"Save this as\s`(\S+)`:\n\n```python\n(.*?)```", PAGE, re.DOTALL))
 
 
 def run(script: str, directory: Path, output: Path, **variables: str) -> str:

@@ -57,7 +57,7 @@ def test_the_holder_of_a_lock_and_who_waits_are_shown(dev: Dev, page: Page) -> N
             first, second = detail.get_by_role("listitem").all()
             expect(first).to_contain_text("holds it")
             expect(first).to_contain_text(str(held.token))
-            expect(second).to_contain_text("waits")
+            expect(second).to_contain_text("waiting")
         waiting.join()
 
 
