@@ -32,6 +32,12 @@ def main() -> int:
     options = parser.parse_args()
     if not (options.earlier / PYTHON).exists():
         parser.error(f"{options.earlier} has no release build: use make regression SINCE=COMMIT")
+    earlier, now = ((tree / PYTHON).resolve() for tree in (options.earlier, Path.cwd()))
+    if earlier != now:  # one that was built without optimizations is a quarter slower
+        parser.error(
+            f"the builds use different interpreters, {earlier} and {now}: delete one "
+            f"{Path(PYTHON).parts[0]}, and set PYTHON"
+        )
     verdicts = {}
     for table in options.tables:
         if not any((options.earlier / "benchmarks").glob(f"{table}*")):
