@@ -129,7 +129,8 @@ def readme(results: Results) -> str:
             is_behind = ours > theirs if label.endswith(LOWER_IS_BETTER) else ours < theirs
             shown = (label, cell(ours), cell(theirs), PEER_NAMES.get(peer, peer))
             lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
-    machine = next(iter(results.values())).machine
+    machines = {results[name].machine for name, *_ in HEADLINE_ROWS if name in results}
+    machine = min(machines) if len(machines) == 1 else "not the same one for every row"
     how = (
         f"We measured three nodes and their client on one machine ({machine}), with "
         "[the compiled build](docs/install.md#the-compiled-build). A plain install is 10 to 20 % "
