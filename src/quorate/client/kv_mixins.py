@@ -19,7 +19,7 @@ class KVBody(DirectCalls[AsyncKV]):
         store, timeout = self._wrapped._store, self._wrapped._timeout  # noqa: SLF001  its own twin
         if not hasattr(store, "direct_line") or timeout < TIMEOUT_SECONDS_MIN:
             return None
-        from quorate.client.direct_store import DirectStore
+        from quorate.client._direct_store import DirectStore
 
         self._timeout = timeout
         direct = DirectStore(self._portal, cast("ClusterStore", store), timeout)

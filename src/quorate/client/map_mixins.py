@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from copy import copy
 from typing import Generic, cast
 
+from quorate.client._direct_maps import DirectKeys
 from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
-from quorate.client.direct_maps import DirectKeys
 from quorate.client.portal import iterate
 from quorate.dht.client import codecs
 from quorate.dht.client.codecs import Value

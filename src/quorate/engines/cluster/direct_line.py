@@ -150,8 +150,8 @@ class OpenLine:
         # A line that an exception has taken from its caller is closed without a warning.
         self.close: weakref.finalize[[], OpenLine] = weakref.finalize(self, connected.close)
         self.close.atexit = False
-        self.used_at = 0.0
-        self.commit_index = 0
+        self.used_at: float = 0.0
+        self.commit_index: int = 0
         """As of the handshake."""
         self.session = self.sequence = 0
         """For the writes of the store."""
