@@ -37,7 +37,7 @@ class Schema:
         )
         self._select = f'{self._begin}SELECT "{name}".'.encode()
         # The name is safe in SQL: the URL's parser takes only plain identifiers.
-        self._namespace = f"(SELECT oid FROM pg_namespace WHERE nspname = '{name}')"  # noqa: S608
+        self._namespace = f"(SELECT oid FROM pg_namespace WHERE nspname = '{name}')"  # noqa: S608  see above
         self._exists = (
             "EXISTS (SELECT FROM pg_class "
             f"WHERE relname = 'quorate_format' AND relnamespace = {self._namespace})"
@@ -66,7 +66,7 @@ class Schema:
         connection.is_direct = int(process) == connection.process
         if exists != b"t":
             await self._create(connection)
-        query = f'SELECT max(version) FROM "{self._name}".quorate_format'  # noqa: S608
+        query = f'SELECT max(version) FROM "{self._name}".quorate_format'  # noqa: S608  a plain identifier
         found = await self._run(connection, query, patience)
         if not found:
             raise ConnectionFailedError(

@@ -112,7 +112,7 @@ def _fields(count: int, separator: bytes, *, behind: bool) -> Callable[[bytes], 
     """
     if not separator:
         between = re.compile(rb"(?:[ \t]*[^ \t]*){%d}" % count)
-        return lambda line: len(between.match(line)[0])  # type: ignore[index]
+        return lambda line: len(between.match(line)[0])  # type: ignore[index]  # it matches any line
 
     def find(line: bytes) -> int:
         place = 0

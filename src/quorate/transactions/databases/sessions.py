@@ -171,7 +171,7 @@ class Sessions:
                 continue
             if session in self._restores:
                 # The first half of a commit, with `before_commit`. Only XA sessions may call it.
-                transaction._prepare_impl()  # noqa: SLF001
+                transaction._prepare_impl()  # noqa: SLF001  the public `prepare` refuses others
             else:
                 session.flush()
 

@@ -34,7 +34,7 @@ def check(queries: Queries, name: str, changes: Changes, changed: Sequence[Chang
         if queries.dialect == "postgresql":
             queries.run("SET CONSTRAINTS ALL IMMEDIATE")
         elif queries.dialect == "sqlite" and orphans.without_parent(queries, changes, changed):
-            raise Blocked("a row had no parent for its foreign key")  # noqa: TRY301
+            raise Blocked("a row had no parent for its foreign key")  # noqa: TRY301  reported like the trial's own
     except (Blocked, RowChanged, queries.error) as error:
         is_own = isinstance(error, Blocked | RowChanged)
         if not (is_own or queries.is_denied(error) or queries.breaks_constraint(error)):
