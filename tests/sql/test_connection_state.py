@@ -203,6 +203,20 @@ def test_temporary_tables_need_neither_the_writer_nor_the_right_to_write() -> No
     in_shop(test)
 
 
+@pytest.mark.parametrize("schema", ["main", "temp"])
+@pytest.mark.parametrize("module", ["fts3", "fts5"])
+def test_query_only_does_not_stop_the_commit_of_earlier_writes(schema: str, module: str) -> None:
+    async def test(shop: Shop) -> None:
+        connection = shop.connect()
+        await connection.run(f"CREATE VIRTUAL TABLE {schema}.z USING {module}(x)")
+        script = ["BEGIN", "INSERT INTO z VALUES ('new')", "PRAGMA query_only = 1", "COMMIT"]
+        await connection.run_script(script)
+        await shop.fail_over()
+        assert await values(connection, "z WHERE z MATCH 'new'") == ["new"]
+
+    in_shop(test)
+
+
 @pytest.mark.parametrize(
     "text",
     [

@@ -33,6 +33,7 @@ from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import ROLLED_BACK, Database
 from quorate.sql.client.syntax import CHANGES, CONTROLS, verb_of
+from quorate.sql.names import ROWID_NAMES
 from quorate.sql.requests import BUSY, BUSY_SNAPSHOT
 
 Result = TypeVar("Result")
@@ -356,7 +357,7 @@ class ClusterAndFile(RuleBasedStateMachine):
     def disturb(self, number: int) -> None:
         user, grammar = self.begin_step(number)
         event = grammar.one(self.fail_over, self.restart, self.save_and_load, *[None] * 5)
-        if event is not None:
+        if event is not None and not hides_rowids(self.observer):
             note(event.__name__)
             self.wait(event())
             self.wait(self.cluster.replicated(self.client))
@@ -416,6 +417,9 @@ def is_no_reference(file: apsw.Connection, drawn: Drawn, outcome: Success | Fail
         return outcome.last_row > 1 << 32 and not 0 <= outcome.last_row - (1 << 62) < 1 << 32
     if outcome.code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
         return is_miscounted(file, drawn)
+    if outcome.code == apsw.SQLITE_READONLY and verb_of(drawn.text) in CONTROLS:
+        # `query_only` has stopped a full-text index from writing what it holds in memory.
+        return verb_of(drawn.text) != "BEGIN"
     return "malformed database schema" in outcome.message
 
 
@@ -431,6 +435,15 @@ def is_miscounted(file: apsw.Connection, drawn: Drawn) -> bool:
     violations, _ = file.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)
     file.execute("ROLLBACK")
     return is_done and not violations
+
+
+def hides_rowids(file: apsw.Connection) -> bool:
+    """Return whether columns take all names of a table's rowid. Followers number such rows anew."""
+    query = (
+        "SELECT 1 FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table' "
+        "AND t.rootpage AND lower(c.name) IN (?, ?, ?) GROUP BY t.name HAVING count(*) = 3"
+    )
+    return bool(file.execute(query, ROWID_NAMES).fetchall())
 
 
 def is_intact(file: apsw.Connection) -> bool:

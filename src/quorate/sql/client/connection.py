@@ -509,8 +509,11 @@ class DatabaseConnection:
 
     async def _uncommitted_copy(self, transaction: OpenTransaction) -> bytes | None:
         """Return the temporary objects as the open transaction has them: see `COPY`."""
-        # A savepoint lets full-text indexes write what they hold in memory.
-        asked = [self._statement(text) for text in ("SAVEPOINT flush", "RELEASE flush", COPY.text)]
+        # A savepoint lets full-text indexes write what they hold in memory. Those rows were written
+        # before any `query_only`, which therefore must not stop them.
+        texts, settings = ("SAVEPOINT flush", "RELEASE flush", COPY.text), {**self.settings}
+        settings.pop("query_only", None)
+        asked = [replace(self._statement(text), settings=settings) for text in texts]
         run = self._write if transaction.number else self._read
         copy = self._checked(asked, await run(transaction, asked))[-1].rows[0][0]
         return copy if isinstance(copy, bytes) else None
