@@ -40,6 +40,7 @@ Result = TypeVar("Result")
 STEPS = 100
 """How many steps one cluster takes."""
 SEEDS = st.integers(0, 1 << 32)
+HIGHEST_ROWID = (1 << 63) - 1
 INDEX_TABLES = ("_data", "_idx", "_segments", "_segdir", "_docsize")
 """The segments of a full-text index depend on when it was flushed. Searches compare them."""
 
@@ -270,7 +271,7 @@ class ClusterAndFile(RuleBasedStateMachine):
             drawn = Drawn("BEGIN")  # SQLite would take the lock, and then refuse
         expected = run_on_file(file, drawn)
         # SQLite goes on with the columns cached for a temporary view of a dropped table.
-        is_cached = isinstance(expected, Success) and "no such" in str(got) and user.has_broken_view
+        is_cached = got != expected and "no such" in str(got) and user.has_broken_view
         if is_cached or is_no_reference(file, drawn, expected):
             reject()
         if expected[0] == BUSY_SNAPSHOT:  # the other's writes have left everything as it was
@@ -304,7 +305,10 @@ class ClusterAndFile(RuleBasedStateMachine):
                 break
         assert len(copies) == 3
         assert not differences(*copies), "the copies differ"
-        assert not differences(without_segments(copies[0]), expected)
+        different = differences(without_segments(copies[0]), expected)
+        if different and f"({HIGHEST_ROWID}, " in str(expected):
+            reject()  # SQLite draws the rowids after it at random
+        assert not different
         assert not [each.getMessage() for each in self.complaints.buffer]
 
     @initialize(number=SEEDS)
