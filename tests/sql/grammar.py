@@ -363,7 +363,7 @@ class Grammar:
                 f"SELECT * FROM {self.qualified(table)}",
                 f"SELECT {self.one('rowid', '_rowid_', 'oid')}, * FROM {table.name}",
                 f"SELECT count(*) FROM {table.name}{self.where(table)}",
-                f"SELECT rowid FROM {search} WHERE {search} MATCH '{self.one('x', 'zeb*')}'",
+                f"SELECT _rowid_ FROM {search} WHERE {search} MATCH '{self.one('x', 'zeb*')}'",
                 "SELECT changes(), last_insert_rowid()",
                 "SELECT total_changes()",
                 self.one(*ABOUT_SCHEMA),
