@@ -56,7 +56,7 @@ HEADLINE_ROWS: Final = (
         "database: bank transfers/s, 64 in flight",
     ),
     ("files", "read, MiB/s", "juicefs", "files: read (MiB/s)"),
-    ("files", "S3 put 1 MiB, objects/s", "juicefs", "S3: puts/s of 1 MiB"),
+    ("files.minio", "put 1 MiB, objects/s", "minio", "S3: puts/s of 1 MiB, one node each"),
     ("transactions", "saga of three steps, 64 at once", "DBOS", "sagas/s, 64 in flight"),
     (
         "transactions",
@@ -64,13 +64,24 @@ HEADLINE_ROWS: Final = (
         "a local transaction",
         "automatic undo: transactions/s, 64 in flight",
     ),
-    ("streams", "produced a second, 100 B", "Redis", "streams: messages/s of 100 bytes"),
+    (
+        "streams.kafka",
+        "produced a second, 1 KiB, beside synced",
+        "Kafka, synced",
+        "streams: 1 KiB messages produced/s, both with Kafka's client",
+    ),
+    (
+        "streams.kafka",
+        "consumed a second, 1 KiB",
+        "Kafka as shipped",
+        "streams: 1 KiB messages consumed/s, both with Kafka's client",
+    ),
     ("streams", "produced a second, one at a time", "Redis", "streams: messages/s, one at a time"),
     (
         "znodes",
         "writes/s, 256 in flight, raw client",
         "zookeeper",
-        "znodes: writes/s, 256 in flight",
+        "znodes: writes/s, 256 in flight, both with a raw client",
     ),
     (
         "znodes",
@@ -87,6 +98,9 @@ PEER_NAMES: Final = {
     "postgresql": "PostgreSQL",
     "cassandra": "Cassandra",
     "juicefs": "JuiceFS, not replicated",
+    "minio": "MinIO",
+    "Kafka, synced": "Kafka, syncing as we do",
+    "Kafka as shipped": "Kafka",
 }
 LOWER_IS_BETTER: Final = ("(s)", "(ms)")
 
