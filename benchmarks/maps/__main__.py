@@ -127,9 +127,9 @@ def _rates(samples: Samples) -> report.Table:
     method = (
         f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Quorate "
         "and etcd have three nodes, each with its own copy on disk. Redis is a single server "
-        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store. The rows "
-        "run without a pause, so a write with 1 in flight may share the disk with a checkpoint of "
-        "the previous row's writes, which makes it several times slower."
+        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store. The "
+        "rows run without a pause, so a write with 1 in flight may share the disk with a "
+        "checkpoint of the previous row's writes, which makes it several times slower."
     )
     return report.table("Maps", method, found, metrics)
 
