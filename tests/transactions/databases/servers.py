@@ -7,6 +7,7 @@ outside of pytest's, which are closed to other users.
 from __future__ import annotations
 
 import os
+import selectors
 import shutil
 import signal
 import socket
@@ -18,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar, Final
 
+from tests.sorting.processes import descendants
 from tests.waiting import until
 
 from quorate.cli.local_cluster import free_ports
@@ -33,6 +35,14 @@ LOCK_SECONDS: Final = 20
 def is_installed() -> bool:
     """Whether there are servers to start."""
     return None not in (_postgres_programs(), MARIADBD, PGBOUNCER)
+
+
+def _kill_and_wait(pid: int) -> None:
+    with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb") as process:
+        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+        with selectors.DefaultSelector() as selector:
+            selector.register(process, selectors.EVENT_READ)
+            selector.select()
 
 
 class Server(ABC):
@@ -71,10 +81,17 @@ class Server(ABC):
 
     def kill(self) -> None:
         """End it as a power cut would."""
-        if self.process is not None:
-            os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
-            self.process = None
+        if self.process is None:
+            return
+        # PostgreSQL's children leave its process group, and one that survives prevents a restart.
+        pid = self.process.pid
+        os.kill(pid, signal.SIGSTOP)  # so that it starts no more
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        for child in descendants(pid):
+            _kill_and_wait(child)
+        self.process.kill()
+        self.process.wait()
+        self.process = None
 
     def remove(self) -> None:
         """End it, and remove its files."""
