@@ -127,6 +127,7 @@ def test_many_queries_that_are_barely_brief_share_the_limits_of_a_turn(
     watching(tmp_path, monkeypatch, body)
 
 
+@pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this Python can't ask what is cached")
 def test_a_page_that_is_only_on_the_disk_is_read_in_a_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,6 +141,18 @@ def test_a_page_that_is_only_on_the_disk_is_read_in_a_thread(
         assert (await client.run("SELECT x FROM t WHERE id = 7"))[0].rows == [("new",)]
         assert not client.was_on_loop
 
+    watching(tmp_path, monkeypatch, body)
+
+
+def test_a_python_that_cannot_ask_what_is_cached_reads_pages_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body(client: Watched) -> None:
+        assert await client.is_brief("SELECT x FROM t WHERE id = 7")
+        await client.run("UPDATE t SET x = 'new' WHERE id = 7")  # which empties SQLite's cache
+        assert (await client.run("SELECT x FROM t WHERE id = 7"))[0].rows == [("new",)]
+
+    monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
     watching(tmp_path, monkeypatch, body)
 
 

@@ -39,6 +39,8 @@ PAGES = PageBudget()
 
 def _cached(descriptor: int, amount: int, offset: int) -> bytes | None:
     """Return bytes of a file, unless the system has to ask the disk for some of them."""
+    if not hasattr(os, "RWF_NOWAIT"):  # Python was built for an old C library, as conda's is
+        return os.pread(descriptor, amount, offset)
     buffer = bytearray(amount)
     try:
         count = os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)
