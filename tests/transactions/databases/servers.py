@@ -7,7 +7,6 @@ outside of pytest's, which are closed to other users.
 from __future__ import annotations
 
 import os
-import selectors
 import shutil
 import signal
 import socket
@@ -37,12 +36,10 @@ def is_installed() -> bool:
     return None not in (_postgres_programs(), MARIADBD, PGBOUNCER)
 
 
-def _kill_and_wait(pid: int) -> None:
-    with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb") as process:
-        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
-        with selectors.DefaultSelector() as selector:
-            selector.register(process, selectors.EVENT_READ)
-            selector.select()
+def _has_ended(pid: int) -> bool:
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    return True
 
 
 class Server(ABC):
@@ -87,8 +84,11 @@ class Server(ABC):
         pid = self.process.pid
         os.kill(pid, signal.SIGSTOP)  # so that it starts no more
         os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        for child in descendants(pid):
-            _kill_and_wait(child)
+        children = descendants(pid)
+        for child in children:
+            with suppress(ProcessLookupError):
+                os.kill(child, signal.SIGKILL)
+        until(lambda: all(map(_has_ended, children)))
         self.process.kill()
         self.process.wait()
         self.process = None
