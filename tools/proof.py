@@ -110,7 +110,7 @@ def parts() -> Iterator[Part]:
     for version in PYTHONS:
         if interpreter := find_python(version):
             command = ("make", f"python{version}", f"INTERPRETER={interpreter}")
-            yield Part(f"Python {version}", 8, command)
+            yield Part(f"Python {version}", 28, command)
     # How many mutants are found depends on how many seeds there is time for.
     gate = (".venv/bin/python", "-m", "tests.mutation.gate", "--minutes", "10")
     yield Part("mutants", 11, gate)
