@@ -113,11 +113,12 @@ proof-root: $(VENV)/.tested
 
 # The tests on another version of Python, in an environment of its own.
 python%: INTERPRETER = $@
+python%: MARKED = slow or not slow
 python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
 	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group test
-	.venv-$@/bin/pytest $(IN_PARALLEL) -m "not root and not soak and not heavy"
+	.venv-$@/bin/pytest $(IN_PARALLEL) -m "($(MARKED)) and not root and not soak and not heavy"
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested

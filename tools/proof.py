@@ -110,7 +110,8 @@ def parts() -> Iterator[Part]:
     for version in PYTHONS:
         if interpreter := find_python(version):
             command = ("make", f"python{version}", f"INTERPRETER={interpreter}")
-            yield Part(f"Python {version}", 28, command)
+            yield Part(f"Python {version}", 13, (*command, "MARKED=not slow"))
+            yield Part(f"slow tests on Python {version}", 13, (*command, "MARKED=slow"))
     # How many mutants are found depends on how many seeds there is time for.
     gate = (".venv/bin/python", "-m", "tests.mutation.gate", "--minutes", "10")
     yield Part("mutants", 11, gate)
