@@ -421,9 +421,9 @@ def is_no_reference(file: apsw.Connection, drawn: Drawn, outcome: Success | Fail
         return outcome.last_row > 1 << 32 and not 0 <= outcome.last_row - (1 << 62) < 1 << 32
     if outcome.code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
         return is_miscounted(file, drawn)
-    if outcome.code == apsw.SQLITE_READONLY and verb_of(drawn.text) in CONTROLS:
-        # `query_only` has stopped a full-text index from writing what it holds in memory.
-        return verb_of(drawn.text) != "BEGIN"
+    if outcome.code == apsw.SQLITE_READONLY:
+        # At the commit, `query_only` has stopped a full-text index from writing its memory.
+        return verb_of(drawn.text) in ("COMMIT", "END", "RELEASE")
     return "malformed database schema" in outcome.message
 
 
