@@ -26,7 +26,13 @@ from quorate.runtime.network import RealNetwork
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import ignore_frames, ignore_loss
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import PROTOCOL_VERSION, ConnectionLimits, Hello, Role
+from quorate.runtime.transport.handshake import (
+    PROTOCOL_VERSION,
+    ConnectionLimits,
+    Hello,
+    Origin,
+    Role,
+)
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.types import Range
 
@@ -97,7 +103,13 @@ def peer_hello(node: LocalNode, peers: str, *, cluster_id: int = 0) -> Hello:
     )
     own = next(member for member in config.members if member.name == node.name)
     return Hello(
-        PROTOCOL_VERSION, Role.PEER, cluster_id or config.cluster_id, own.id, 0, node.address
+        PROTOCOL_VERSION,
+        Role.PEER,
+        cluster_id or config.cluster_id,
+        own.id,
+        address=node.address,
+        # A new disk fits every history. Without an origin, the node would seem to have an old one.
+        origin=Origin(disk=2, founders=(), is_empty=True),
     )
 
 
@@ -147,9 +159,10 @@ def test_only_the_member_itself_is_let_in_as_a_peer(guarded: TlsCluster, tmp_pat
     named = tls_files(tmp_path, authority, "node2", host="elsewhere.example")
     guarded.trust(authority)
     guarded.issue(authority)
-    for node in guarded.cluster.nodes:
-        guarded.start(node)
-    first, second, _ = guarded.cluster.nodes
+    # The second node stays down: the test connects in its name.
+    first, second, third = guarded.cluster.nodes
+    guarded.start(first)
+    guarded.start(third)
     hello = peer_hello(second, guarded.peers)
 
     async def body() -> None:
