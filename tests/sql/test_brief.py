@@ -156,6 +156,31 @@ def test_a_python_that_cannot_ask_what_is_cached_reads_pages_too(
     watching(tmp_path, monkeypatch, body)
 
 
+@pytest.mark.parametrize(
+    "text", ["SELECT x FROM t WHERE id = 7", "UPDATE t SET x = x + 1 WHERE id = 7"]
+)
+def test_a_statement_is_answered_after_an_error_that_is_not_sqlites(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
+    async def body(client: Watched) -> None:
+        assert await client.is_brief(text)
+        before = (await client.run("SELECT sum(x) FROM t"))[0].rows
+        run = UserConnection.run
+
+        def failing(*arguments: Any, **named: Any) -> None:
+            run(*arguments, **named)
+            raise MemoryError("no room for the rows")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(UserConnection, "run", failing)
+            with pytest.raises(StatementFailed, match="no room for the rows"):
+                await asyncio.wait_for(client.run(text), 30)
+        assert (await client.run("SELECT sum(x) FROM t"))[0].rows == before
+        await client.run(text)
+
+    watching(tmp_path, monkeypatch, body)
+
+
 def test_the_loop_syncs_nothing_when_the_log_of_sqlite_begins_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

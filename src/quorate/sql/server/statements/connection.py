@@ -197,7 +197,7 @@ class UserConnection:
         self.sqlite.set_progress_handler(self._takes_too_long, brief.STEPS_APART)
         try:
             result = function(*arguments)
-        except (*FAILURES, QuorateError) as error:
+        except Exception as error:
             raise brief.NotBriefError from error
         finally:
             left = min(self._steps_left / brief.STEPS_MAX, (PAGES.left or 0) / brief.PAGES_MAX)

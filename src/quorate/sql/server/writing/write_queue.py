@@ -357,7 +357,7 @@ class WriteQueue:
         if not first.private and self._are_brief([e for each in writes for e in each.statements]):
             try:
                 self._loop.call_soon(done, self._writer.briefly(run), None)
-            except (NotBriefError, PreparedTransactionWaitsError):
+            except NotBriefError:
                 self._roll_back()
             else:
                 return
@@ -580,7 +580,7 @@ class WriteQueue:
         if self._is_brief(turn, request):
             try:
                 outcome = self._writer.briefly(self._serving(turn, request))
-            except (NotBriefError, PreparedTransactionWaitsError):
+            except NotBriefError:
                 self._roll_back()
                 turn.has_begun = False
             else:
