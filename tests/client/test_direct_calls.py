@@ -7,6 +7,8 @@ import errno
 import os
 import resource
 import signal
+import socket
+import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -279,5 +281,30 @@ def test_a_line_has_the_tls_and_the_user_of_its_client(tmp_path: Path) -> None:
                 return not calls
 
             until(is_denied_on_the_line)
+    finally:
+        one.nodes[0].kill()
+
+
+def test_a_broken_line_does_not_fail_the_other_tls_connections_of_its_thread(
+    tmp_path: Path,
+) -> None:
+    """Only a Python with OpenSSL 3.4 or later is at risk."""
+    tls, one = certificate(trustme.CA(), tmp_path, "node1"), LocalCluster(tmp_path / "one", 1, 0)
+    one.nodes[0].start(*(f"--tls-{name}={getattr(tls, name)}" for name in tls.__struct_fields__))
+
+    def socket_of(client: quorate.Client) -> ssl.SSLSocket:
+        until_direct(lambda: client.kv.get("key"))
+        return client._wrapped.store.direct_line._latest()._socket
+
+    try:
+        with (
+            quorate.Client(one.url, tls=tls, timeout=60) as client,
+            quorate.Client(one.url, tls=tls, timeout=60) as other,
+        ):
+            broken, healthy = socket_of(client), socket_of(other)
+            socket.socket.shutdown(broken, socket.SHUT_WR)
+            assert client.kv.get("key") is None
+            with pytest.raises(ssl.SSLWantReadError):
+                list(iter(healthy.recv, b""))
     finally:
         one.nodes[0].kill()

@@ -31,7 +31,7 @@ from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import FrameReader, encode_frame
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import MAGIC, Hello, Welcome, decode_answer, encode_hello
-from quorate.runtime.transport.tls import ReloadingContext
+from quorate.runtime.transport.tls import ReloadingContext, clear_tls_errors
 
 REQUEST: Final = 1
 """The id of every request: a line has one at a time, and ends if that gets no answer."""
@@ -221,6 +221,7 @@ class OpenLine:
         except OSError as error:
             if not _is_from_socket(error):
                 raise
+            clear_tls_errors()
         return None
 
     def _receive(self) -> list[bytes]:

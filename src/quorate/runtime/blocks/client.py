@@ -10,18 +10,17 @@ from __future__ import annotations
 import io
 import os
 import socket
-import ssl
 import struct
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NoReturn, cast
 
 import msgspec
 
 from quorate.runtime.transport.address import split_address
-from quorate.runtime.transport.tls import TlsConfig
+from quorate.runtime.transport.tls import TlsConfig, clear_tls_errors
 
 SCHEME: Final = "blocks://"
 ACCESS_VARIABLE: Final = "QUORATE_SORT_ACCESS"
@@ -83,7 +82,6 @@ class BlockConnection:
 
     def __init__(self, address: str, access: BlockAccess) -> None:
         self._address = address
-        self._is_encrypted = access.tls is not None
         try:
             self._socket = socket.create_connection(split_address(address), CONNECT_SECONDS)
             if access.tls is not None:
@@ -150,18 +148,8 @@ class BlockConnection:
     def _lost(self, error: OSError) -> NoReturn:
         if hasattr(self, "_socket"):
             self._socket.close()
-        if self._is_encrypted:
-            _clear_tls_errors()
+        clear_tls_errors()
         raise BlockLost(self._address, str(error)) from error
-
-
-def _clear_tls_errors() -> None:
-    """Empty OpenSSL's queue of errors for this thread, which Python does only for an SSLError.
-
-    With a recent OpenSSL, a broken pipe stays in it, and fails the thread's next connection too.
-    """
-    with suppress(ssl.SSLError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("no such cipher")
 
 
 class _Peers(threading.local):

@@ -11,6 +11,7 @@ import logging
 import os
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Self, TypeAlias
 
@@ -152,6 +153,16 @@ class ReloadingContext(ssl.SSLContext):
             )
         else:
             logger.info("TLS files were reloaded")
+
+
+def clear_tls_errors() -> None:
+    """Empty OpenSSL's queue of errors for this thread. Call it when a socket has failed.
+
+    Python only does so for an SSLError (CPython's issue 148594). With a recent OpenSSL, a broken
+    pipe stays in the queue, and fails the thread's other connections too.
+    """
+    with suppress(ssl.SSLError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("no such cipher")
 
 
 def _state(path: str) -> FileState | None:
