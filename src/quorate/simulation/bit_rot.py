@@ -21,10 +21,14 @@ class Stretch(NamedTuple):
     start: int
     end: int
     is_local: bool = False
+    padding: range = range(0)
+    """The offsets among them that hold nothing, so that nobody reads them."""
 
     def flip(self, files: VirtualFiles, rng: Random) -> int:
         """Flip one of their bits, durably, and return its number in the file."""
         bit = rng.randrange(self.start * 8, self.end * 8)
+        while bit // 8 in self.padding:
+            bit = rng.randrange(self.start * 8, self.end * 8)
         if not self.is_local:
             files.flip(self.path, bit)
             return bit
@@ -61,13 +65,14 @@ def _records_in(path: str, image: bytes) -> list[Stretch]:
     """Return the batches of a segment. The first one begins with the segment's opening."""
     preamble = records.read_preamble(image)
     found: list[Stretch] = []
-    start, offset, batch = 0, records.PREAMBLE_BYTES, 0
+    start, offset, batch, padding = 0, records.PREAMBLE_BYTES, 0, range(0)
     while preamble and (header := records.read_header(image, offset, preamble.salt)):
         if header.batch < batch:
             break  # of an earlier use of this file
         end, batch = offset + records.HEADER_BYTES + header.length, header.batch
         offset = records.padded(end)
         if header.kind == records.RecordKind.BATCH:
-            found.append(Stretch(path, start, end))
+            found.append(Stretch(path, start, end, padding=padding))
             start = offset
+        padding = range(end, offset)
     return found
