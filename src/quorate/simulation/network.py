@@ -420,8 +420,8 @@ class Stream(asyncio.Transport):
         return (self._remote.name, 0) if name == "peername" else default
 
     def is_closing(self) -> bool:
-        """Whether the connection is closing or closed."""
-        return self._closing or self._ended
+        """Whether the connection is closing or closed, as it is when its process has ended."""
+        return self._closing or self._ended or self._host.loop.is_closed()
 
     def is_reading(self) -> bool:
         """Whether received bytes go to the protocol."""
