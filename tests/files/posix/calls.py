@@ -220,6 +220,13 @@ class Process:
     def fsync(self, slot: int) -> None:
         os.fsync(self._at(slot))
 
+    def mode_of(self, place: str | int) -> int:
+        """Return the mode of a file, or 0 if there is none."""
+        try:
+            return os.stat(self._at(place)).st_mode  # noqa: PTH116  it may be a descriptor
+        except OSError:
+            return 0
+
     def close_all(self) -> None:
         for slot in list(self.slots):
             self.run(Call("close", (slot,)))

@@ -95,6 +95,35 @@ BLURS = (
 )
 
 
+class Avoided(NamedTuple):
+    """Calls that are not made on a file with some modes, since the two sides would part there."""
+
+    what: str
+    covers: Callable[[Call, int], bool]
+
+
+AVOIDED = (
+    Avoided(
+        "Anybody may call `chown(-1, -1)` on such a file, since it changes nothing.",
+        lambda call, mode: (
+            call.name == "chown"
+            and call.arguments[1:3] == (-1, -1)
+            and not stat.S_ISDIR(mode)
+            and mode & (stat.S_ISGID | stat.S_IXGRP) == stat.S_ISGID
+        ),
+    ),
+    # The kernel clears them before it asks the mount.
+    Avoided(
+        "A refused `fallocate` clears the setuid and setgid bits, as a write does.",
+        lambda call, mode: (
+            call.name == "fallocate"
+            and not is_offered(call)
+            and bool(mode & (stat.S_ISUID | stat.S_ISGID))
+        ),
+    ),
+)
+
+
 class LateError(NamedTuple):
     """Calls that may fail if another mount has been faster."""
 
@@ -114,6 +143,10 @@ def is_refused(call: Call, error: str) -> bool:
     return any(each.error == error and each.covers(call) for each in REFUSALS)
 
 
+def is_avoided(call: Call, mode: int) -> bool:
+    return any(each.covers(call, mode) for each in AVOIDED)
+
+
 def is_offered(call: Call) -> bool:
     return not any(each.covers(call) for each in REFUSALS)
 
@@ -130,4 +163,4 @@ def is_late(call: Call, error: str, mounts: int) -> bool:
 def manual() -> list[str]:
     """Return the lines of the manual."""
     rows = [f"| {each.what} | `{each.error}` | {each.instead} |" for each in REFUSALS]
-    return [*rows, *(f"- {each.what}" for each in (*BLURS, LOST_FILE))]
+    return [*rows, *(f"- {each.what}" for each in (*BLURS, *AVOIDED, LOST_FILE))]

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 from tests.files.posix.calls import OK, Call, Process
-from tests.files.posix.differences import is_refused
+from tests.files.posix.differences import is_avoided, is_refused
 from tests.files.posix.grammar import Grammar
 from tests.files.posix.looking import Observer, next_tick, nodes_in, unlike
 
@@ -65,6 +65,8 @@ class Machine:
                 yield grammar.call("close", slot)
 
     def _make(self, call: Call, mount: int) -> None:
+        if is_avoided(call, self._local.mode_of(call.arguments[0])):
+            return
         outcome = self._mounts[mount].run(call)
         self._history.append(f"mount {mount}: {call}: {outcome.error}")
         if is_refused(call, outcome.error):
