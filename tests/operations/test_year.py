@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
@@ -12,6 +13,8 @@ from tests.operations.real import RealSite
 from tests.operations.year import Year
 from tests.operations.years import simulate
 from tests.seeds import seeds_of_run
+
+from quorate.node import Node
 
 SEASONS = {
     "members": ("restart_one", "grow", "shrink", "replace", "change_addresses", "restart_all"),
@@ -28,6 +31,18 @@ def test_a_year_with_every_procedure_loses_nothing() -> None:
 
 def test_a_year_repeats_exactly() -> None:
     assert simulate(1, months=3) == simulate(1, months=3)
+
+
+@pytest.mark.slow
+def test_nodes_that_were_killed_during_requests_are_garbage_collected() -> None:
+    def count_nodes() -> int:
+        while gc.collect():
+            pass
+        return sum(type(each) is Node for each in gc.get_objects())
+
+    before = count_nodes()
+    simulate(2_000_000, months=5)
+    assert count_nodes() <= before
 
 
 @pytest.mark.soak

@@ -24,8 +24,8 @@ from quorate.runtime.prometheus import Metric
 from quorate.store.health import DiskHealth
 
 
-class Caller(msgspec.Struct, frozen=True, gc=False):
-    """The client behind a request."""
+class Caller(msgspec.Struct, frozen=True):
+    """The client behind a request. While that waits, this is part of a reference cycle."""
 
     client: object
     """Identifies its connection, also in `on_client_lost`."""
