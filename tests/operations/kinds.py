@@ -8,7 +8,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from tests.operations.ledger import COUNTER, Thing, Value
+from tests.operations.ledger import COUNTER, ELEMENTS, Thing, Value
 
 from quorate import AsyncClient, MapWrites
 from quorate.errors import LeaseNotFound, PathMissing, QuorateError
@@ -104,14 +104,12 @@ class MergingMaps(Kind):
     """A counter, the registers `a` and `b`, and a set with the elements `x` and `y`."""
 
     service, restored_as, keys = "maps", "map", (COUNTER, *"abxy")
-    elements = ("x", "y")
-    """Their value is 1 while they are in the set."""
 
     async def write(self, client: AsyncClient, name: str, key: str, value: Value) -> None:
         found = client.merging_map(name)
         if key == COUNTER:
             await found.counter(key).increment()
-        elif key in self.elements:
+        elif key in ELEMENTS:
             await (found.set("set").add(key) if value else found.set("set").remove(key))
         else:
             await (found.delete(key) if value is None else found.register(key).set(value))

@@ -13,6 +13,8 @@ Value: TypeAlias = int | None
 """None: absent. Each write has a number of its own, so an old value is recognized."""
 COUNTER = "counter"
 """The key whose value is a sum. Increments in doubt make it a range."""
+ELEMENTS = ("x", "y")
+"""The keys of a merging map that are elements of a set. Their value is 1 while they are in it."""
 
 
 class Thing(NamedTuple):
@@ -67,8 +69,11 @@ class Ledger:
             if atomic:
                 self._doubts.update(before)
             raise
-        self._certain.update(new)
-        self._kept.update(dict.fromkeys(new, frozenset()))
+        for item, values in new.items():
+            # A removal only covers the additions that it has seen, and one in doubt may be unseen.
+            is_element = item[0].kind == "merging map" and item[1] in ELEMENTS
+            self._kept[item] = self._kept[item] - ABSENT if is_element else frozenset()
+            self._certain[item] = values | self._kept[item]
         self._doubts.update(before)
 
     def mark(self) -> Mark:

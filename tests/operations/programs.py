@@ -14,14 +14,13 @@ from tests.operations.kinds import (
     NAMES,
     ORDERS,
     TABLE,
-    MergingMaps,
     attributes,
     content,
     items_of,
     statement,
     things_of,
 )
-from tests.operations.ledger import COUNTER, Ledger, Thing, Value
+from tests.operations.ledger import COUNTER, ELEMENTS, Ledger, Thing, Value
 
 from quorate import AsyncClient
 from quorate.errors import (
@@ -111,7 +110,7 @@ class Programs:
         values = [value]
         if key == COUNTER:
             values = [(each or 0) + 1 for each in self._ledger.possible((thing, key))]
-        elif key in MergingMaps.elements:
+        elif key in ELEMENTS:
             values = [value and 1]
         with self._ledger.writing({(thing, key): values}):
             await KINDS[thing.kind].write(self.client, thing.name, key, value)
