@@ -13,7 +13,7 @@ from quorate.dht.server.recovery import Source
 from quorate.files.server import recovery as file_recovery
 from quorate.hosting.status import ReplicaSet
 from quorate.runtime.ports import Background
-from quorate.sql.server.copies import recovery as database_recovery
+from quorate.sql.server.copies.recovery import DatabaseFiles
 
 SEEDS = range(10)
 
@@ -43,7 +43,7 @@ FAULTS = {
         Source, "records", lambda *_: iter(()), RECOVER, WRONG_VALUE
     ),
     "a recovery does not name lost databases": Fault(
-        database_recovery, "_losses", lambda *_: (), ("change_copies", "grow", *RECOVER), "database"
+        DatabaseFiles, "title", lambda *_: "", ("change_copies", "grow", *RECOVER), "database"
     ),
     "a recovery copies no chunks": Fault(
         file_recovery, "_copy_chunks", lambda *_: None, ("grow", *RECOVER), "not named"
@@ -60,7 +60,7 @@ FAULTS = {
         "sync",
         lambda self, done, _: self.start(done, lambda: None),
         ("restart_all",),
-        f"{WRONG_VALUE}|stops",
+        f"{WRONG_VALUE}|stops|its damaged log lost",
     ),
 }
 
