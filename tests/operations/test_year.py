@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
@@ -34,12 +35,15 @@ def test_a_year_repeats_exactly() -> None:
 
 
 @pytest.mark.slow
-def test_nodes_that_were_killed_during_requests_are_garbage_collected() -> None:
+def test_nodes_that_were_killed_during_requests_are_garbage_collected(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     def count_nodes() -> int:
         while gc.collect():
             pass
         return sum(type(each) is Node for each in gc.get_objects())
 
+    caplog.set_level(logging.CRITICAL + 1, "quorate")  # captured records would refer to nodes
     before = count_nodes()
     simulate(2_000_000, months=5)
     assert count_nodes() <= before
