@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
+import apsw
 import pytest
 
 from quorate.errors import StatementFailed
@@ -208,6 +210,36 @@ def test_statements_without_end_are_stopped(tmp_path: Path) -> None:
                 await client.run(endless + text, seconds=0.05)
         await client.run("INSERT INTO t VALUES (1)")
         assert (await client.run("SELECT x FROM t"))[0].rows == [(1,)]
+
+    with_database(tmp_path, body)
+
+
+@pytest.mark.parametrize(
+    "text", ["INSERT INTO t VALUES ({0})", "CREATE TABLE t{0}(x); INSERT INTO t VALUES ({0})"]
+)
+def test_a_timeout_at_any_point_of_a_write_stops_only_that_write(tmp_path: Path, text: str) -> None:
+    async def body(service: DatabaseService) -> None:
+        client, writer, written, left = Client(service), service._writer, [], 0
+        await client.run("CREATE TABLE t(x)")
+
+        def statement_begins(_: object) -> None:
+            nonlocal left
+            if (left := left - 1) == 0:
+                writer.interrupt()
+
+        writer._shared.sqlite.trace_v2(apsw.SQLITE_TRACE_STMT, statement_begins, id="test")
+        for point in itertools.count(1):
+            left = point
+            try:
+                await client.run(text.format(point))
+                written.append((point,))
+            except StatementFailed as error:
+                if "took longer" not in str(error):
+                    raise
+            if left > 0:
+                break
+        assert 1 < len(written) < point
+        assert (await client.run("SELECT x FROM t"))[0].rows == written
 
     with_database(tmp_path, body)
 

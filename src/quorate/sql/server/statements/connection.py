@@ -126,6 +126,8 @@ class UserConnection:
 
     _script: ScriptResult | None = None
     """Set while a text with several statements runs."""
+    _serves_user = False
+    """Whether `run_all` is at work."""
 
     def __init__(self, path: str, *, foreign_keys: bool) -> None:
         self.sqlite = connect(path)
@@ -228,7 +230,7 @@ class UserConnection:
         """
         room = brief.RESULT_BYTES_MAX if self.is_on_loop else RESULT_BYTES_MAX
         results: list[Rows] = []
-        self._stop = stop
+        self._stop, self._serves_user = stop, True
         try:
             for statement in statements:
                 if stop.is_set:
@@ -239,7 +241,7 @@ class UserConnection:
                 if rows.aftermath is not None and rows.aftermath.error is not None:
                     break
         finally:
-            self._stop = NEVER
+            self._stop, self._serves_user = NEVER, False
         if self.private and results and not self.has_savepoints:
             results[-1] = self._with_temporary(results[-1])
         return encode_results(results)
@@ -603,9 +605,13 @@ class UserConnection:
             self.sqlite.set_progress_handler(self._is_unwanted, END_STEPS)
 
     def interrupt(self) -> None:
-        """Make the statement that runs now fail. Any thread may call this."""
+        """Make the user's statement that runs now fail. Any thread may call this.
+
+        The node's own statements go on: a failure of one of them would mean a damaged file.
+        """
         with suppress(apsw.ConnectionClosedError):
-            self.sqlite.interrupt()
+            if self._serves_user and not self._rules.trusts:
+                self.sqlite.interrupt()
 
     def end(self) -> None:
         """Make the statement that runs now fail, and all long ones that follow.
@@ -613,7 +619,8 @@ class UserConnection:
         Any thread may call this. An interrupt alone is lost if the next statement begins after it.
         """
         self._is_ended = True
-        self.interrupt()
+        with suppress(apsw.ConnectionClosedError):
+            self.sqlite.interrupt()
 
     def close(self) -> None:
         """Close the connection. An open transaction is rolled back."""

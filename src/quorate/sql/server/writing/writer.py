@@ -405,7 +405,7 @@ class Writer:
         return self._connection.sqlite.in_transaction
 
     def interrupt(self) -> None:
-        """Make the statement that runs now fail. Any thread may call this."""
+        """Make the user's statement that runs now fail. Any thread may call this."""
         self._connection.interrupt()
 
     def end(self) -> None:
