@@ -15,9 +15,9 @@ from typing import Final
 NEW_OBJECTS: Final = 10_000
 """The garbage collector runs after this many new objects. By default it runs much more often, while
 thousands of requests are in progress: that took a tenth of the time of a put."""
-MIDDLE_RUNS: Final = 2
-"""A full collection may follow so many of the middle generation. With Python's ten, a million
-objects would come between two."""
+MIDDLE_RUNS: Final = 0
+"""A full collection may follow each one of the middle generation. With Python's default of ten, a
+million objects would pile up between two, and the pause would exceed the watchdog's limit."""
 SLOW_SECONDS: Final = 0.05
 GROWTH_BLOCKS: Final = 5_000_000
 """About 400 MB. Frozen cycles are not worth a long pause before the heap has grown by as much."""
