@@ -18,6 +18,7 @@ from typing import TextIO
 
 import pytest
 from hypothesis import settings
+from tests.deadlines import recording_timers
 from tests.examples import load_short_profile
 from tests.seeds import SEED
 from tests.shared_servers import SharedServers, end_all, shared_by
@@ -90,6 +91,13 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     else:
         with ordinary_user.directory() as path:
             yield path
+
+
+@pytest.fixture
+def deadlines() -> Iterator[None]:
+    """Let the test decide when its timeouts expire: see `tests/deadlines.py`."""
+    with recording_timers():
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Final, TypeVar
 
+Item = TypeVar("Item")
 PATIENCE_SECONDS: Final = 60.0
 
 
@@ -15,3 +16,15 @@ def until(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.05)
+
+
+def next_items(changes: Iterator[Item]) -> list[Item]:
+    """Return the items of the first loop over `changes` that gets any before its timeout."""
+    items: list[Item] = []
+
+    def has_any() -> bool:
+        items.extend(changes)
+        return bool(items)
+
+    until(has_any)
+    return items

@@ -103,15 +103,18 @@ def test_no_event_is_missed_between_two_loops_or_after_a_deadline() -> None:
             client.kv.watch(prefix="a", timeout=0.1) as events,
         ):
             await client.kv.commit(then=[quorate.put(f"a{each}", "") for each in range(3)])
-            async for _ in events:
-                break
+            while await anext(events, None) is None:
+                pass
             revision = events.revision
             assert [event.kv.key async for event in events] == [b"a1", b"a2"]
             assert events.revision > revision
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(events), 0.01)
+                async with asyncio.timeout(0):
+                    await anext(events)
             await client.kv.put("a3", "")
-            assert [event.kv.key async for event in events] == [b"a3"]
+            while not (keys := [event.kv.key async for event in events]):
+                pass
+            assert keys == [b"a3"]
 
     asyncio.run(body())
 

@@ -323,7 +323,8 @@ def test_log_syncs_are_slow(tmp_path: Path, *, slow: bool) -> None:
         ):
             history = History()
             history.add(told_by(node), minutes=1)
-            for number in range(10):
+            # Among so many quick syncs, a few that a busy machine delays are less than 1 %.
+            for number in range(10 if slow else 2_000):
                 await client.kv.put("a", str(number))
             history.add(told_by(node), minutes=30)
             history.check_alerts(*["QuorateSlowLogSyncs"] if slow else [])

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pytest
+from tests.waiting import next_items
 
 import quorate
 from quorate.recipes import Election, Membership
@@ -91,10 +92,10 @@ def test_a_loop_over_changes_ends_after_its_timeout_and_goes_on() -> None:
     with quorate.Client("memory:") as client:
         config = client.config("a", 0)
         changes = config.changes(timeout=0.01)
-        assert [version.value for version in changes] == [0]
+        assert [version.value for version in next_items(changes)] == [0]
         config.set(1)
-        assert [version.value for version in changes] == [1]
+        assert [version.value for version in next_items(changes)] == [1]
         assert list(client.group("a").changes(timeout=0.01)) == []
         assert list(client.registry("a").changes(timeout=0.01)) == []
-        assert list(client.election("a").observe(timeout=0.01)) == [None]
-        assert len(list(client.map("a").changes(timeout=0.01))) == 1
+        assert next_items(client.election("a").observe(timeout=0.01)) == [None]
+        assert len(next_items(client.map("a").changes(timeout=0.01))) == 1

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from tests.shared_servers import SharedServers
+from tests.waiting import next_items
 
 import quorate
 from quorate.errors import Compacted, InvalidRequest, StatementFailed
@@ -182,4 +183,5 @@ def test_threads_follow_changes_too() -> None:
         shop.execute("CREATE TABLE t(x)")
         since = shop.position()
         shop.execute("INSERT INTO t VALUES (1)")
-        assert [change.after for change in shop.changes(since=since, timeout=0.05)] == [{"x": 1}]
+        changes = next_items(shop.changes(since=since, timeout=0.05))
+        assert [change.after for change in changes] == [{"x": 1}]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from pathlib import Path
@@ -20,6 +21,7 @@ from quorate.sql.client.database import Database
 from quorate.sql.requests import Statement
 from quorate.sql.server.reading import streams
 from quorate.sql.server.reading.readers import Reader
+from quorate.sql.server.statements.allowed_functions import ALLOWED
 
 NUMBERS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT {}) "
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT max(x) FROM n"
@@ -128,12 +130,13 @@ def test_what_cannot_be_streamed_is_refused(
     with_database(body)
 
 
-def test_a_query_may_take_longer_than_a_client_waits_for_an_answer() -> None:
+def test_a_query_may_take_longer_than_a_client_waits_for_an_answer(monkeypatch) -> None:
     async def body(database: Database) -> None:
-        slow = f"{NUMBERS.format(3_000_000)} SELECT count(*) FROM n"
-        assert [row[0] async for row in database.stream(slow)] == [3_000_000]
+        assert [row[0] async for row in database.stream("SELECT ifnull(work(2.5), 7)")] == [7]
 
-    with_database(body, timeout=0.2)
+    monkeypatch.setattr(ALLOWED, "_functions", {})
+    ALLOWED.allow("work", time.sleep)
+    with_database(body, timeout=2)
 
 
 def test_a_stream_ends_with_its_reader() -> None:

@@ -17,6 +17,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 from sqlalchemy import create_engine, text
+from tests.deadlines import LONG, expire
 from tests.transactions.working import all_ended, eventually, parked, worker
 
 from quorate import AsyncClient, Client, InvalidRequest
@@ -70,6 +71,7 @@ def undo(*arguments: object, result: object) -> None:
 
 def slow() -> str:
     events.append("began")
+    expire()
     gate.wait()
     events.append("ended")
     return "room 12"
@@ -95,6 +97,7 @@ def opens_secretly() -> Any:
 def hangs_once() -> None:
     events.append("try")
     if len(events) == 1:
+        expire()
         gate.wait()
 
 
@@ -139,16 +142,16 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def step_times_out(client: AsyncClient) -> None:
     async with client.transaction() as tx:
-        await tx.run(slow, undo=undo, timeout=0.01)
+        await tx.run(slow, undo=undo, timeout=LONG)
 
 
 async def body_times_out(client: AsyncClient) -> None:
-    async with client.transaction(timeout=0.2) as tx:
+    async with client.transaction(timeout=LONG) as tx:
         await tx.run(slow, undo=undo)
 
 
 async def nested_block_times_out(client: AsyncClient) -> None:
-    async with client.transaction(), client.transaction(timeout=0.2) as tx:
+    async with client.transaction(), client.transaction(timeout=LONG) as tx:
         await tx.run(slow, undo=undo)
 
 
@@ -161,14 +164,14 @@ async def other_step_fails(client: AsyncClient) -> None:
 
 async def planned_step_times_out(client: AsyncClient) -> None:
     plan = Plan()
-    plan.step(slow, undo=undo, timeout=0.01, retry=Retry())
+    plan.step(slow, undo=undo, timeout=LONG, retry=Retry())
     await client.transactions.start(plan)
     await eventually(lambda: events)
     while (await client.transactions.unfinished())[0].phase == "open":  # noqa: ASYNC110  no event
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("impatient", "deadlines")
 @pytest.mark.parametrize(
     "program",
     [
@@ -192,7 +195,7 @@ def test_an_undo_waits_for_the_thread_of_its_action_and_gets_its_result(program:
     assert events == ["began", "ended", ("undo", "room 12")]
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("impatient", "deadlines")
 def test_a_client_does_not_leave_a_running_action_to_a_worker() -> None:
     async def main() -> None:
         client = AsyncClient("memory:")
@@ -258,18 +261,19 @@ def test_the_timeout_of_a_blocking_body_ends_its_wait_for_a_lock(
 
 
 @pytest.mark.parametrize("way", ["undo", "confirm", "send", "plan"])
+@pytest.mark.usefixtures("deadlines")
 def test_a_timeout_applies_to_what_ends_a_step(client: Client, way: str, monkeypatch) -> None:
     monkeypatch.setattr(caller, "LATE_SECONDS", 0.01)
     with suppress(LookupError):
         if way == "plan":
             plan = Plan()
-            plan.step(fails, undo=hangs_once, timeout=0.2, retry=Retry())
+            plan.step(fails, undo=hangs_once, timeout=LONG, retry=Retry())
             client.transactions.run(plan)
         with client.transaction("trip") as tx:
             if way == "send":
-                tx.send(hangs_once, timeout=0.2)
+                tx.send(hangs_once, timeout=LONG)
             else:
-                tx.run(fails if way == "undo" else tuple, **{way: hangs_once}, timeout=0.2)
+                tx.run(fails if way == "undo" else tuple, **{way: hangs_once}, timeout=LONG)
         client.transactions.result("trip")
     assert events == ["try", "try"]
     assert client.transactions.unfinished() == []

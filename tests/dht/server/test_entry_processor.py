@@ -7,6 +7,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from tests.deadlines import LONG, expire
 from tests.node.conversation import serving
 
 from quorate import (
@@ -62,6 +63,7 @@ def answer(_: EditableEntry, size: int) -> bytes:
 
 def hang(_: EditableEntry) -> None:
     """Never return."""
+    expire()
     never.wait()
 
 
@@ -93,8 +95,9 @@ def test_functions_get_values_decoded_as_the_map_encodes_them() -> None:
         assert client.map("raw", writes=SERIAL)["a"] == b"xxx"
 
 
+@pytest.mark.usefixtures("deadlines")
 def test_a_function_that_fails_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(functions, "SECONDS", 0.05)
+    monkeypatch.setattr(functions, "SECONDS", LONG)
     with Client("memory:") as client:
         stock = client.map("stock", values=int, writes=SERIAL)
         stock["a"] = 7

@@ -7,6 +7,7 @@ import asyncio
 import grpc
 import grpc.aio
 import pytest
+from tests.deadlines import LONG, expire
 
 from quorate.gateways.grpc import frames
 from quorate.gateways.grpc.limits import GrpcLimits
@@ -39,18 +40,20 @@ TAIL = frames.END_STREAM | frames.END_HEADERS
 
 @all_loops
 @pytest.mark.parametrize("path", [WAIT, CHAT])
+@pytest.mark.usefixtures("deadlines")
 def test_at_its_deadline_a_call_ends_and_its_handler_is_cancelled(loop: str, path: str) -> None:
     async def main() -> None:
         service = Service()
         async with serving(service) as server, wire_to(server) as wire:
-            # The usual client would end the call by itself at the same moment.
-            block = wire.request(path, grpc_timeout="50m")
+            block = wire.request(path, grpc_timeout=f"{LONG}S")
             wire.send_frame(frames.HEADERS, frames.END_HEADERS, 1, block)
             ends = frames.END_STREAM if path == WAIT else 0
             wire.send_frame(frames.DATA, ends, 1, message(b"x"))
-            fields = await wire.read_fields(1)
+            await service.started.get()
             if path == CHAT:
-                fields = await wire.read_fields(1)
+                await wire.read_fields(1)
+            expire()
+            fields = await wire.read_fields(1)
             assert fields["grpc-status"] == str(grpc.StatusCode.DEADLINE_EXCEEDED.value[0])
             assert fields["grpc-message"] == "context deadline exceeded"
             assert await service.ended.get() == "cancelled"
@@ -89,12 +92,16 @@ def test_every_unit_of_a_timeout_is_understood(loop: str) -> None:
 
 
 @all_loops
+@pytest.mark.usefixtures("deadlines")
 def test_the_usual_client_sees_its_deadline(loop: str) -> None:
     async def main() -> None:
         service = Service()
         async with serving(service) as server, channel_to(server) as channel:
+            call = unary_unary(channel, WAIT)(b"", timeout=LONG)
+            await service.started.get()
+            expire()
             with pytest.raises(grpc.aio.AioRpcError) as raised:
-                await unary_unary(channel, WAIT)(b"", timeout=0.05)
+                await call
             assert raised.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
             assert await service.ended.get() == "cancelled"
             assert await unary_unary(channel, UNARY)(b"on", timeout=PATIENCE) == b"on"
@@ -329,6 +336,7 @@ def test_a_slow_reader_holds_a_handler_up_and_its_end_lets_it_go(loop: str) -> N
 
 
 @all_loops
+@pytest.mark.usefixtures("deadlines")
 def test_a_deadline_in_the_middle_of_a_message_resets_the_stream(loop: str) -> None:
     async def main() -> None:
         service = Service()
@@ -337,9 +345,11 @@ def test_a_deadline_in_the_middle_of_a_message_resets_the_stream(loop: str) -> N
                 frames.HEADERS,
                 frames.END_HEADERS,
                 1,
-                wire.request(COUNT, grpc_timeout="50m"),
+                wire.request(COUNT, grpc_timeout=f"{LONG}S"),
             )
             wire.send_frame(frames.DATA, frames.END_STREAM, 1, message(b"10 100000"))
+            await wire.read_until(frames.DATA, 1)
+            expire()
             reset = await wire.read_until(frames.RST_STREAM, 1)
             assert reset.payload == b"\0\0\0\x08"
             assert await service.ended.get() == "cancelled"

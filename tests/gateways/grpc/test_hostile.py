@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Iterator
 
 import pytest
+from tests.deadlines import LONG, expire
 
 from quorate.gateways.grpc import frames
 from quorate.gateways.grpc.frames import ErrorCode, frame
@@ -205,13 +206,16 @@ def test_who_does_not_say_what_it_wants_is_cut(loop: str, greet: bytes) -> None:
 
 
 @all_loops
+@pytest.mark.usefixtures("deadlines")
 def test_who_sends_no_settings_is_told(loop: str) -> None:
     async def main() -> None:
-        limits = GrpcLimits(handshake_seconds=0.05)
+        limits = GrpcLimits(handshake_seconds=LONG)
         async with (
             serving(Service(), limits=limits) as server,
             wire_to(server, greet=frames.PREFACE) as wire,
         ):
+            await wire.read_until(frames.SETTINGS)
+            expire()
             code, _ = await wire.read_goaway()
             assert code == ErrorCode.SETTINGS_TIMEOUT
 

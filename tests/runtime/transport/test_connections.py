@@ -7,6 +7,7 @@ import contextlib
 import socket
 
 import pytest
+from tests.deadlines import LONG, expire
 
 from quorate.errors import (
     ConfigurationError,
@@ -244,13 +245,16 @@ def test_an_oversized_frame_ends_the_connection(loop: str) -> None:
 
 
 @pytest.mark.parametrize("answer", [None, b"", b"220 smtp ready\r\n", encode_frame(b"\x00")])
+@pytest.mark.usefixtures("deadlines")
 def test_dialling_another_service_is_refused(loop: str, answer: bytes | None) -> None:
     async def main() -> None:
         done = asyncio.Event()
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readexactly(len(MAGIC))
-            if answer:
+            if answer is None:
+                expire()
+            elif answer:
                 writer.write(answer)
             if answer != b"":
                 await reader.read()
@@ -263,7 +267,7 @@ def test_dialling_another_service_is_refused(loop: str, answer: bytes | None) ->
         port = server.sockets[0].getsockname()[1]
         expected = {None: Unavailable, b"": ConnectionLost}.get(answer, HandshakeRefused)
         with pytest.raises(expected, match=f"127.0.0.1:{port}"):
-            await Caller(limits=ConnectionLimits(handshake_seconds=0.2)).dial(port)
+            await Caller(limits=ConnectionLimits(handshake_seconds=LONG)).dial(port)
         await done.wait()
         server.close()
         await server.wait_closed()
