@@ -256,55 +256,55 @@ def test_a_closed_client_has_no_line(cluster: LocalCluster) -> None:
         client.kv.get("key")
 
 
-def test_a_line_has_the_tls_and_the_user_of_its_client(tmp_path: Path) -> None:
+@pytest.fixture
+def node_with_tls(tmp_path: Path) -> Iterator[tuple[str, quorate.TlsConfig]]:
     tls, one = certificate(trustme.CA(), tmp_path, "node1"), LocalCluster(tmp_path / "one", 1, 0)
     one.nodes[0].start(*(f"--tls-{name}={getattr(tls, name)}" for name in tls.__struct_fields__))
-    try:
-        with quorate.Client(one.url, tls=tls, timeout=60) as admin:
-            for name in ("root", "guest"):
-                admin.accounts.add_user(name, "a long secret")
-            admin.accounts.add_role("root")
-            admin.accounts.grant_role("root", "root")
-            admin.accounts.enable()
-        root, guest = (
-            quorate.Credentials(user=name, password="a long secret") for name in ("root", "guest")
-        )
-        with quorate.Client(one.url, tls=tls, credentials=root, timeout=60) as client:
-            client.kv.put("key", bytes(100_000))
-            until_direct(lambda: client.kv.get("key"))
-            assert client.kv.get("key").value == bytes(100_000)
-        with quorate.Client(one.url, tls=tls, credentials=guest, timeout=60) as client:
+    yield one.url, tls
+    one.nodes[0].kill()
 
-            def is_denied_on_the_line() -> bool:
-                with counted_hand_overs() as calls, pytest.raises(quorate.PermissionDenied):
-                    client.kv.put("key", "a")
-                return not calls
 
-            until(is_denied_on_the_line)
-    finally:
-        one.nodes[0].kill()
+def test_a_line_has_the_tls_and_the_user_of_its_client(node_with_tls) -> None:
+    url, tls = node_with_tls
+    with quorate.Client(url, tls=tls, timeout=60) as admin:
+        for name in ("root", "guest"):
+            admin.accounts.add_user(name, "a long secret")
+        admin.accounts.add_role("root")
+        admin.accounts.grant_role("root", "root")
+        admin.accounts.enable()
+    root, guest = (
+        quorate.Credentials(user=name, password="a long secret") for name in ("root", "guest")
+    )
+    with quorate.Client(url, tls=tls, credentials=root, timeout=60) as client:
+        client.kv.put("key", bytes(100_000))
+        until_direct(lambda: client.kv.get("key"))
+        assert client.kv.get("key").value == bytes(100_000)
+    with quorate.Client(url, tls=tls, credentials=guest, timeout=60) as client:
+
+        def is_denied_on_the_line() -> bool:
+            with counted_hand_overs() as calls, pytest.raises(quorate.PermissionDenied):
+                client.kv.put("key", "a")
+            return not calls
+
+        until(is_denied_on_the_line)
 
 
 def test_a_broken_line_does_not_fail_the_other_tls_connections_of_its_thread(
-    tmp_path: Path,
+    node_with_tls,
 ) -> None:
     """Only a Python with OpenSSL 3.4 or later is at risk."""
-    tls, one = certificate(trustme.CA(), tmp_path, "node1"), LocalCluster(tmp_path / "one", 1, 0)
-    one.nodes[0].start(*(f"--tls-{name}={getattr(tls, name)}" for name in tls.__struct_fields__))
+    url, tls = node_with_tls
 
     def socket_of(client: quorate.Client) -> ssl.SSLSocket:
         until_direct(lambda: client.kv.get("key"))
         return client._wrapped.store.direct_line._latest()._socket
 
-    try:
-        with (
-            quorate.Client(one.url, tls=tls, timeout=60) as client,
-            quorate.Client(one.url, tls=tls, timeout=60) as other,
-        ):
-            broken, healthy = socket_of(client), socket_of(other)
-            socket.socket.shutdown(broken, socket.SHUT_WR)
-            assert client.kv.get("key") is None
-            with pytest.raises(ssl.SSLWantReadError):
-                list(iter(healthy.recv, b""))
-    finally:
-        one.nodes[0].kill()
+    with (
+        quorate.Client(url, tls=tls, timeout=60) as client,
+        quorate.Client(url, tls=tls, timeout=60) as other,
+    ):
+        broken, healthy = socket_of(client), socket_of(other)
+        socket.socket.shutdown(broken, socket.SHUT_WR)
+        assert client.kv.get("key") is None
+        with pytest.raises(ssl.SSLWantReadError):
+            list(iter(healthy.recv, b""))

@@ -111,7 +111,10 @@ class Ledger:
         )
 
     def confirm(self, item: Item, found: Value, *, keeps_doubts: bool) -> None:
-        """Note a value that was read while nobody wrote. Only the next write ends kept doubts."""
+        """Note a value that was read while nobody wrote.
+
+        Only the next write ends kept doubts, and none ends a doubt about an addition to a set.
+        """
         doubts = self._doubts.pop(item, frozenset())
         self._kept[item] |= doubts if keeps_doubts else frozenset()
         self._certain[item] = self._kept[item] | {found}
