@@ -622,7 +622,7 @@ MUTANTS = (
     ),
     Mutant(
         "a change that a link repeats is made twice",
-        DHT + "server/merging_coordinator.py",
+        DHT + "server/replica.py",
         "        if ticket in self._served:\n",
         "        if ticket in self._served and not request.epoch:\n",
         "repeated messages",

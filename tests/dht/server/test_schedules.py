@@ -30,6 +30,8 @@ def test_random_schedules_keep_the_guarantees(seed: int) -> None:
 def test_schedules_that_once_found_a_bug_pass() -> None:
     # Two copies of one vote passed for a decision.
     Schedule(1203).run()
+    # The second copy of a change was refused for its old epoch, after the first had been applied.
+    Schedule(1798).run()
 
 
 @pytest.mark.soak

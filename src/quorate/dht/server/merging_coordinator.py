@@ -35,8 +35,6 @@ from quorate.runtime.storage import Storage
 from quorate.runtime.tasks import TaskScope
 
 INCARNATION_BITS: Final = 62
-SERVED_MAX: Final = 10_000
-"""How many requests are remembered to recognize repeated ones, which arrive soon if at all."""
 
 Done: TypeAlias = Callable[[Version | Refusal], None]
 
@@ -60,7 +58,6 @@ class MergingCoordinator:
         self._scope = scope
         self._actor: Actor | None = None
         self._losses = 0
-        self._served: dict[tuple[int, int], None] = {}
         replica.add(Apply, self._receive)
 
     def change(self, key: bytes, change: bytes, level: MapConsistency, done: Done) -> None:
@@ -93,12 +90,6 @@ class MergingCoordinator:
 
     def _receive(self, request: Apply, answer: Callable[[Applied], None]) -> None:
         """Change a value at another node's request."""
-        ticket = request.asker, request.operation
-        if ticket in self._served:
-            return
-        self._served[ticket] = None
-        if len(self._served) > SERVED_MAX:
-            del self._served[next(iter(self._served))]
 
         def done(outcome: Version | Refusal) -> None:
             if isinstance(outcome, Refusal):

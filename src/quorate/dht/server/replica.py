@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from quorate.dht.messages import (
+    Apply,
     Close,
     Compare,
     Compared,
@@ -54,6 +55,8 @@ from quorate.runtime.storage import PREFIX_BYTES, Change, Storage
 DIGESTS_MAX: Final = 1_000
 COPIED_BYTES: Final = 256 * 1024
 SCANNED_MAX: Final = 1_000
+SERVED_MAX: Final = 10_000
+"""How many changes are remembered to recognize repeated ones, which arrive soon if at all."""
 WHOLE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Older nodes and clients need all records in one frame, which can't have more."""
 _NOTHING: Final = Register()
@@ -80,6 +83,7 @@ class Replica:
         self.is_damaged = False
         """Whether the disk has lost records. Then it answers only what a repair asks."""
         self._clock = clock
+        self._served: dict[tuple[int, int], None] = {}
         self._serial = SerialReplica(storage, clock, self._horizons, self._write)
         self._handlers: dict[type, Callable[[Any, Tell], None]] = {
             Store: self._store,
@@ -102,6 +106,9 @@ class Replica:
         """Handle a request, and reply when the result is on disk."""
         if self.is_damaged and not _is_of_repair(request):
             return
+        # Before the epoch is checked: one copy must not be refused while another is applied.
+        if type(request) is Apply and self._is_repeated(request):
+            return
         # Paxos requests have their own epoch.
         if not isinstance(request, PaxosRequest) and request.epoch != self._epoch():
             answer(OtherView(request.operation, self._epoch()))
@@ -110,6 +117,16 @@ class Replica:
             self._handlers[type(request)](request, answer)
         except TableDamaged:
             return
+
+    def _is_repeated(self, request: Apply) -> bool:
+        """Note a change of a merging map, and return whether it has arrived before."""
+        ticket = request.asker, request.operation
+        if ticket in self._served:
+            return True
+        self._served[ticket] = None
+        if len(self._served) > SERVED_MAX:
+            del self._served[next(iter(self._served))]
+        return False
 
     def read(self, keys: Sequence[bytes], done: Callable[[Sequence[bytes | None]], None]) -> None:
         """Read the first records, as far as a piece goes; `done` gets them once on disk."""
