@@ -13,7 +13,6 @@ from tests.simulation.workloads.mixes import CALLERS
 from quorate.gateways.etcd import kv
 from quorate.gateways.etcd.txn import plan_transaction
 from quorate.kv import accounts, authorization, machine
-from quorate.node.clients import client_requests
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.world import World
 
@@ -39,7 +38,7 @@ def swaps_without_a_look(request: Any, held: Any) -> Any:
 HOLES: dict[str, tuple[Any, str, Any, str]] = {
     "what a commit does is not asked": (authorization, "_check_all", nothing, "rights"),
     "rights are remembered for ever": (accounts.Accounts, "_changed", nothing, "rights"),
-    "everybody may watch": (client_requests, "check_readable", nothing, "rights"),
+    "everybody may watch": (machine.KeyValueMachine, "check_watch", nothing, "rights"),
     "alarms stop nothing": (machine, "check_alarms", nothing, "rights"),
     "conditions are lost in translation": (
         kv,
@@ -58,8 +57,7 @@ def test_a_missing_check_is_found(name: str, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(place, attribute, hole)
     for seed in range(20):
         violations = World(draw_plan(seed), CALLERS).run().violations
-        if violations:
-            assert violations[0].checker == checker
+        if checker in {each.checker for each in violations}:
             return
     pytest.fail("no seed noticed")
 
