@@ -12,7 +12,7 @@ from quorate.errors import Unavailable
 from quorate.recipes import claim
 from quorate.recipes.claim import ClaimContext, LocalTurns
 from quorate.recipes.leases import LeaseKeeper
-from quorate.recipes.locks import Lock
+from quorate.recipes.locks import Lock, Semaphore
 from quorate.runtime.real_ports import RealClock
 from quorate.runtime.tasks import TaskScope
 from quorate.store.types import CommitResult, Compare, DeleteResult, Operation, Range, prefix_end
@@ -59,12 +59,37 @@ class RoughStore(MemoryStore):
         return len((await self.range(QUEUE)).items)
 
 
-def maker(store: RoughStore) -> Lock:
+def context_of(store: RoughStore) -> ClaimContext:
     errors: list[BaseException] = []
     scope = TaskScope(lambda _, error: errors.append(error))
     clock = RealClock()
-    workshop = ClaimContext(store, LeaseKeeper(store, clock, scope), LocalTurns(), scope, clock)
-    return Lock(workshop, "orders", ttl=60)
+    return ClaimContext(store, LeaseKeeper(store, clock, scope), LocalTurns(), scope, clock)
+
+
+def maker(store: RoughStore) -> Lock:
+    return Lock(context_of(store), "orders", ttl=60)
+
+
+def test_a_failed_try_does_not_take_the_permit_of_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body() -> None:
+        store = RoughStore()
+        holder, other = (Semaphore(context_of(store), "orders", 1) for _ in range(2))
+        delete, may_delete = store.delete, asyncio.Event()
+
+        async def delete_late(key: bytes) -> DeleteResult:
+            await may_delete.wait()
+            return await delete(key)
+
+        monkeypatch.setattr(store, "delete", delete_late)
+        await holder.acquire()
+        assert await other.try_acquire() is None
+        await holder.release()
+        assert await other.try_acquire() is not None
+        assert await store.waiting() == 2
+        assert await holder.try_acquire() is None
+        may_delete.set()
+
+    asyncio.run(body())
 
 
 def test_a_waiter_cancelled_during_its_creation_is_removed() -> None:

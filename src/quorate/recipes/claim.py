@@ -244,6 +244,10 @@ class LocalTurns:
         self.read_write.pop(key, None)
         self._ending.add(key)
 
+    def ending(self) -> frozenset[bytes]:
+        """Return the keys that this client has given up, and is still removing."""
+        return frozenset(self._ending)
+
     def taken(self, key: bytes) -> bool:
         """Return whether a task uses the key or waits for it, except to remove it."""
         waiting = self._waiting.get(key)

@@ -195,10 +195,14 @@ class SharedClaim(Claim):
             return await super().acquire(timeout=timeout if left is None else left)
 
     async def _join(self, key: bytes, lease: SharedLease) -> Place:
+        # The key of this client's last attempt may still be in the queue, but it holds nothing.
+        given_up = self._turns.ending()
         queued = await self._create(key, lease, self._everybody())
         if queued.alone:
             return Place(queued.token, (), queued.revision)
-        return await self._place(key, queued.found or await self._store.range(self._everybody()))
+        place = await self._place(key, queued.found or await self._store.range(self._everybody()))
+        before = tuple(each for each in place.before if each not in given_up)
+        return Place(place.token, before, place.revision)
 
     async def _reach(self, key: bytes, place: Place) -> Place:
         while not self._is_enough(place):
