@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from quorate.runtime.ports import File, Space
 from quorate.simulation.local_disk import LocalDisk
+from quorate.simulation.sparse_bytes import SparseBytes
 
 DISK_BYTES: Final = 1 << 40
 
@@ -55,41 +56,41 @@ class _Resize(NamedTuple):
 class _Inode:
     """A file's content: as the program sees it, as it is durable, and the changes between."""
 
-    def __init__(self, path: str, durable: bytes = b"") -> None:
+    def __init__(self, path: str, durable: SparseBytes | None = None) -> None:
         self.path = path
-        self.seen = bytearray(durable)
-        self.durable = bytearray(durable)
+        self.durable = SparseBytes() if durable is None else durable
+        self.seen = self.durable.copy()
         self.unsynced: list[_Write | _Resize] = []
         self.allocated = 0
         """Space that it takes without content."""
 
     def write(self, offset: int, data: bytes, shift: int = 0) -> None:
         self.unsynced.append(_Write(max(0, offset + shift), data))
-        _overwrite(self.seen, offset, data)
+        self.seen.write(offset, data)
 
     def resize(self, size: int) -> None:
         self.unsynced.append(_Resize(size))
-        _resize(self.seen, size)
+        self.seen.resize(size)
 
     def sync(self) -> None:
         for change in self.unsynced:
             if isinstance(change, _Write):
-                _overwrite(self.durable, change.offset, change.data)
+                self.durable.write(change.offset, change.data)
             else:
-                _resize(self.durable, change.size)
+                self.durable.resize(change.size)
         self.unsynced.clear()
 
     def after_crash(self, survives: Draw) -> _Inode:
-        content = bytearray(self.durable)
+        content = self.durable.copy()
         for change in self.unsynced:
             if isinstance(change, _Resize):
                 if survives():
-                    _resize(content, change.size)
+                    content.resize(change.size)
                 continue
             for offset, piece in _sectors(change):
                 if survives():
-                    _overwrite(content, offset, piece)
-        after = _Inode(self.path, bytes(content))
+                    content.write(offset, piece)
+        after = _Inode(self.path, content)
         after.allocated = self.allocated
         return after
 
@@ -143,8 +144,8 @@ class VirtualFile:
             # Write all but the end: the worst that a failed write can leave.
             self._inode.write(offset, written[:-8])
             raise
-        taken = self._files.space_for(max(0, offset + len(data) - len(self._inode.seen)))
-        room = len(self._inode.seen) + taken - offset
+        taken = self._files.space_for(max(0, offset + len(data) - self._inode.seen.size))
+        room = self._inode.seen.size + taken - offset
         if room < len(data):
             # A full disk writes what still fits, and then fails.
             if room > 0:
@@ -158,11 +159,11 @@ class VirtualFile:
         """Read up to `size` bytes at `offset`."""
         assert not self._closed, f"{self._inode.path} is closed"
         self._files.meet_fault("read", self._inode.path)
-        return bytes(self._inode.seen[offset : offset + size])
+        return self._inode.seen.read(offset, size)
 
     def size(self) -> int:
         """Return the size in bytes."""
-        return len(self._inode.seen) + self._inode.allocated
+        return self._inode.seen.size + self._inode.allocated
 
     def truncate(self, size: int) -> None:
         """Cut or extend (with zeros) to `size` bytes."""
@@ -371,7 +372,7 @@ class VirtualFiles:
         after = VirtualFiles()
         for path, directory in self._directories.items():
             names = {
-                name: _Inode(inode.path, bytes(inode.seen))
+                name: _Inode(inode.path, inode.seen.copy())
                 for name, inode in directory.seen.items()
             }
             after._directories[path] = _Directory(names)
@@ -389,18 +390,20 @@ class VirtualFiles:
         """Flip one bit of a file, durably."""
         inode = self._must_find(path)
         for content in (inode.seen, inode.durable):
-            if bit // 8 < len(content):  # an end that is not synced is not on the disk yet
-                content[bit // 8] ^= 1 << bit % 8
+            # An end that is not synced is not on the disk yet.
+            if byte := content.read(bit // 8, 1):
+                content.write(bit // 8, bytes([byte[0] ^ 1 << bit % 8]))
 
     def cut(self, path: str, size: int) -> None:
         """Shorten a file, durably."""
         inode = self._must_find(path)
         for content in (inode.seen, inode.durable):
-            del content[size:]
+            content.resize(min(size, content.size))
 
     def content(self, path: str) -> bytes:
         """Return a file's content as the program sees it."""
-        return bytes(self._must_find(path).seen)
+        seen = self._must_find(path).seen
+        return seen.read(0, seen.size)
 
     def paths(self) -> Sequence[str]:
         """Return the paths of all files."""
@@ -412,7 +415,7 @@ class VirtualFiles:
     def used(self) -> int:
         """The total size of all files in bytes."""
         return sum(
-            len(inode.seen) + inode.allocated
+            inode.seen.size + inode.allocated
             for directory in self._directories.values()
             for inode in directory.seen.values()
         )
@@ -465,21 +468,11 @@ def _split(path: str) -> tuple[str, str]:
 def _sectors(write: _Write) -> Iterator[tuple[int, bytes]]:
     """Split a write at the file's sector boundaries."""
     offset, data = write
-    while data:
-        count = SECTOR_BYTES - offset % SECTOR_BYTES
-        yield offset, data[:count]
-        offset, data = offset + count, data[count:]
-
-
-def _resize(content: bytearray, size: int) -> None:
-    del content[size:]
-    content.extend(bytes(size - len(content)))
-
-
-def _overwrite(content: bytearray, offset: int, data: bytes) -> None:
-    if offset > len(content):
-        _resize(content, offset)
-    content[offset : offset + len(data)] = data
+    done = 0
+    while done < len(data):
+        count = SECTOR_BYTES - (offset + done) % SECTOR_BYTES
+        yield offset + done, data[done : done + count]
+        done += count
 
 
 def _rename(names: dict[str, _Inode], change: dict[str, _Inode | None]) -> None:
