@@ -16,7 +16,10 @@ from quorate.testing.contract import TopicsContract
 class InVirtualTime(TopicsContract):
     def run(self, main):
         self.cluster = Cluster(1)
-        self.cluster.run(lambda _: main())
+        try:
+            self.cluster.run(lambda _: main())
+        finally:
+            del self.cluster  # pytest keeps this object until the end of the run
 
 
 class TestMemory(InVirtualTime):
