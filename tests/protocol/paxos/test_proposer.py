@@ -214,6 +214,14 @@ def test_only_silent_replicas_are_asked_again() -> None:
     assert case.endings == [(Result.APPLIED, b"new")]
 
 
+def test_a_busy_host_stretches_the_pause_between_retries() -> None:
+    case = Case(Purpose.WRITE)
+    case.down = {1, 2, 3}
+    case.step(Write(0, b"new"))
+    assert case.step(TimerFired(RETRY_NS, patience_ns=1)).deadline == 2 * RETRY_NS
+    assert case.step(TimerFired(2 * RETRY_NS, patience_ns=5 * RETRY_NS)).deadline == 7 * RETRY_NS
+
+
 def test_after_a_conflict_a_proposer_waits_and_uses_a_higher_ballot() -> None:
     rival = Register(Ballot(500, 9, 0))
     case = Case(Purpose.WRITE, rival, rival, Register())

@@ -29,6 +29,8 @@ EAGER_NS: Final = 2 * SECOND
 """After a write that was not `QUICK_NS`, all owners get writes at once for so long."""
 RPC_TIMEOUT_NS: Final = 2 * SECOND
 """How long `ask` waits for the reply of one owner."""
+PATIENCE_NS: Final = 1_000_000
+"""The pause between retries, for each running operation."""
 
 Done = Callable[["Reply | None"], None]
 
@@ -99,6 +101,14 @@ class PeerRequests:
         running = self._running.pop(operation, None)
         if running is not None and running.timer is not None:
             running.timer.cancel()
+
+    def patience(self) -> int:
+        """Return the nanoseconds between two retries of a request.
+
+        They grow with the running operations. Otherwise an owner that is late because it has much
+        to do would get retries faster than it can answer them.
+        """
+        return min(len(self._running) * PATIENCE_NS, RPC_TIMEOUT_NS)
 
     def reaches(self, node: int) -> bool:
         """Return False if a node is not connected, or silent.

@@ -188,7 +188,7 @@ class _Run:
 
     def time_out(self, at: int) -> None:
         if at < self._until:
-            self._take(self._proposer.step(TimerFired(at)))
+            self._take(self._proposer.step(TimerFired(at, self._operations.patience())))
             return
         self._operations.end(self._number)
         self._end(Refusal(RefusalCode.OUTCOME_UNKNOWN, _NO_MAJORITY))

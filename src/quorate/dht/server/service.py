@@ -17,6 +17,7 @@ from quorate.dht.messages import (
     Compared,
     Decision,
     Message,
+    PaxosRequest,
     Request,
     SeekWitnesses,
     StoredValue,
@@ -63,6 +64,7 @@ from quorate.dht.server.hybrid_clock import HybridClock
 from quorate.dht.server.listing import Listing, WitnessIndex
 from quorate.dht.server.map_usage import MapUsage
 from quorate.dht.server.merging_coordinator import MergingCoordinator
+from quorate.dht.server.paced_votes import PacedVotes
 from quorate.dht.server.partition_repair import PartitionRepair
 from quorate.dht.server.partition_transfer import PartitionTransfer
 from quorate.dht.server.peer_requests import PeerRequests, ask
@@ -173,6 +175,7 @@ class MapService:
         self._post = post
         self._clock = HybridClock(node, storage, ports)
         self._replica = Replica(storage, self._clock, self._epoch)
+        self._votes = PacedVotes(self._answer)
         self._operations = PeerRequests(node, self._replica, ports.clock, post, is_up)
         self._hints = HintedHandoff(storage, self._operations)
         self._operations.on_recovered = self.met
@@ -312,11 +315,15 @@ class MapService:
         if isinstance(message, Decision):
             if self._repairing is None and not 0 < message.epoch < self._drops.last_drop:
                 self._replica.note(message)
+        elif isinstance(message, PaxosRequest):
+            self._votes.add(sender, message)
         elif isinstance(message, REQUESTS):
-            request: Request = message
-            self._replica.receive(request, lambda reply: self._post(sender, reply))
+            self._answer(sender, message)
         else:
             self._operations.on_reply(sender, message)
+
+    def _answer(self, sender: int, request: Request) -> None:
+        self._replica.receive(request, lambda reply: self._post(sender, reply))
 
     def metrics(self, *, names: bool) -> Iterator[Metric]:
         """Return the metrics of the maps on this node; without `names`, none of single maps."""
@@ -342,6 +349,7 @@ class MapService:
         """Stop all tasks and timers."""
         await self._scope.close()
         self._functions.close()
+        self._votes.close()
         self._operations.close()
         self._clock.close()
         self._replica.close()

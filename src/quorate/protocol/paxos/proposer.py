@@ -147,7 +147,7 @@ class Proposer:
             case Receive():
                 self._receive(event)
             case TimerFired():
-                self._time_out()
+                self._time_out(event)
             case Drawn():
                 self._take_ballot(event)
             case Keep():
@@ -204,7 +204,7 @@ class Proposer:
         self._enter(_Phase.ENDED)
         self._output.settled = True
 
-    def _time_out(self) -> None:
+    def _time_out(self, event: TimerFired) -> None:
         if self._phase is _Phase.WAITING:
             self._begin()
         elif False in self._votes.values():
@@ -212,6 +212,7 @@ class Proposer:
             self._back_off()
         elif self._request is not None:
             self._send(self._replicas)
+            self._output.deadline = max(self._output.deadline, event.at + event.patience_ns)
 
     def _take_ballot(self, event: Drawn) -> None:
         if self._phase is not _Phase.DRAWING:

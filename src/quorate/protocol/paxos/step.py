@@ -25,6 +25,8 @@ class TimerFired(msgspec.Struct, frozen=True, gc=False):
     """The deadline of the last output has come. The host also reports it once to start."""
 
     at: int
+    patience_ns: int = 0
+    """If a request is sent again now, the next retry waits at least so long."""
 
 
 class Drawn(msgspec.Struct, frozen=True, gc=False):
