@@ -585,6 +585,7 @@ def test_a_directory_without_a_watch_costs_only_what_has_changed(
     try:
         first, _ = look_at("large")
         look_at("0")
+        two.client.files.write(f"{two.path}/1/0", b"a write elsewhere")
         same, large = look_at("large")
         _, small = look_at("0")
         assert large < 3 * small

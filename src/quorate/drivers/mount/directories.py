@@ -27,6 +27,8 @@ COUNTED_MAX: Final = 10_000
 """A directory with more names has one link, which tells programs that the number is unknown."""
 WATCHED_MAX: Final = 256
 """How many directories are watched. The least recently used one catches up when it is needed."""
+FORGOTTEN_MAX: Final = 10_000
+"""How many directories keep their times after the kernel has forgotten them."""
 FIRST_PAGE: Final = 1_000
 """How many names are read before it is known that there are few enough to count them."""
 
@@ -92,7 +94,10 @@ class Summary:
         self.count, self.watched_revision = page.count, page.revision
 
     def catch_up(self, changed: RangeResult) -> bool:
-        """Take the names that were written since the watch ended. False: a listing is needed."""
+        """Take the names that were written since the watch ended. False: a listing is needed.
+
+        `changed.count` is the number of all names.
+        """
         added = [each for each in changed.items if each.create_revision > self.watched_revision]
         has_lost = changed.count != self.count + len(added)
         if (changed.more or has_lost) and self.subdirectories:
@@ -119,6 +124,8 @@ class Directories:
         self._on_change = on_change
         self._summaries: dict[Inode, Summary] = {}
         self._watches: OrderedDict[Inode, asyncio.Task[None]] = OrderedDict()
+        self._forgotten: OrderedDict[bytes, Summary] = OrderedDict()
+        """By the directory's id. A listing alone can't tell when its names have changed."""
 
     def is_followed(self, inode: Inode) -> bool:
         """Return whether `shown` is up to date."""
@@ -163,28 +170,39 @@ class Directories:
 
     async def _catch_up(self, inode: Inode, summary: Summary) -> None:
         since = summary.watched_revision
-        if summary.subdirectories is None:
-            # To find the changed ones among so many names, the store would visit them all.
-            counted = await self._store.range(content_of(summary.id, HIDDEN, 1))
-            changed = RangeResult((), counted.count, counted.revision)
-        else:
-            names = content_of(summary.id, HIDDEN, FIRST_PAGE)
-            newer = msgspec.structs.replace(names, min_mod_revision=since + 1)
-            changed = await self._store.range(newer)
+        changed = await self._written_since(summary)
         is_same = self._summaries.get(inode) is summary and summary.watched_revision == since
         if not is_same or inode in self._watches:
             return  # another call was faster
-        if summary.catch_up(changed):
+        if changed is not None and summary.catch_up(changed):
             self._start_watch(inode, summary)
         else:
             await self._read(inode)
+
+    async def _written_since(self, summary: Summary) -> RangeResult | None:
+        """Return what `Summary.catch_up` takes, or None if a write came between the two reads."""
+        first = content_of(summary.id, HIDDEN, 1)
+        if summary.subdirectories is None:
+            # To find the changed ones among so many names, the store would visit them all.
+            counted = await self._store.range(first)
+            return RangeResult((), counted.count, counted.revision)
+        names = content_of(summary.id, HIDDEN, FIRST_PAGE)
+        newer = msgspec.structs.replace(names, min_mod_revision=summary.watched_revision + 1)
+        # A range with a filter counts only the keys that pass it. The two reads share a request.
+        counted, changed = await asyncio.gather(self._store.range(first), self._store.range(newer))
+        if counted.revision != changed.revision:
+            return None
+        return msgspec.structs.replace(changed, count=counted.count)
 
     def begin(self, inode: Inode, page: RangeResult) -> None:
         """Watch a directory from a listing on."""
         summary = self._summaries.get(inode)
         if summary is None or summary.id != inode.found.entry.id:
             self.forget(inode)
-            summary = self._summaries[inode] = Summary(inode)
+            summary = self._forgotten.pop(inode.found.entry.id, None)
+            if summary is None or summary.seen.revision != inode.found.revision:
+                summary = Summary(inode)
+            self._summaries[inode] = summary
         summary.read(page)
         self._start_watch(inode, summary)
 
@@ -233,7 +251,11 @@ class Directories:
 
     def forget(self, inode: Inode) -> None:
         """Stop following a directory."""
-        self._summaries.pop(inode, None)
+        if (summary := self._summaries.pop(inode, None)) is not None:
+            summary.subdirectories, summary.own = None, {}
+            self._forgotten[summary.id] = summary
+            if len(self._forgotten) > FORGOTTEN_MAX:
+                self._forgotten.popitem(last=False)
         if (watch := self._watches.pop(inode, None)) is not None:
             watch.cancel()
 
