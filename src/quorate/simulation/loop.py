@@ -92,6 +92,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._coroutines: list[Generator[Any, None, Any] | Coroutine[Any, Any, Any]] = []
         self.alive = True
         self.failures: list[str] = []
+        self.on_task: Callable[[asyncio.Task[Any]], None] | None = None
+        """Gets each task that the process creates."""
 
     def preempt(self, slice_mean: int) -> None:
         """Let other processes run after about this number of callbacks; 0 never does."""
@@ -246,7 +248,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             coro.close()
             raise RuntimeError("the process is dead")
         self._coroutines.append(coro)
-        return asyncio.Task(coro, loop=self, name=name, context=context)
+        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        if self.on_task is not None:
+            self.on_task(task)
+        return task
 
     def get_debug(self) -> bool:
         """Return False: asyncio's debug mode is off."""

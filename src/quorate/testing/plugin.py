@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, cast
 from uuid import uuid4
@@ -31,7 +31,7 @@ from quorate.engines.objects.address import parse_files_address
 from quorate.engines.objects.port import ObjectStore
 from quorate.errors import QuorateError
 from quorate.store.credentials import without_password
-from quorate.testing import ALL, FaultKind, Result, Service, simulate
+from quorate.testing import ALL, OVERTIME_SECONDS, FaultKind, Result, Service, simulate
 
 if TYPE_CHECKING:  # it needs psycopg
     from quorate.engines.postgresql import PostgreSqlStore
@@ -51,12 +51,22 @@ class Simulation:
         nodes: int = 3,
         seconds: float = 30.0,
         faults: tuple[FaultKind, ...] = ALL,
+        background: Iterable[Service] = (),
+        overtime: float = OVERTIME_SECONDS,
     ) -> list[Result]:
-        """Run services and return the result of each seed.
+        """Run services as `simulate` does, and return the result of each seed.
 
         Raises SimulationFailed, which names the seed.
         """
-        return simulate(*services, seeds=self.seeds, nodes=nodes, seconds=seconds, faults=faults)
+        return simulate(
+            *services,
+            seeds=self.seeds,
+            nodes=nodes,
+            seconds=seconds,
+            faults=faults,
+            background=background,
+            overtime=overtime,
+        )
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
