@@ -167,6 +167,29 @@ def test_a_snapshot_that_a_follower_takes_leaves_it_the_one_that_it_has_just_rec
     Cluster(snapshot_entries=50).run(test)
 
 
+def test_a_copy_that_the_log_has_left_behind_gets_its_rows_from_one_snapshot(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(a)")
+            await cluster.replicated(client)
+            away = cluster.nodes[0]
+            away.kill()
+            await asyncio.sleep(5)
+            for number in range(60):
+                await shop.execute("INSERT INTO t VALUES (?)", [number])
+            away.start()
+            await asyncio.sleep(5)
+            file = max(files_of(away))
+            with closing(apsw.Connection(str(file), flags=apsw.SQLITE_OPEN_READONLY)) as sqlite:
+                assert sqlite.execute("SELECT count(*) FROM t").get == 60
+            assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
+
+    Cluster(snapshot_entries=10, small=True).run(test)
+
+
 def test_a_database_is_created_while_all_voters_are_drained() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:

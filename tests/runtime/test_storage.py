@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -43,6 +44,15 @@ class AtOnce(Background):
         """Nothing is left to do."""
 
 
+class Stalled(AtOnce):
+    """Background work that never gets its turn."""
+
+    has_work = False
+
+    def start(self, *_: object) -> None:
+        self.has_work = True
+
+
 def _fail(error: BaseException) -> None:
     raise AssertionError(error)
 
@@ -59,6 +69,7 @@ class Life:
         recent_bytes: int = 2_000,
         recent_seconds: float = 60.0,
         background: Background | None = None,
+        table_background: Background | None = None,
     ) -> None:
         background = background or AtOnce()
         self.wal, groups = Wal.open(files, log, segment_bytes=64 * 1024)
@@ -70,7 +81,7 @@ class Life:
             groups.get(GROUP),
             self._journal,
             table,
-            background,
+            table_background or background,
             on_fatal=_fail,
             recent_bytes=recent_bytes,
             recent_seconds=recent_seconds,
@@ -168,6 +179,23 @@ def test_a_few_changes_also_move_to_the_table_in_time(tmp_path: Path) -> None:
                 break
         assert table.get(b"\0\0few") == b"1"
         life.close()
+
+    asyncio.run(run())
+
+
+def test_a_power_cut_before_the_table_has_the_changes_loses_none() -> None:
+    async def run() -> None:
+        files, table_work = VirtualFiles(), Stalled()
+        table = partial(VirtualTable, files, TABLE)
+        # The move begins after several segments of the log, which could then be deleted.
+        life = Life(files, table, recent_bytes=200_000, table_background=table_work)
+        written = {b"\0\0%d" % number: bytes(20_000) for number in range(15)}
+        for change in written.items():
+            await life.write([change])
+        assert table_work.has_work
+        after = files.crash(lambda: False)
+        storage = Life(after, partial(VirtualTable, after, TABLE)).storage
+        assert [key for key, value in written.items() if storage.get(key) != value] == []
 
     asyncio.run(run())
 

@@ -1,4 +1,4 @@
-"""Tests that only a leader that a quorum confirms answers reads of its own gateway."""
+"""Tests that only a leader that a quorum confirms answers its gateway, and renews leases."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 import pytest
+from tests.conformance.cluster import Cluster
 
+from quorate.errors import Unavailable
 from quorate.gateways.etcd.node_state import LocalNode
 from quorate.gateways.etcd.txn import PRESENT
 from quorate.kv.commands import Refusal
@@ -54,3 +56,22 @@ def test_a_leader_answers_its_own_gateway_until_it_is_cut_off(world: World) -> N
         world.network.links.block(leader.name, other.name)
         world.network.links.block(other.name, leader.name)
     assert read(world, leader) is None
+
+
+def test_a_leader_that_is_cut_off_from_its_followers_renews_no_lease() -> None:
+    """The next leader would not know of the renewal, and could end the lease too early."""
+
+    async def test(cluster: Cluster) -> None:
+        leader = await cluster.leader_of("store")
+        links = cluster.world.network.links
+        async with cluster.client(first=leader) as client:
+            lease = await client.kv.grant(60)
+            await client.kv.keep_alive(lease.id)
+            for other in (each for each in cluster.nodes if each is not leader):
+                links.block(leader.name, other.name)
+                links.block(other.name, leader.name)
+                links.block(cluster.process.name, other.name)
+            with pytest.raises(Unavailable):
+                await client.kv.keep_alive(lease.id)
+
+    Cluster(small=True).run(test)

@@ -8,11 +8,13 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from tests.conformance.cluster import Cluster
 
 from quorate import AsyncClient, Client, InvalidRequest, MapConsistency, MapWrites, NearCache
 from quorate.dht.client.encoded_keys import PlainKeyClient
 from quorate.dht.client.maps import Map
 from quorate.dht.requests import Found
+from quorate.errors import Unavailable
 from quorate.protocol.placement import Key
 
 URL = "memory:near"
@@ -130,6 +132,23 @@ def test_a_cache_without_news_reads_from_the_nodes(monkeypatch: pytest.MonkeyPat
             assert reads.count == 4
 
     asyncio.run(main())
+
+
+def test_a_cache_that_is_cut_off_serves_nothing_older_than_its_staleness() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=3) as client:
+            cached = client.map("users", values=int, near_cache=NearCache(staleness=5))
+            await cached.put("ann", 1)
+            await asyncio.sleep(3)  # virtual time, until all nodes send changes
+            assert await cached.get("ann") == 1
+            for node in cluster.nodes:
+                cluster.world.network.links.block(node.name, cluster.process.name)
+            assert await cached.get("ann") == 1
+            await asyncio.sleep(5)
+            with pytest.raises(Unavailable):
+                await cached.get("ann")
+
+    Cluster(small=True).run(test)
 
 
 def test_impossible_near_caches_are_refused() -> None:
