@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import gc
 import logging
-import resource
+import tracemalloc
 import zlib
 from collections.abc import Iterator
 
@@ -540,8 +539,7 @@ def test_a_client_that_never_reads_is_not_read_either(loop: str) -> None:
             wire.send(frame(frames.SETTINGS, 0, 0, huge))
             wire.send_frame(frames.WINDOW_UPDATE, 0, 0, ((1 << 31) - 70_000).to_bytes(4, "big"))
             await wire.read_until(frames.WINDOW_UPDATE)
-            gc.collect()
-            before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+            tracemalloc.start()
             for stream in range(1, 41, 2):
                 wire.send_frame(frames.HEADERS, HEAD, stream, wire.request(COUNT))
                 wire.send_frame(frames.DATA, LAST, stream, message(b"1000000 16000"))
@@ -551,11 +549,14 @@ def test_a_client_that_never_reads_is_not_read_either(loop: str) -> None:
                 sent = service.sent
                 for _ in range(5):
                     await is_well(server)
-            after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+            _, peak_bytes = tracemalloc.get_traced_memory()
             # The buffers of the kernel's two sockets are much larger than what waits here.
             assert sent < 2000
-            assert after - before < 64 * 1024
+            assert peak_bytes < 3_000_000
             wire.writer.transport.abort()
             assert await service.ended.get() == "cancelled"
 
-    run(loop, main)
+    try:
+        run(loop, main)
+    finally:
+        tracemalloc.stop()
