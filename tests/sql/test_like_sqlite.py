@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Coroutine
 from contextlib import closing
 from functools import partial
@@ -41,6 +42,8 @@ STEPS = 100
 """How many steps one cluster takes."""
 SEEDS = st.integers(0, 1 << 32)
 HIGHEST_ROWID = (1 << 63) - 1
+DRAWN_ROWIDS = range(1 << 32, 1 << 62)
+"""Where a random rowid lies, with one exception in a billion."""
 INDEX_TABLES = ("_data", "_idx", "_segments", "_segdir", "_docsize")
 """The segments of a full-text index depend on when it was flushed. Searches compare them."""
 
@@ -133,6 +136,24 @@ def without_segments(found: dict[Any, Any]) -> dict[Any, Any]:
     for key in (("rows", "sqlite_stat1"), ("rows", "sqlite_stat4")):
         left[key] = [row for row in left.get(key, ()) if not row.startswith(about_them)]
     return left
+
+
+def without_drawn_rowids(found: dict[Any, Any]) -> dict[Any, Any]:
+    """Hide the rowids that SQLite draws at random in a table that has the highest one.
+
+    Triggers and foreign keys may have copied them to other places.
+    """
+    tables = {key: rows for key, rows in found.items() if key[0] == "rows"}
+    drawn: set[str] = set()
+    for rows in tables.values():
+        rowids = [last[1] for row in rows if (last := re.search(r" (\d+)\)$", row))]
+        if str(HIGHEST_ROWID) in rowids:
+            drawn.update(each for each in rowids if int(each) in DRAWN_ROWIDS)
+
+    def hide(row: str) -> str:
+        return re.sub(r"\d+", lambda number: "drawn" if number[0] in drawn else number[0], row)
+
+    return found | {key: sorted(map(hide, rows)) for key, rows in tables.items()}
 
 
 def differences(*contents: dict[Any, Any]) -> dict[Any, list[Any]]:
@@ -305,11 +326,11 @@ class ClusterAndFile(RuleBasedStateMachine):
                 break
         assert len(copies) == 3
         assert not differences(*copies), "the copies differ"
-        different = differences(without_segments(copies[0]), expected)
-        if different and f"({HIGHEST_ROWID}, " in str(expected):
-            reject()  # SQLite draws the rowids after it at random
-        assert not different
         assert not [each.getMessage() for each in self.complaints.buffer]
+        found = without_segments(copies[0])
+        if differences(found, expected):
+            assert not differences(*map(without_drawn_rowids, (found, expected)))
+            reject()  # the two can't be compared any further
 
     @initialize(number=SEEDS)
     def begin(self, number: int) -> None:
@@ -469,6 +490,36 @@ def run_steps(count: int, number: int, *, at_most: int = STEPS) -> None:
     while ClusterAndFile.steps < goal:
         salt = f"{number} {goal - ClusterAndFile.steps}"
         run_state_machine_as_test(seed(salt)(partial(ClusterAndFile, salt)), settings=chosen)
+
+
+@pytest.mark.parametrize(
+    ("change", "is_noticed"),
+    [
+        ("", False),
+        ("UPDATE t SET a = 'wrong' WHERE a = 'drawn'", True),
+        ("DELETE FROM t WHERE a = 'drawn'", True),
+        ("UPDATE t SET id = 2 WHERE id = 1", True),
+        ("UPDATE copied SET id = id + 1", True),
+        ("INSERT INTO copied VALUES (1)", True),
+        ("CREATE INDEX more ON t(a)", True),
+    ],
+)
+def test_only_random_rowids_are_left_out_of_the_comparison(
+    tmp_path: Path, change: str, *, is_noticed: bool
+) -> None:
+    common = f"""
+        PRAGMA synchronous = off;
+        CREATE TABLE t(id INTEGER PRIMARY KEY, a);
+        INSERT INTO t VALUES (1, 'first'), ({HIGHEST_ROWID}, 'highest'), (NULL, 'drawn');
+        CREATE TABLE copied AS SELECT id FROM t WHERE a = 'drawn';
+    """
+    contents = []
+    for name, statements in (("one", common), ("other", common + change)):
+        with closing(apsw.Connection(str(tmp_path / name))) as file:
+            file.execute(statements).fetchall()
+        contents.append(content(tmp_path / name))
+    assert differences(*contents)
+    assert bool(differences(*map(without_drawn_rowids, contents))) == is_noticed
 
 
 def test_a_database_behaves_like_a_sqlite_file() -> None:
