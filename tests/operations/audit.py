@@ -149,6 +149,7 @@ class Audit:
                 if agreed == count:
                     break
         await asyncio.sleep(0.1)  # for the slowest disk
+        self._ledger.replicated()
         self._replicated = self._ledger.mark()
         self._programs.dropped.clear()
 

@@ -32,6 +32,10 @@ State: TypeAlias = defaultdict[Item, frozenset[Value]]
 ABSENT: frozenset[Value] = frozenset([None])
 
 
+def is_element(item: Item) -> bool:
+    return item[0].kind == "merging map" and item[1] in ELEMENTS
+
+
 class Mark(NamedTuple):
     """A moment: the values that were possible, and the length of the list."""
 
@@ -71,10 +75,14 @@ class Ledger:
             raise
         for item, values in new.items():
             # A removal only covers the additions that it has seen, and one in doubt may be unseen.
-            is_element = item[0].kind == "merging map" and item[1] in ELEMENTS
-            self._kept[item] = self._kept[item] - ABSENT if is_element else frozenset()
+            self._kept[item] = self._kept[item] - ABSENT if is_element(item) else frozenset()
             self._certain[item] = values | self._kept[item]
         self._doubts.update(before)
+
+    def replicated(self) -> None:
+        """Note that all copies are equal. Each addition is then seen by the next removal."""
+        for item in filter(is_element, self._kept):
+            self._kept[item] = frozenset()
 
     def mark(self) -> Mark:
         state: State = defaultdict(lambda: ABSENT)
@@ -113,7 +121,7 @@ class Ledger:
     def confirm(self, item: Item, found: Value, *, keeps_doubts: bool) -> None:
         """Note a value that was read while nobody wrote.
 
-        Only the next write ends kept doubts, and none ends a doubt about an addition to a set.
+        Only the next write ends kept doubts. One about an addition to a set ends by `replicated`.
         """
         doubts = self._doubts.pop(item, frozenset())
         self._kept[item] |= doubts if keeps_doubts else frozenset()
