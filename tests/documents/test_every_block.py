@@ -45,7 +45,7 @@ EXEMPT = {
     ("README.md", "make test"): "it runs these tests",
     ("CONTRIBUTING.md", "make proof"): "it runs these tests",
     ("CONTRIBUTING.md", "run_as.sh user"): "it runs these tests",
-    ("docs/internals/mutation-gate.md", "--minutes 10"): "a part of make proof",
+    ("docs/internals/mutation-gate.md", "tests.mutation.gate"): "a part of make proof",
     ("CONTRIBUTING.md", "python -m build"): "it compiles for minutes, as make bench does",
     ("docs/install.md", "HATCH_BUILD"): "it compiles for minutes, as make bench does",
     ("docs/tutorial.md", "make dev"): "it installs into the tree, and listens on fixed ports",

@@ -1,1 +1,1 @@
-"""Mutation tests: they plant bugs in the product, and check that the simulator finds them."""
+"""Mutation tests: they plant bugs in the product, and check that a seed or a test finds each."""

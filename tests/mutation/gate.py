@@ -1,152 +1,203 @@
-"""The mutation gate: every mutant of the product must be killed by a seed that it passes without.
-
-`python -m tests.mutation.gate [--minutes 10] [--mutant NAME] [--write]`. Prints a table and
-exits with 1 when fewer than 95 % are killed.
-"""
+"""The mutation gate: each mutant's recorded seed or test must fail with it, and pass without it."""
 
 from __future__ import annotations
 
 import argparse
 import json
 import os
-import re
+import signal
 import subprocess
 import sys
-import time
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from itertools import repeat
+from enum import Enum
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from tests.mutation.mutants import MUTANTS, Mutant
+from tests.mutation.run import scenario_of
 
-KILLED_MIN = 0.95
-LOOK_SECONDS = 12.0
-SLICE_SECONDS = 60.0
-OVERHEAD_SECONDS = 2.0
-"""What a process needs to start, and to repeat a seed without the mutant."""
-TABLE = Path(__file__).with_name("results.md")
+Killer: TypeAlias = int | str
+"""A seed of the simulator, or the id of a test."""
+
+ROOT = Path(__file__).parents[2]
+KILLERS = Path(__file__).with_name("killers.json")
+CPU_SECONDS_MAX = 180
+"""Ends a run that loops. The longest takes a tenth of it."""
+BLOCKED_FACTOR = 10
+"""A run that waits for ever uses no CPU. It is ended after so many times its limit, by the clock."""
+
+
+class Outcome(Enum):
+    KILLED = "killed"
+    SURVIVED = "SURVIVED"
+    NO_RECORD = "NO RECORD"
+    BASELINE_FAILS = "FAILS WITHOUT THE MUTANT"
+    CRASHED = "CRASHED"
+    ENDLESS = "DID NOT END"
+
+
+ADVICE = {
+    Outcome.SURVIVED: "find another seed with --search, or write a test",
+    Outcome.NO_RECORD: f"find a seed with --search, or name a test in {KILLERS.name}",
+    Outcome.BASELINE_FAILS: "the product or the test has a bug",
+    Outcome.CRASHED: "the run gave no result, which kills nothing",
+    Outcome.ENDLESS: "the run gave no result, which kills nothing",
+}
 
 
 class Verdict(NamedTuple):
-    """What came of one mutant. `seed` -1: it survived."""
-
     mutant: Mutant
-    seed: int
-    seeds: int
-    seconds: float
-    checker: str
+    outcome: Outcome
+    killer: Killer | None = None
+    detail: str = ""
+
+    def __str__(self) -> str:
+        killer = f"seed {self.killer}" if isinstance(self.killer, int) else self.killer
+        about = ": ".join(filter(None, (killer, self.detail)))
+        return f"{self.outcome.value}: {self.mutant.name}" + (f" ({about})" if about else "")
 
 
-def seeds_that_killed(written: str) -> dict[str, int]:
-    """Return which seed killed each mutant, by the table that was written last."""
-    rows = re.findall(r"^\| (.+?) \| (\d+) \|", written, re.MULTILINE)
-    return {name: int(seeds) - 1 for name, seeds in rows}
+class NoResultError(Exception):
+    def __init__(self, outcome: Outcome, detail: str) -> None:
+        super().__init__(detail)
+        self.outcome = outcome
 
 
-def try_seeds(mutant: Mutant, seconds: float, first: int = 0) -> Verdict:
-    """Run seeds on the mutant, in a process of its own, until a checker fires."""
-    begin = time.monotonic()
-    index = str(MUTANTS.index(mutant))
-    command = [sys.executable, "-m", "tests.mutation.run", "--mutant", index]
+def environment() -> dict[str, str]:
+    """Return that of this process, without what would change a run."""
+    dropped = ("PYTEST_", "QUORATE_", "PYTHONOPTIMIZE", "PYTHONDONTWRITEBYTECODE")
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+    # Without bytecode, compiling the product takes longer than most runs.
+    return {**kept, "PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": str(ROOT / "build/bytecode")}
+
+
+def run(mutant: Mutant, *options: str, cpu_seconds: int = 0) -> dict:
+    """Run `tests.mutation.run` in a new process, and return its result."""
+    limit = cpu_seconds + CPU_SECONDS_MAX
+    which = "with the mutant" if "--planted" in options else "without the mutant"
+    command = [sys.executable, "-m", "tests.mutation.run", json.dumps(mutant), str(limit), *options]
     try:
         done = subprocess.run(
-            [*command, str(seconds), str(first)],
+            command,
+            cwd=ROOT,
+            env=environment(),
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=seconds + 60,
+            timeout=BLOCKED_FACTOR * limit,
             check=False,
         )
-        found = json.loads(done.stdout.splitlines()[-1])
-    except (subprocess.TimeoutExpired, IndexError, ValueError):
-        found = {"seed": -1, "seeds": first, "checker": "none: the run did not end"}
-    return Verdict(
-        mutant, found["seed"], found["seeds"], time.monotonic() - begin, found["checker"]
-    )
+    except subprocess.TimeoutExpired:
+        raise NoResultError(Outcome.ENDLESS, f"{which}, it is blocked") from None
+    if done.returncode == -signal.SIGXCPU:
+        raise NoResultError(Outcome.ENDLESS, f"{which}, it used {limit} s of CPU time")
+    if done.returncode or not done.stdout:
+        last_words = "\n".join(done.stderr.splitlines()[-15:])
+        raise NoResultError(
+            Outcome.CRASHED, f"{which}, it exited with {done.returncode}\n{last_words}"
+        )
+    return json.loads(done.stdout)
 
 
-def judge(mutant: Mutant, seconds: float, first: int = 0) -> Verdict:
-    """Return the verdict; a seed that breaks the unmutated product too kills nothing."""
-    verdict = try_seeds(mutant, seconds, first)
-    if verdict.seed < 0:
+class Gate:
+    """Judges mutants. Those with the same killer share its run on the unchanged product."""
+
+    def __init__(self, killers: Mapping[str, Killer], search_seconds: int = 0) -> None:
+        self._killers = killers
+        self._search_seconds = search_seconds
+        self._baselines: dict[object, str] = {}
+
+    def judge(self, mutant: Mutant) -> Verdict:
+        killer = self._killers.get(mutant.name)
+        verdict = Verdict(mutant, Outcome.NO_RECORD)
+        if killer is not None:
+            verdict = self._replay(mutant, killer)
+        if self._search_seconds and verdict.outcome not in (Outcome.KILLED, Outcome.BASELINE_FAILS):
+            return self._search(mutant)
         return verdict
-    index = str(MUTANTS.index(mutant))
-    clean = subprocess.run(
-        [sys.executable, "-m", "tests.mutation.run", "--clean", index, str(verdict.seed)],
-        check=False,
-        capture_output=True,
-    )
-    if clean.returncode:
-        return verdict._replace(seed=-1, checker="none: the product itself breaks")
-    return verdict
+
+    def _replay(self, mutant: Mutant, killer: Killer) -> Verdict:
+        is_seed = isinstance(killer, int)
+        option = f"--seed={killer}" if is_seed else f"--test={killer}"
+        baseline = (scenario_of(mutant, killer), killer) if is_seed else killer
+        try:
+            if baseline not in self._baselines:
+                self._baselines[baseline] = run(mutant, option)["finding"]
+            if finding := self._baselines[baseline]:
+                return Verdict(mutant, Outcome.BASELINE_FAILS, killer, finding)
+            finding = run(mutant, option, "--planted")["finding"]
+        except NoResultError as error:
+            return Verdict(mutant, error.outcome, killer, str(error))
+        return Verdict(mutant, Outcome.KILLED if finding else Outcome.SURVIVED, killer, finding)
+
+    def _search(self, mutant: Mutant) -> Verdict:
+        seconds = self._search_seconds
+        try:
+            found = run(mutant, f"--search={seconds}", "--planted", cpu_seconds=seconds)
+        except NoResultError as error:
+            return Verdict(mutant, error.outcome, detail=f"in the search {error}")
+        if not found["finding"]:
+            return Verdict(mutant, Outcome.SURVIVED, detail=f"seeds 0 to {found['seed']}")
+        return self._replay(mutant, found["seed"])
 
 
-def judge_all(mutants: Sequence[Mutant], minutes: float) -> Iterator[Verdict]:
-    """Judge mutants on all cores: a short look at each, then the rest of the time for the hard.
-
-    The look begins at the seed that killed the mutant last, which it still does unless the product
-    changed much. A hard one begins anew, and goes on where it was left.
-    """
-    known = seeds_that_killed(TABLE.read_text())
-    workers = os.cpu_count() or 1
-    until = time.monotonic() + 60.0 * minutes
-    with ThreadPoolExecutor(workers) as pool:
-        hard = []
-        seeds = [known.get(mutant.name, 0) for mutant in mutants]
-        for verdict in pool.map(judge, mutants, repeat(LOOK_SECONDS), seeds):
-            if verdict.seed < 0:
-                hard.append(verdict._replace(seeds=0))
-            else:
-                yield verdict
-        while hard and time.monotonic() < until:
-            seconds = (until - time.monotonic()) * workers / len(hard) - OVERHEAD_SECONDS
-            slice_ = max(LOOK_SECONDS, min(SLICE_SECONDS, seconds))
-            tried = list(pool.map(_go_on, hard, repeat(slice_)))
-            yield from (verdict for verdict in tried if verdict.seed >= 0)
-            hard = [verdict for verdict in tried if verdict.seed < 0]
-        yield from hard
+def read_killers() -> dict[str, Killer]:
+    return json.loads(KILLERS.read_text())
 
 
-def _go_on(last: Verdict, seconds: float) -> Verdict:
-    verdict = judge(last.mutant, seconds, last.seeds)
-    return verdict._replace(seconds=last.seconds + verdict.seconds)
+def record(mutant: Mutant, killer: Killer) -> None:
+    killers = read_killers() | {mutant.name: killer}
+    ordered = {each.name: killers[each.name] for each in MUTANTS if each.name in killers}
+    KILLERS.write_text(json.dumps(ordered, indent=2) + "\n")
 
 
-def table(verdicts: Sequence[Verdict]) -> str:
-    """Return the verdicts as a table in Markdown."""
-    lines = ["| mutant | seeds to kill | seconds | checker |", "|---|---|---|---|"]
-    for each in verdicts:
-        seeds = str(each.seeds) if each.seed >= 0 else f"survived {each.seeds}"
-        lines.append(f"| {each.mutant.name} | {seeds} | {each.seconds:.1f} | {each.checker} |")
-    return "\n".join(lines)
+def part(text: str) -> slice:
+    number, count = map(int, text.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(text)
+    # In turns, since the costly mutants stand side by side.
+    return slice(number - 1, None, count)
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the gate."""
+    """Run the gate. Return 0 if all chosen mutants were killed."""
     parser = argparse.ArgumentParser(prog="python -m tests.mutation.gate", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=10.0)
-    parser.add_argument("--mutant", default="", help="part of a name")
-    parser.add_argument("--write", action="store_true", help="put the table into results.md")
-    parsed = parser.parse_args(arguments)
-    chosen = [mutant for mutant in MUTANTS if parsed.mutant in mutant.name]
-    begin = time.monotonic()
-    verdicts = []
-    for verdict in judge_all(chosen, parsed.minutes):
-        verdicts.append(verdict)
-        state = "killed" if verdict.seed >= 0 else "SURVIVED"
-        print(f"{state:9} {verdict.mutant.name} ({verdict.checker})", file=sys.stderr, flush=True)
-    verdicts.sort(key=lambda verdict: MUTANTS.index(verdict.mutant))
-    killed = sum(verdict.seed >= 0 for verdict in verdicts)
-    summary = (
-        f"{killed} of {len(verdicts)} mutants killed in {time.monotonic() - begin:.0f} s "
-        f"on {os.cpu_count()} cores"
+    add = parser.add_argument
+    add("--mutant", default="", metavar="WORDS", help="only those with these words in their name")
+    add("--part", type=part, default="1/1", metavar="K/N", help="only the Kth of N parts")
+    add("--processes", type=int, default=os.cpu_count(), metavar="N", help="default: all cores")
+    add(
+        "--search",
+        type=int,
+        nargs="?",
+        const=120,
+        default=0,
+        metavar="SECONDS",
+        help="find and record a seed for each mutant that is not killed (120 s of CPU time each)",
     )
-    print(f"{table(verdicts)}\n\n{summary}")
-    if parsed.write:
-        head, _, _ = TABLE.read_text().partition("| mutant |")
-        TABLE.write_text(f"{head}{table(verdicts)}\n\n{summary}.\n")
-    return int(killed < KILLED_MIN * len(verdicts))
+    parsed = parser.parse_args(arguments)
+    chosen = [mutant for mutant in MUTANTS[parsed.part] if parsed.mutant in mutant.name]
+    if not chosen:
+        parser.error("no mutant is chosen")
+    killers = read_killers()
+    outcomes: Counter[Outcome] = Counter()
+    pool = ThreadPoolExecutor(parsed.processes)
+    try:
+        for verdict in pool.map(Gate(killers, parsed.search).judge, chosen):
+            print(verdict, flush=True)
+            outcomes[verdict.outcome] += 1
+            is_new = verdict.killer != killers.get(verdict.mutant.name)
+            if is_new and verdict.outcome is Outcome.KILLED:
+                record(verdict.mutant, verdict.killer)
+                print(f"  recorded in {KILLERS.name}")
+    finally:
+        pool.shutdown(cancel_futures=True)
+    print(f"\n{outcomes.pop(Outcome.KILLED, 0)} of {len(chosen)} mutants killed")
+    for outcome, count in outcomes.items():
+        print(f"{count} {outcome.value}: {ADVICE[outcome]}")
+    return int(bool(outcomes))
 
 
 if __name__ == "__main__":

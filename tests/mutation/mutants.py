@@ -1,6 +1,6 @@
 """The mutants: bugs that such systems really had, each as a change of a few lines.
 
-`pitfall` is a number in the project's list of correctness pitfalls, or a subject.
+`killers.json` names the seed or the test that finds each.
 """
 
 from __future__ import annotations
@@ -846,10 +846,24 @@ MUTANTS = (
         CUTS,
     ),
     Mutant(
+        "a failed entry stays in flight for ever",
+        GROUPS + "batcher.py",
+        "self._in_flight -= 1\n",
+        "self._in_flight -= refusal is None\n",
+        CUTS,
+    ),
+    Mutant(
         "a group's log is dropped without a checkpoint of its files",
         GROUPS + "snapshots.py",
         "size = await self._replica.checkpoint(_base_of(meta))",
         "size = 1",
+        CRASHES,
+    ),
+    Mutant(
+        "a snapshot is acknowledged and not installed",
+        GROUPS + "snapshots.py",
+        "            await self._replica.install(_base_of(meta), self._store.read_chunks(meta))\n",
+        "",
         CRASHES,
     ),
     Mutant(
@@ -897,5 +911,12 @@ MUTANTS = (
         TREE + "server/expiry.py",
         "deadline or now + session.timeout_ms * MILLISECOND",
         "deadline or now + STALL_NS",
+    ),
+    Mutant(
+        "a session's old connection still writes",
+        TREE + "machine.py",
+        "session is None or session.token != token or write",
+        "session is None or write",
+        CUTS,
     ),
 )

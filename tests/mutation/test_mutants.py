@@ -1,21 +1,13 @@
-"""Tests that every mutant can be applied, and that the simulator finds the quick ones."""
+"""Every mutant can be applied, and has a recorded killer."""
 
 from __future__ import annotations
 
 import ast
 
 import pytest
-from tests.mutation.gate import judge
+from tests.mutation.gate import ROOT, read_killers
 from tests.mutation.hook import mutated
 from tests.mutation.mutants import MUTANTS, Mutant
-from tests.seeds import rest_in_soak
-
-QUICK = (
-    "a minority is a quorum",
-    "previous values are one revision off",
-    "a lock is granted without looking at who is before",
-    "another's unfinished proposal is skipped",
-)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
@@ -23,9 +15,12 @@ def test_a_mutant_changes_one_place_and_still_compiles(mutant: Mutant) -> None:
     ast.parse(mutated(mutant))
 
 
-@pytest.mark.parametrize("name", rest_in_soak(QUICK, 1))
-@pytest.mark.slow
-def test_a_quick_mutant_is_killed(name: str) -> None:
-    mutant = next(each for each in MUTANTS if each.name == name)
-    verdict = judge(mutant, 60.0)
-    assert verdict.seed >= 0, verdict
+def test_each_mutant_has_one_record_and_each_record_a_mutant() -> None:
+    assert sorted(read_killers()) == sorted(mutant.name for mutant in MUTANTS)
+
+
+def test_each_record_is_a_seed_or_a_test_that_exists() -> None:
+    for killer in read_killers().values():
+        if not isinstance(killer, int):
+            file, name = killer.partition("[")[0].split("::")
+            assert f"\ndef {name}(" in (ROOT / file).read_text(), killer
