@@ -182,7 +182,7 @@ def test_a_copy_that_the_log_has_left_behind_gets_its_rows_from_one_snapshot(
                 await shop.execute("INSERT INTO t VALUES (?)", [number])
             away.start()
             await asyncio.sleep(5)
-            file = max(files_of(away))
+            (file,) = files_of(away)  # the one before the snapshot is deleted
             with closing(apsw.Connection(str(file), flags=apsw.SQLITE_OPEN_READONLY)) as sqlite:
                 assert sqlite.execute("SELECT count(*) FROM t").get == 60
             assert not [each for each in caplog.records if each.levelno >= logging.ERROR]

@@ -250,7 +250,7 @@ class DatabaseReplica:
             self._report()
 
     async def _scrub_pages(self, path: str) -> str:
-        if not self._has_checksums:
+        if not self._has_checksums or path != self.path:
             return ""
         bulk, file = self._host.bulk, share(path)
         try:
@@ -323,13 +323,14 @@ class DatabaseReplica:
         return await self._host.bulk.run(write_and_remove)
 
     async def install(self, base: Base, parts: Iterable[bytes]) -> None:
-        """Go on with the file of another node."""
+        """Go on with the file of another node, and delete the one that it replaces."""
         host = self._host
         path, sync = next_file(self._file.path, base.index), host.ports.local.sync
         await host.bulk.run(_write_file, path, base, parts, sync)
         file = await host.bulk.run(self._file_at, path)
         await host.bulk.run(file.close)
         self._sleep()
+        host.bulk.start(ignore, remove, self.path)  # if this fails, the next start deletes it
         self._file, self._missed, self._has_checksums = file, [], True
         self.start(self._log, self._on_broken)
 
