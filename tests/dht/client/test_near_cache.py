@@ -16,6 +16,8 @@ from quorate.dht.client.maps import Map
 from quorate.dht.requests import Found
 from quorate.errors import Unavailable
 from quorate.protocol.placement import Key
+from quorate.simulation.disk import VirtualFiles
+from quorate.simulation.process import Process
 
 URL = "memory:near"
 
@@ -149,6 +151,34 @@ def test_a_cache_that_is_cut_off_serves_nothing_older_than_its_staleness() -> No
                 await cached.get("ann")
 
     Cluster(small=True).run(test)
+
+
+def test_a_cache_forgets_what_may_have_changed_while_it_followed_no_node() -> None:
+    async def test(cluster: Cluster) -> None:
+        links, own = cluster.world.network.links, cluster.process.name
+        async with cluster.client() as client:
+            cached = client.map("users", values=int, near_cache=NearCache())
+            await cached.put("ann", 1)
+            await asyncio.sleep(3)  # virtual time, until the node sends changes
+            assert await cached.get("ann") == 1
+            (node,) = cluster.nodes
+            links.block(own, node.name)
+            node.kill()
+            node.start()
+            elsewhere = Process(cluster.world.network, "other", 1, VirtualFiles())
+
+            async def change() -> None:
+                async with cluster.client(process=elsewhere) as other:
+                    await other.map("users", values=int).put("ann", 2)
+
+            changing = elsewhere.start(change())
+            await asyncio.sleep(5)
+            changing.result()
+            links.calm()
+            await asyncio.sleep(10)
+            assert await cached.get("ann") == 2
+
+    Cluster(1, small=True).run(test)
 
 
 def test_impossible_near_caches_are_refused() -> None:
