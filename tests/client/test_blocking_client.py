@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import signal
 import subprocess
 import sys
@@ -16,12 +15,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from tests.deadlines import LONG, expire
 from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
 from quorate.client.portal import Portal, iterate
 from quorate.errors import InvalidRequest, QuorateError
+from quorate.recipes import leases
 
 
 def test_closing_the_client_ends_every_waiter() -> None:
@@ -147,21 +148,24 @@ def test_the_error_of_the_body_comes_out_whatever_the_release_does() -> None:
 
 
 @pytest.mark.system
-def test_closing_is_quick_when_the_servers_are_gone(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deadlines")
+def test_closing_is_quick_when_the_servers_are_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert leases.CLOSE_SECONDS <= 2
+    monkeypatch.setattr(leases, "CLOSE_SECONDS", LONG)
     cluster = LocalCluster(tmp_path, 1, 0)
     cluster.start()
     asyncio.run(cluster.ready())
-    with quorate.Client(cluster.url) as client:
-        for ttl in (30, 40, 50):
-            with client.lock("a", ttl=ttl):
-                pass
-        (node,) = cluster.nodes
-        os.kill(node.pid, signal.SIGKILL)
-        cluster.stop()
-        began = time.monotonic()
-        client.close()
-        # Without a bound it takes as long as the timeout of ten seconds, for each ttl.
-        assert time.monotonic() - began < 9
+    # Without a bound of its own, closing would take as long as this timeout.
+    client = quorate.Client(cluster.url, timeout=10 * LONG)
+    for ttl in (30, 40, 50):
+        with client.lock("a", ttl=ttl):
+            pass
+    cluster.nodes[0].kill()
+    closing = threading.Thread(target=client.close, daemon=True)
+    closing.start()
+    until(lambda: expire() or not closing.is_alive())
 
 
 def test_clients_of_one_memory_share_its_data() -> None:

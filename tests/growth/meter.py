@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import cProfile
 import gc
-import os
-import time
+import resource
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -66,8 +65,13 @@ def _real_costs() -> dict[str, int]:
     io = Path("/proc/self/io")
     found = dict(line.split(": ") for line in io.read_text().splitlines()) if io.exists() else {}
     read, written = int(found.get("rchar", 0)), int(found.get("wchar", 0))
-    seconds = time.process_time() + os.times().children_user + os.times().children_system
-    return {"cpu_ms": round(seconds * 1000), "read": read, "written": written}
+    return {"cpu_ms": round(_cpu_ms()), "read": read, "written": written}
+
+
+def _cpu_ms() -> float:
+    """Return the CPU time outside the kernel. That inside depends on the machine's free memory."""
+    processes = resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN
+    return sum(resource.getrusage(each).ru_utime for each in processes) * 1000
 
 
 def _count_simulated_bytes(patch: pytest.MonkeyPatch, costs: Counter[str]) -> None:
@@ -95,9 +99,9 @@ def _count_simulated_bytes(patch: pytest.MonkeyPatch, costs: Counter[str]) -> No
 
     def committing(table: VirtualTable, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Count the changes alone: unlike a real table, a simulated one rewrites all its rows."""
-        written, begun = costs["written"], time.process_time()
+        written, begun = costs["written"], _cpu_ms()
         commit(table, changes)
-        costs["cpu_ms"] -= (time.process_time() - begun) * 1000
+        costs["cpu_ms"] -= _cpu_ms() - begun
         costs["written"] = written + sum(len(key) + len(value or b"") for key, value in changes)
 
     patch.setattr(Stream, "write", sending)

@@ -33,6 +33,11 @@ GROWING = 14.0
 CONSTANT = 1.5
 CPU_LEEWAY = 2.0
 """CPU time is the one measure that depends on the machine, by its caches and its other work."""
+CPU_SAMPLES = 3
+"""It counts only if it grows too much in so many pairs of runs.
+
+Steady load slows both runs of a pair alike, and a burst spoils only one pair.
+"""
 
 
 class Run:

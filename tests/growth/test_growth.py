@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.cluster import Cluster
-from tests.growth.row import FACTOR, Row, Run, grows, stays
+from tests.growth.row import CPU_SAMPLES, FACTOR, Row, Run, grows, stays
 from tests.growth.rows import PARTS, ROWS
 
 import quorate
@@ -25,6 +25,16 @@ EVERY_ROW = [
 
 
 def excess_of(row: Row, directory: Path) -> dict[str, tuple[int, int]]:
+    """Return the measures that grow too much. One pair of runs decides about the counted ones."""
+    for sample in range(CPU_SAMPLES):
+        found = excess_in_one_pair(row, directory / str(sample))
+        if found.keys() != {"cpu_ms"}:
+            break
+    return found
+
+
+def excess_in_one_pair(row: Row, directory: Path) -> dict[str, tuple[int, int]]:
+    directory.mkdir()
     modules = len(sys.modules)
     small = row.costs(row.size, directory / "small")
     if len(sys.modules) > modules:  # the imports would hide what grows
@@ -56,6 +66,17 @@ def test_work_that_grows_with_the_square_is_found(tmp_path: Path) -> None:
                 await run.client.store.put(b"list", bytes(200 * count))
 
     assert {"sent", "written"} <= excess_of(rewriting_a_list, tmp_path).keys()
+
+
+@pytest.mark.parametrize("costly_pairs", range(CPU_SAMPLES + 1))
+def test_cpu_time_counts_only_if_it_grows_in_every_pair(costly_pairs: int, tmp_path: Path) -> None:
+    extra = iter([10**9] * costly_pairs)
+
+    @grows(1)
+    def taking_time(run: Run) -> None:
+        run.costs.update(calls=1, cpu_ms=next(extra, 0) if run.size > 1 else 0)
+
+    assert bool(excess_of(taking_time, tmp_path)) == (costly_pairs == CPU_SAMPLES)
 
 
 def test_a_small_change_that_rewrites_all_is_found(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import sys
 from typing import Any
 
 import apsw
@@ -62,10 +62,21 @@ def test_the_spread_of_numbers_leaves_out_null(sqlite: apsw.Connection) -> None:
 
 
 def test_no_pattern_stops_a_node(sqlite: apsw.Connection) -> None:
-    # Python would need longer than the universe is old.
-    before = time.monotonic()
-    assert sqlite.execute("SELECT ? REGEXP '^(a*)*b$'", ("a" * 20_000,)).fetchall() == [(0,)]
-    assert time.monotonic() - before < 5
+    length, lines, tracer = 20_000, 0, sys.gettrace()
+
+    def count_line(*_: object) -> Any:
+        nonlocal lines
+        lines += 1
+        assert lines < 20 * length
+        return count_line
+
+    sys.settrace(count_line)
+    try:
+        # Python's `re` would need longer than the universe is old.
+        assert sqlite.execute("SELECT ? REGEXP '^(a*)*b$'", ("a" * length,)).fetchall() == [(0,)]
+    finally:
+        sys.settrace(tracer)
+    assert lines > length, "the search no longer runs in Python: count its work in another way"
 
 
 def test_a_result_has_a_limit(sqlite: apsw.Connection) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import threading
-import time
 from collections.abc import Awaitable, Callable
-from contextlib import closing
+from contextlib import aclosing, closing
 from pathlib import Path
 
 import pytest
+from tests.deadlines import LONG
 from tests.sql.test_replicas import query_of
 
 import quorate
@@ -132,11 +132,30 @@ def test_what_cannot_be_streamed_is_refused(
 
 def test_a_query_may_take_longer_than_a_client_waits_for_an_answer(monkeypatch) -> None:
     async def body(database: Database) -> None:
-        assert [row[0] async for row in database.stream("SELECT ifnull(work(2.5), 7)")] == [7]
+        loop, skipped = asyncio.get_running_loop(), 0.0
+        real_time = loop.time
+        monkeypatch.setattr(loop, "time", lambda: real_time() + skipped)
+        async with aclosing(database.stream("SELECT work()")) as rows:
+            row = asyncio.ensure_future(anext(rows))
+            try:
+                for _ in range(4):
+                    await eventually(lambda: reads or row.done())
+                    reads.clear()
+                    skipped += 0.6 * LONG
+                    await asyncio.sleep(0)
+            finally:
+                may_end.set()
+            assert (await row)[0] == 1
 
+    def noting(*arguments: object) -> None:
+        read(*arguments)
+        reads.append(arguments)
+
+    may_end, reads, read = threading.Event(), [], streams.Stream.read
+    monkeypatch.setattr(streams.Stream, "read", noting)
     monkeypatch.setattr(ALLOWED, "_functions", {})
-    ALLOWED.allow("work", time.sleep)
-    with_database(body, timeout=2)
+    ALLOWED.allow("work", may_end.wait)
+    with_database(body, timeout=LONG)
 
 
 def test_a_stream_ends_with_its_reader() -> None:
