@@ -73,3 +73,4 @@ def test_renamed_parameters_and_lost_names_paths_and_options_are_breaks(
     found = tool.breaks_since(releases, tmp_path)
 
     assert {f"since 9dee3d4e: {sentence}" for *_, sentence in CHANGES} - set(found) == set()
+    assert sum(each.startswith(f"since {tool.RELEASES[-1]}") for each in found) >= len(CHANGES)

@@ -19,15 +19,12 @@ from typing import Any, Final
 import griffe
 
 ROOT: Final = Path(__file__).parents[1]
-RELEASES: Final = ("47cb391", "a61d43b", "9dee3d4e")
+RELEASES: Final = ("47cb391", "a61d43b", "9dee3d4e", "dde42f43")
 NEVER_PUBLIC: Final = {
     # It led to the layer below maps. No release exported or documented it, or its class.
     "quorate.AsyncClient.atlas().cells",
 }
-NEW_DEFAULTS: Final = {
-    # Five tries took about a second, so every restart of a service undid plans.
-    "quorate.transactions.Plan.step(retry)",
-}
+NEW_DEFAULTS: Final[set[str]] = set()
 """Defaults that were changed on purpose since the newest release. The changelog names each."""
 VALUES: Final = {None: (1, 1), "?": (0, 1), "*": (0, math.inf), "...": (0, math.inf)}
 """The least and the most values for an `nargs` of argparse. All others take one or more."""

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.system.releases import ROOT, WITH_ENGINES, source_of
 from tests.system.upgrade_load import ACCOUNTS, MAP_KEYS
 from tests.system.workloads import same_state, until
 
@@ -25,7 +26,6 @@ from quorate.files.client.files import PathKind
 from quorate.sql.client.database import Database
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]
-ROOT = Path(__file__).parents[2]
 WITH_STREAMS = "9dee3d4e"
 """The last version in which each kind of Raft group ran in its own way."""
 WITHOUT_TRANSACTIONS = "5c133d7"
@@ -40,23 +40,6 @@ ORDER = ("current", "earlier")
 BALANCE = 1_000
 ROUNDS = 10
 """How much of each kind of work is done between two steps."""
-
-
-def source_of(version: str, directory: Path) -> str:
-    """Unpack an earlier version from the repository's history, and return where its package is."""
-    archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", version, "src/quorate"],
-        capture_output=True,
-        check=False,
-    )
-    if archive.returncode != 0:
-        pytest.skip(f"the history of this copy does not have {version}")
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
-    # As they were, these versions made the directories of tables so that only root could enter.
-    for module in directory.glob("src/quorate/runtime/*.py"):
-        module.write_text(module.read_text().replace("READERS, mode=0o600", "READERS, mode=0o700"))
-    return str(directory / "src")
 
 
 class Clients:
@@ -144,6 +127,7 @@ async def replace(node: LocalNode, cluster: LocalCluster, *options: str) -> None
 @pytest.mark.parametrize(
     ("version", "kinds"),
     [
+        pytest.param(WITH_ENGINES, (*ALL, "topic", "znode"), id="with engines"),
         pytest.param(WITH_STREAMS, (*ALL, "topic", "znode"), id="with streams"),
         pytest.param(WITHOUT_TRANSACTIONS, ALL, id="without transactions"),
         pytest.param(WITHOUT_LINEAGES, ALL, id="without lineages"),

@@ -1,0 +1,29 @@
+"""The code of earlier versions, from the repository's history."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+WITH_ENGINES = "dde42f43"
+"""It has stores in PostgreSQL, files in object stores, and maps in Cassandra and MongoDB."""
+
+
+def source_of(version: str, directory: Path) -> str:
+    """Unpack an earlier version from the repository's history, and return where its package is."""
+    archive = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", version, "src/quorate"],
+        capture_output=True,
+        check=False,
+    )
+    if archive.returncode != 0:
+        pytest.skip(f"the history of this copy does not have {version}")
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    # As they were, these versions made the directories of tables so that only root could enter.
+    for module in directory.glob("src/quorate/runtime/*.py"):
+        module.write_text(module.read_text().replace("READERS, mode=0o600", "READERS, mode=0o700"))
+    return str(directory / "src")
