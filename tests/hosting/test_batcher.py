@@ -1,4 +1,4 @@
-"""The batcher keeps few entries in flight, and an entry that has failed is no longer one."""
+"""The batcher keeps few entries in flight, and gives each write its own outcome."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Group:
         return b"".join(writes)
 
     def outcomes(self) -> list[str]:
-        return ["done"]
+        return ["first", "second"]
 
     async def write(self) -> None:
         self._batcher.submit(b"write", self.answers.append, size=5, outcomes=1)
@@ -49,7 +49,7 @@ def test_a_write_waits_until_an_entry_in_flight_ends() -> None:
             await group.write()
         assert len(group.in_flight) == IN_FLIGHT_MAX
         await group.end_entry(None)
-        assert (len(group.in_flight), group.answers) == (IN_FLIGHT_MAX, [["done"]])
+        assert (len(group.in_flight), group.answers) == (IN_FLIGHT_MAX, [["first"]])
 
     asyncio.run(main())
 
@@ -60,6 +60,16 @@ def test_writes_go_on_after_any_number_of_failed_entries() -> None:
         for refusal in (*failures, None):
             await group.write()
             await group.end_entry(refusal)
-        assert group.answers == [*failures, ["done"]]
+        assert group.answers == [*failures, ["first"]]
+
+    asyncio.run(main())
+
+
+def test_writes_that_share_an_entry_get_their_own_outcomes() -> None:
+    async def main() -> None:
+        group = Group()
+        await asyncio.gather(group.write(), group.write())
+        await group.end_entry(None)
+        assert group.answers == [["first"], ["second"]]
 
     asyncio.run(main())
