@@ -7,10 +7,11 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import pytest
 
@@ -18,6 +19,21 @@ HERE: Final = Path(__file__).parent
 MODULES: Final = Path(sys.prefix, "node_modules")
 CLIENTS: Final = ("confluent-kafka", "kafka-python", "aiokafka", "kcat", "kafkajs")
 SECONDS: Final = 200
+SHOWN_BYTES: Final = 6_000
+
+
+class ClientProcess(subprocess.Popen):
+    """A client, whose errors go to a file."""
+
+    def __init__(self, name: str, command: list[str], errors: IO[bytes], **options: Any) -> None:
+        super().__init__(command, bufsize=0, stdin=subprocess.PIPE, stderr=errors, **options)
+        self._name, self._errors = name, errors.fileno()
+
+    def report(self) -> str:
+        """Return which client this is, its exit status, and the end of its errors."""
+        start = max(os.fstat(self._errors).st_size - SHOWN_BYTES, 0)
+        errors = os.pread(self._errors, SHOWN_BYTES, start).decode(errors="replace")
+        return f"the {self._name}, with exit status {self.poll()}, wrote:\n{errors}"
 
 
 def is_installed(client: str) -> bool:
@@ -47,7 +63,7 @@ def _kcat(job: dict[str, Any]) -> list[str]:
 
 
 @contextmanager
-def running(client: str, output: Path | None = None, **job: Any) -> Iterator[subprocess.Popen]:
+def running(client: str, output: Path | None = None, **job: Any) -> Iterator[ClientProcess]:
     """Run a client. With a `group` it consumes into `output`, and else produces its input."""
     if not is_installed(client):
         pytest.skip(f"no {client} here: make peers installs it")
@@ -58,15 +74,16 @@ def running(client: str, output: Path | None = None, **job: Any) -> Iterator[sub
     elif client == "kafkajs":
         command = ["node", str(HERE / "kafkajs_client.cjs"), json.dumps(job)]
     environment = {**os.environ, "NODE_PATH": str(MODULES)}
+    name = f"{'consumer' if 'group' in job else 'producer'} on {client}"
     with (
+        tempfile.TemporaryFile() as errors,
         (output or Path(os.devnull)).open("wb") as file,
-        subprocess.Popen(
-            command, bufsize=0, stdin=subprocess.PIPE, stdout=file, env=environment
-        ) as process,
+        ClientProcess(name, command, errors, stdout=file, env=environment) as process,
     ):
         try:
             yield process
         finally:
+            sys.stderr.write(process.report())  # pytest shows it if the test fails
             process.kill()
 
 

@@ -78,12 +78,18 @@ def listener(base: type) -> Any:
 
 def kafka_python(job: dict[str, Any]) -> None:
     from kafka import ConsumerRebalanceListener, KafkaConsumer, KafkaProducer
+    from kafka.errors import KafkaConnectionError, NodeNotReadyError
 
     if "group" in job:
-        consumer = KafkaConsumer(**python_settings(job))
+        consumer = KafkaConsumer(**python_settings(job), **job.get("settings", {}))
         consumer.subscribe([job["topic"]], listener=listener(ConsumerRebalanceListener))
-        for message in consumer:
-            show(message.partition, message.offset, message.value.decode())
+        while True:
+            try:
+                for message in consumer:
+                    show(message.partition, message.offset, message.value.decode())
+            except (KafkaConnectionError, NodeNotReadyError) as error:
+                # It raises these if it asks a dead broker while it looks for its coordinator.
+                sys.stderr.write(f"polling again after {error!r}\n")
     producer = KafkaProducer(**python_settings(job))
     if "transaction" in job:
         producer.init_transactions()

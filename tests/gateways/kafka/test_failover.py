@@ -13,7 +13,14 @@ from typing import Any
 
 import pytest
 from tests.cli.commands import quorate_command
-from tests.gateways.kafka.clients import CLIENTS, SECONDS, consumed, is_installed, running
+from tests.gateways.kafka.clients import (
+    CLIENTS,
+    SECONDS,
+    ClientProcess,
+    consumed,
+    is_installed,
+    running,
+)
 from tests.gateways.kafka.wire import Wire, batch
 from tests.waiting import until
 
@@ -83,10 +90,11 @@ def test_five_clients_go_on_while_each_node_is_killed(
         values = [f"{number:05}{'-' * 200}" for number in range(len(sent), len(sent) + count)]
         sent.extend(values)
         for producer in producers:
-            producer.stdin.write("".join(f"{each}\n" for each in values).encode())
+            with suppress(BrokenPipeError):  # `all_have` tells why it has exited
+                producer.stdin.write("".join(f"{each}\n" for each in values).encode())
 
     def all_have(value: str) -> bool:
-        assert all(each.poll() in (None, 0) for each in (*producers, *consumers))
+        assert_running(*producers, *consumers)
         return all(value in consumed(tmp_path / client).values() for client in clients)
 
     with ExitStack() as stack:
@@ -108,11 +116,17 @@ def test_five_clients_go_on_while_each_node_is_killed(
             start(node)
         for producer in producers:
             producer.stdin.close()
-        assert [each.wait(SECONDS) for each in producers] == [0] * len(clients)
+        for producer in producers:
+            assert producer.wait(SECONDS) == 0, producer.report()
         for client in clients:
             until(lambda client=client: set(consumed(tmp_path / client).values()) == set(sent))
     for client in clients:
         check_once_and_in_order(tmp_path / client, len(sent))
+
+
+def assert_running(*clients: ClientProcess) -> None:
+    for each in clients:
+        assert each.poll() is None, each.report()
 
 
 def check_once_and_in_order(output: Path, count: int) -> None:
@@ -124,6 +138,31 @@ def check_once_and_in_order(output: Path, count: int) -> None:
     # kafka-python may join twice at its start, and kafkajs does after each lost connection.
     lines = dropwhile(lambda line: line == "assigned", output.read_text().splitlines())
     assert output.name == "kafkajs" or "assigned" not in lines, output.name
+
+
+def test_a_consumer_of_kafka_python_goes_on_after_a_refused_connection(tmp_path: Path) -> None:
+    cluster, output = LocalCluster(tmp_path, 1, 0, gateways={"kafka": 0}), tmp_path / "output"
+    (node,) = cluster.nodes
+    # With a pause between its connections, chance would decide which of its requests is refused.
+    no_pause = {"reconnect_backoff_ms": 0, "reconnect_backoff_max_ms": 0}
+    job = {"servers": node.gateways["kafka"], "topic": "t", "settings": no_pause}
+
+    def send_and_await(value: bytes) -> None:
+        eventually(cluster, lambda wire: not wire.produce("t", batch(value)).error_code)
+        until(lambda: value.decode() in consumed(output).values())
+
+    try:
+        start(node)
+        create(cluster, "t", 1)
+        with running("kafka-python", output, group="g", **job) as consumer:
+            send_and_await(b"first")
+            node.kill()
+            until(lambda: "polling again" in consumer.report() or consumer.poll() is not None)
+            assert_running(consumer)
+            start(node)
+            send_and_await(b"later")
+    finally:
+        node.kill()
 
 
 def test_the_next_coordinator_goes_on_with_groups_and_transactions(cluster: LocalCluster) -> None:
