@@ -1,104 +1,123 @@
-"""Every long form is in a part of `make proof`, and every part gets its turn."""
+"""`make proof` has every test and goes on where it stopped; `make explore` draws new seeds."""
 
 from __future__ import annotations
 
 import os
 import re
-import shlex
-import sys
-from importlib.util import module_from_spec, spec_from_file_location
+import signal
+import subprocess
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+from tools import explore, proof, units
+from tools.units import ROOT, Unit
 
-ROOT = Path(__file__).parents[1]
-
-
-@pytest.fixture(scope="module")
-def proof() -> ModuleType:
-    spec = spec_from_file_location("proof", ROOT / "tools/proof.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = module_from_spec(spec)
-    sys.modules["proof"] = module
-    spec.loader.exec_module(module)
-    return module
+INTERRUPTS = "kill -{} $PPID; while :; do sleep 1; done"
 
 
-def test_every_file_with_long_forms_is_in_a_part(proof: ModuleType) -> None:
-    # Root's parts look into every file, but only for its own tests.
-    parts = [part for part in proof.parts() if not part.needs_root]
-    covered = {ROOT / argument for part in parts for argument in part.command}
-    marked = {
-        path
-        for path in (ROOT / "tests").rglob("*.py")
-        if re.search(r"\bmark\.soak\b|\b(rest_in_soak|in_short)\(", path.read_text())
-    } - {ROOT / "tests/seeds.py"}
-    assert marked
-    assert [path for path in marked if not covered & {path, *path.parents}] == []
+@pytest.fixture
+def tree(tmp_path: Path):
+    subprocess.run(["git", "init", "--quiet", str(tmp_path)], check=True)
+    (tmp_path / ".gitignore").write_text("build/\n")
+    (tmp_path / "build").mkdir()
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    yield tmp_path
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
 
 
-def test_every_part_that_fits_gets_its_turn(proof: ModuleType) -> None:
-    every = list(proof.parts())
-    for minutes in (5.0, 15.0, 60.0):
-        ran = {part for turn in range(len(every)) for part in proof.chosen(every, minutes, turn)}
-        assert ran == {part for part in every if part.minutes <= minutes}
+def unit(tree: Path, name: str, script: str = "true") -> Unit:
+    return Unit(name, ("sh", "-c", f"cd {tree}; echo {name} >> build/ran; {script}"))
 
 
-def test_the_parts_of_a_turn_fit_together(proof: ModuleType) -> None:
-    every = list(proof.parts())
-    for turn in range(len(every)):
-        assert sum(part.minutes for part in proof.chosen(every, 15.0, turn)) <= 15.0
+def ran(tree: Path) -> list[str]:
+    """Return the units that have run since the last call."""
+    with (tree / "build/ran").open("a+") as file:
+        file.seek(0)
+        names = file.read().split()
+        file.truncate(0)
+    return names
 
 
-def test_parts_are_chosen_by_their_names(
-    proof: ModuleType, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert proof.main(["--list", "seeds", "coverage"]) == 0
-    assert re.findall(r"== (.+): about", capsys.readouterr().out) == ["seeds", "coverage"]
-    with pytest.raises(SystemExit):
-        proof.main(["--list", "sedes"])
-    assert "there is no part 'sedes'" in capsys.readouterr().err
+@pytest.mark.parametrize("areas", [units.AREAS, units.AREAS_OF_ROOT], ids=["user", "root"])
+def test_every_file_of_tests_is_in_one_area(areas) -> None:
+    files = units.files_of(areas)
+    assert all(files.values())
+    assert all((ROOT / "tests" / path).exists() for each in areas for path in each.paths.split())
+    assert sorted(ROOT / file for each in files.values() for file in each) == sorted(
+        ROOT.glob("tests/**/test_*.py")
+    )
 
 
-def test_each_run_draws_a_seed_and_a_failure_says_how_to_repeat_it(
-    proof: ModuleType, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    failing = proof.Part("a part", 1, ("sh", "-c", "echo got $QUORATE_TEST_SEED; exit 3"))
-    monkeypatch.setattr(proof, "parts", lambda: [failing])
-
-    def run(*arguments: str) -> tuple[str, list[str]]:
-        assert proof.main(arguments) == 1
-        shown = capfd.readouterr().out
-        command = re.findall(r"to repeat: .venv/bin/python tools/proof.py (.*)", shown)[0]
-        return re.findall(r"got (\d+)", shown)[0], shlex.split(command)
-
-    seed, arguments = run()
-    assert run()[0] != seed
-    assert run(*arguments)[0] == seed
+def test_no_two_units_share_a_record() -> None:
+    names = [each.name for each in units.all_units()]
+    assert len(set(names)) == len(names)
 
 
-def test_root_runs_the_parts_of_a_turn_that_a_user_has_left(
-    proof: ModuleType, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def listed(user: int, *arguments: str) -> list[str]:
-        monkeypatch.setattr(os, "geteuid", lambda: user)
-        assert proof.main(["--list", "--minutes=13", *arguments]) == 0
-        return re.findall(r"== (.+): about", capsys.readouterr().out)
-
-    every = list(proof.parts())
-    of_root = set()
-    for turn in range(len(every)):
-        by_user, by_root = (
-            listed(1000, f"--turn={turn}"),
-            listed(0, f"--turn={turn}", "--root-only"),
-        )
-        assert sorted(by_user + by_root) == sorted(listed(0, f"--turn={turn}"))
-        of_root.update(by_root)
-    assert of_root == {part.name for part in every if part.needs_root} != set()
+@pytest.mark.parametrize("name", ["INT", "TERM"])
+def test_an_interrupted_proof_goes_on_where_it_stopped(tree: Path, name: str) -> None:
+    first, last = unit(tree, "first"), unit(tree, "last")
+    interrupted = unit(tree, "second", INTERRUPTS.format(name))
+    assert proof.prove(tree, [first, interrupted, last]) == proof.INTERRUPTED
+    assert ran(tree) == ["first", "second"]
+    assert proof.prove(tree, [first, unit(tree, "second"), last]) == 0
+    assert ran(tree) == ["second", "last"]
+    assert proof.prove(tree, [first, unit(tree, "second"), last]) == 0
+    assert ran(tree) == []
 
 
-def test_ci_has_time_for_the_longest_part(proof: ModuleType) -> None:
-    (minutes,) = re.findall(r"^LONGEST_PART=(\d+)$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
-    assert max(part.minutes for part in proof.parts()) <= int(minutes)
+def test_a_failure_keeps_its_log_and_stops_no_other_unit(tree: Path, capsys) -> None:
+    both = [unit(tree, "bad", "echo the reason; exit 3"), unit(tree, "good")]
+    assert proof.prove(tree, both) == 1
+    log = re.findall(r"bad +FAILED: see (.*)", capsys.readouterr().out)[-1]
+    assert (tree / log).read_text() == "the reason\n"
+    assert ran(tree) == ["bad", "good"]
+    assert proof.prove(tree, both) == 1
+    assert ran(tree) == ["bad"]
+
+
+def test_a_result_holds_only_for_the_files_that_were_tested(tree: Path) -> None:
+    for content in ("one", "other"):
+        (tree / "module.py").write_text(content)
+        assert proof.prove(tree, [unit(tree, "only")]) == 0
+        assert ran(tree) == ["only"]
+    with pytest.raises(SystemExit, match="files changed"):
+        proof.prove(tree, [unit(tree, "editing", "echo edited > module.py")])
+    (tree / "module.py").write_text("other")
+    assert proof.prove(tree, [unit(tree, "editing")]) == 0
+    assert ran(tree) == ["editing", "editing"]
+
+
+def test_a_proof_is_not_complete_without_the_units_of_root(tree: Path, monkeypatch) -> None:
+    both = [unit(tree, "user"), unit(tree, "root")._replace(needs_root=True)]
+    for user, code, expected in ((1000, 1, ["user"]), (0, 0, ["root"])):
+        monkeypatch.setattr(os, "geteuid", lambda user=user: user)
+        assert proof.prove(tree, both) == code
+        assert ran(tree) == expected
+
+
+def test_a_proof_has_fixed_seeds_whatever_the_shell_has_set(tree: Path, monkeypatch) -> None:
+    monkeypatch.setenv("QUORATE_TEST_SEED", "7")
+    assert proof.prove(tree, [unit(tree, "only", 'test "$QUORATE_TEST_SEED" = 0')]) == 0
+
+
+def test_units_are_selected_by_the_start_of_their_names() -> None:
+    every = list(units.all_units())
+    chosen = units.selected(every, ["mutants", "lint"])
+    assert [each.name for each in chosen] == ["lint", "mutants-1", "mutants-2"]
+    with pytest.raises(ValueError, match="there is no unit 'sedes'"):
+        units.selected(every, ["sedes"])
+
+
+def test_exploring_draws_new_seeds_and_keeps_the_log_of_each_finding(tree: Path) -> None:
+    third_stops = f"if [ $(wc -l < build/ran) -eq 3 ]; then {INTERRUPTS.format('INT')}; fi"
+    failing = unit(tree, "bad", f"{third_stops}; echo $QUORATE_TEST_SEED; exit 1")
+    logs = explore.explore(tree / "build", [failing], minutes=60)
+    seeds = [log.read_text().strip() for log in logs]
+    assert len(set(seeds)) == 2
+    assert [log.name for log in logs] == [f"bad-{seed}.log" for seed in seeds]
+
+
+def test_exploring_ends_a_unit_when_the_time_is_over(tree: Path) -> None:
+    endless = unit(tree, "endless", "while :; do sleep 1; done")
+    assert explore.explore(tree / "build", [endless], minutes=0) == []
