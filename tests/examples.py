@@ -1,4 +1,4 @@
-"""Which examples Hypothesis tries: all in `make proof`, a quarter of them in `make test`.
+"""Which examples Hypothesis tries: all in `make proof`, a quarter of them in `make check`.
 
 They depend only on the test and on the run's seed, not on earlier runs or on other tests.
 """

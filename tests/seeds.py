@@ -1,4 +1,4 @@
-"""The seed of a test run: 0 for `make test` and `make slow`, a fresh one for `make proof`."""
+"""The seed of a test run: a fresh one for `make explore`, and 0 for all other commands."""
 
 from __future__ import annotations
 
@@ -19,6 +19,11 @@ def seeds_of_run(count: int, first: int = 0) -> range:
     assert first + count <= PER_RUN
     begin = FIRST + SEED * PER_RUN + first
     return range(begin, begin + count)
+
+
+def moved_by_run(seeds: range) -> range:
+    """Return these seeds, or in a run with a fresh seed as many others."""
+    return range(seeds.start + SEED * seeds.stop, (1 + SEED) * seeds.stop, seeds.step)
 
 
 def rest_in_soak(cases: Sequence[object], count: int) -> list[Any]:

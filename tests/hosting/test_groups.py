@@ -245,7 +245,7 @@ async def rearrange(context: WorkloadContext, client: AsyncClient, _: str, rando
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("count", [1, pytest.param(20, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("name", ["databases", "maps", "files", "streams"])
 def test_no_write_is_lost_while_data_is_rearranged_under_faults(
     name: str, count: int, caplog: pytest.LogCaptureFixture

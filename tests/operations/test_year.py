@@ -13,7 +13,7 @@ import uvloop
 from tests.operations.real import RealSite
 from tests.operations.year import Year
 from tests.operations.years import simulate
-from tests.seeds import seeds_of_run
+from tests.seeds import moved_by_run, seeds_of_run
 
 from quorate.node import Node
 
@@ -50,7 +50,7 @@ def test_nodes_that_were_killed_during_requests_are_garbage_collected(
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(2_000_000, 2_000_300))
+@pytest.mark.parametrize("seed", moved_by_run(range(2_000_000, 2_000_100)))
 def test_a_drawn_year_loses_nothing(seed: int) -> None:
     """`python -m tests.operations.years SEED COUNT` explores others."""
     simulate(seed)

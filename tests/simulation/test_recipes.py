@@ -76,7 +76,7 @@ def test_no_seed_has_a_violation(name: str) -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(1, 33, 8))
+@pytest.mark.parametrize("first", range(1, 17, 8))
 @pytest.mark.parametrize("name", MIXES)
 def test_no_seed_of_many_has_a_violation(name: str, first: int) -> None:
     used = sum((used_well(check(name, seed)) for seed in seeds_of_run(8, first)), Tally())

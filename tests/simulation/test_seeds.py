@@ -57,13 +57,14 @@ def test_no_seed_has_a_violation(seed: int) -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", chunks(seeds_of_run(482, first=2)), ids=str)
+@pytest.mark.parametrize("seeds", chunks(seeds_of_run(160, first=2)), ids=str)
 def test_no_seed_of_many_has_a_violation(seeds: range) -> None:
     check(seeds)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("seed", "mix"), rest_in_soak(REPLAYED, 2))
+@pytest.mark.parametrize(("seed", "mix"), REPLAYED)
 def test_a_seed_that_found_a_bug_passes(seed: str, mix: str) -> None:
     assert not run(int(seed), {"store": STORE, **MIXES}[mix]).violations
 

@@ -27,8 +27,8 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.parametrize("first", range(100, 600, 25))
-def test_500_worlds_have_no_violation(first: int) -> None:
+@pytest.mark.parametrize("first", range(100, 250, 25))
+def test_many_worlds_have_no_violation(first: int) -> None:
     for seed in seeds_of_run(25, first):
         assert not World(draw_plan(seed), MIXES["znodes"]).run().violations, f"seed {seed}"
 

@@ -35,7 +35,7 @@ from quorate.simulation.workloads import PREFIX, STORE, WorkloadContext, leaseho
 NODES = 3
 DISK = "256m"
 CALM_SECONDS = 10.0
-SECOND = 1_000_000_000
+FAULTS_A_MINUTE = 18
 
 
 class RealTime(Scheduler):
@@ -58,7 +58,7 @@ class Soak:
     """One run on a cluster of real processes."""
 
     def __init__(
-        self, cluster: LocalCluster, network: Network | None, seconds: float, *, small: bool
+        self, cluster: LocalCluster, network: Network | None, faults: int, *, small: bool
     ) -> None:
         self._cluster = cluster
         self._kinds = ["kill", "pause", "kill all"]
@@ -73,10 +73,10 @@ class Soak:
             self._clock,
             self.history,
             1 << 30,
-            int(seconds * SECOND),
+            1 << 62,  # until the faults have ended
             lambda _: quorate.AsyncClient(self._cluster.url, timeout=10),
         )
-        self._seconds = seconds
+        self._fault_count = faults
         self.faults: dict[str, int] = {}
 
     async def run(self, seed: int) -> list[str]:
@@ -89,7 +89,8 @@ class Soak:
             for number, (workload, client) in enumerate(zip(STORE.workloads, clients, strict=True))
             if workload is not leaseholder
         ]
-        await self._torment(chance, time.monotonic() + self._seconds)
+        await self._torment(chance)
+        self._context.until = self._clock.now
         self._heal()
         await self._cluster.ready()
         await same_state(self._cluster)
@@ -104,8 +105,8 @@ class Soak:
                 await client.close()
         return [f"a client failed: {task.exception()!r}" for task in failed] + self._judge()
 
-    async def _torment(self, chance: Random, until: float) -> None:
-        while time.monotonic() < until:
+    async def _torment(self, chance: Random) -> None:
+        for _ in range(self._fault_count):
             await asyncio.sleep(chance.uniform(0.5, 3.0))
             node = chance.choice(self._cluster.nodes)
             fault = chance.choice(self._kinds)
@@ -184,8 +185,8 @@ class Soak:
         return found
 
 
-def soak(directory: Path, seconds: float, seed: int) -> tuple[list[str], Soak]:
-    """Run a soak in a directory; return what was found, and the run."""
+def soak(directory: Path, faults: int, seed: int) -> tuple[list[str], Soak]:
+    """Run a soak with so many faults in a directory; return what was found, and the run."""
     with ExitStack() as stack:
         network = None
         if unavailable():
@@ -203,7 +204,7 @@ def soak(directory: Path, seconds: float, seed: int) -> tuple[list[str], Soak]:
                 stack.callback(small_disks.unmount, node.directory)
             stack.callback(node.kill)
         cluster.start()
-        run = Soak(cluster, network, seconds, small=small)
+        run = Soak(cluster, network, faults, small=small)
         return asyncio.run(run.run(seed)), run
 
 
@@ -214,7 +215,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--seed", type=int, default=1)
     parsed = parser.parse_args(arguments)
     with ordinary_user.directory() as directory:
-        found, run = soak(directory, 60 * parsed.minutes, parsed.seed)
+        found, run = soak(directory, round(FAULTS_A_MINUTE * parsed.minutes), parsed.seed)
     for each in found:
         print(each)
     print(

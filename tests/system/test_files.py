@@ -10,6 +10,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from tests.seeds import SEED
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode
@@ -96,9 +97,9 @@ class Name:
 class Load:
     """Some writers and readers."""
 
-    def __init__(self, files: Files, workers: int, until: float) -> None:
+    def __init__(self, files: Files, workers: int) -> None:
         self._files = files
-        self._until = until
+        self.is_wanted = True
         self.names = [[Name(f"w{who}/{each}") for each in range(NAMES)] for who in range(workers)]
         self.written = 0
         self.read = 0
@@ -106,8 +107,8 @@ class Load:
     async def work(self, who: int) -> None:
         chance = Random(who)
         every = [name for names in self.names for name in names]
-        # On a busy machine, the time may end before much has happened.
-        while time.monotonic() < self._until or min(self.written, self.read) < len(self.names):
+        # On a busy machine, the faults may end before much has happened.
+        while self.is_wanted or min(self.written, self.read) < len(self.names):
             self.written += await chance.choice(self.names[who]).change(self._files, chance)
             self.read += await chance.choice(every).check(self._files)
 
@@ -116,12 +117,12 @@ class Load:
             assert await name.check(self._files)
 
 
-async def torment(cluster: LocalCluster, files: Files, until: float) -> set[str]:
-    """Strike one node after the other. Return what happened to them."""
-    chance = Random(1)
+async def torment(cluster: LocalCluster, files: Files, count: int) -> set[str]:
+    """Strike `count` times, one node after the other. Return what happened to them."""
+    chance = Random(1 + SEED)
     faults = ["kill", "pause", "empty"]
     done: set[str] = set()
-    while time.monotonic() < until:
+    for _ in range(count):
         node, fault = chance.choice(cluster.nodes), faults[len(done) % len(faults)]
         if fault == "pause":
             assert node.process is not None
@@ -163,21 +164,21 @@ async def healed(files: Files, *, clean: bool = False) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(1500)
 def test_no_byte_is_lost_and_nothing_half_written_is_seen(cluster: LocalCluster) -> None:
-    workers, seconds = 16, 600.0
+    workers, faults = 16, 30
 
     async def run() -> None:
         async with quorate.AsyncClient(cluster.url, timeout=20) as client:
-            until = time.monotonic() + seconds
-            load = Load(client.files, workers, until)
+            load = Load(client.files, workers)
             async with asyncio.TaskGroup() as group:
                 for who in range(workers):
                     group.create_task(load.work(who))
-                faults = group.create_task(torment(cluster, client.files, until))
+                struck = await torment(cluster, client.files, faults)
+                load.is_wanted = False
             # Nobody needs to ask for a file before a new disk is filled again.
             await restart(cluster.nodes[0], 0.0, empty=True)
             await cluster.ready()
             await healed(client.files, clean=True)
             await load.check_all()
-            assert faults.result()
+            assert struck == {"kill", "pause", "empty"}
 
     asyncio.run(run())

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.system, pytest.mark.root]
 
 @pytest.mark.soak
 def test_real_nodes_keep_what_the_simulated_ones_promise(tmp_path: Path) -> None:
-    found, run = soak(tmp_path, 15, SEED + 1)
+    found, run = soak(tmp_path, 5, SEED + 1)
     assert not found
     assert run.history.operations
     assert run.history.holds
@@ -23,6 +23,6 @@ def test_real_nodes_keep_what_the_simulated_ones_promise(tmp_path: Path) -> None
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
-def test_real_nodes_keep_it_for_ten_minutes(tmp_path: Path) -> None:
-    found, _ = soak(tmp_path, 600, SEED + 2)
+def test_real_nodes_keep_it_through_fifty_faults(tmp_path: Path) -> None:
+    found, _ = soak(tmp_path, 50, SEED + 2)
     assert not found

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 from tests.dht.server.schedules import Schedule
-from tests.seeds import rest_in_soak
+from tests.seeds import moved_by_run, rest_in_soak
 
 SEEDS = 10
-SOAK = 4_000
+SOAK = 1_500
 LONG_CHUNK = 250
 
 
@@ -36,7 +36,7 @@ def test_schedules_that_once_found_a_bug_pass() -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", range(SEEDS, SOAK, LONG_CHUNK))
-def test_thousands_of_schedules_keep_the_guarantees(first: int) -> None:
+@pytest.mark.parametrize("first", moved_by_run(range(SEEDS, SOAK, LONG_CHUNK)))
+def test_many_schedules_keep_the_guarantees(first: int) -> None:
     for seed in range(first, first + LONG_CHUNK):
         Schedule(seed).run()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.protocol.paxos.schedules import Schedule
+from tests.seeds import moved_by_run
 
 SEEDS = 250
 SOAK_SEEDS = 20_000
@@ -16,5 +17,5 @@ def test_the_invariants_hold_in_random_schedules() -> None:
 
 @pytest.mark.soak
 def test_the_invariants_hold_in_very_many_schedules() -> None:
-    for seed in range(SEEDS, SOAK_SEEDS):
+    for seed in moved_by_run(range(SEEDS, SOAK_SEEDS)):
         Schedule(seed).run()

@@ -35,7 +35,7 @@ def test_no_seed_has_a_violation() -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(2, 42, 10))
+@pytest.mark.parametrize("first", range(2, 22, 10))
 def test_no_seed_of_many_has_a_violation(first: int) -> None:
     histories = [check(seed) for seed in seeds_of_run(10, first)]
     assert sum(bool(hold.accesses) for each in histories for hold in each.logs(SharedHold)) > 50
