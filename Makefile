@@ -1,4 +1,5 @@
 # Two commands do everything: `make dev` (a live cluster) and `make test`.
+# CONTRIBUTING.md explains `make check`, `make proof` and `make explore`.
 
 PYTHON ?= python3
 VENV := .venv
@@ -13,29 +14,38 @@ INSTALL := install --quiet --constraint tools/constraints.txt
 # Tests start hundreds of nodes. Where this is set, each of them compiles every module anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-# The order of sets is the same in each run of the tests. `make proof` draws another one.
+# The order of sets is the same in each run of the tests. `make explore` draws another one.
 test slow test-root coverage: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
 
-.PHONY: test-root proof-root suites docs
-.PHONY: dev test slow types names rules soak coverage peers systems proof bench regression lint constraints clean
+.PHONY: dev test check proof explore lint types rules names docs rest-of-check slow test-root
+.PHONY: coverage peers suites systems proof-root soak bench regression constraints clean
 
 dev: $(STAMP)
 	$(BIN)/quorate dev $(OPTIONS)
 
-# A stock Debian lacks ensurepip, so the environment is made without pip and filled from outside.
-$(VENV)/bin/python:
+# A stock Debian has no ensurepip, and other Pythons have no pip. Either will do.
+$(VENV)/bin/pip3:
 	$(PYTHON) -m venv --without-pip $(VENV)
+	@$(PYTHON) $(PIP) --python $(BIN)/python --version >/dev/null 2>&1 \
+	&& $(PYTHON) $(PIP) --python $(BIN)/python $(INSTALL) pip \
+	|| $(BIN)/python -m ensurepip >/dev/null \
+	|| { echo "$(PYTHON) could not install pip. On Debian: apt install python3-venv"; exit 2; }
 
-$(STAMP): $(VENV)/bin/python pyproject.toml tools/constraints.txt
-	$(PYTHON) $(PIP) --python $(BIN)/python $(INSTALL) --editable . pip
+$(STAMP): pyproject.toml tools/constraints.txt | $(VENV)/bin/pip3
+	$(BIN)/python $(PIP) $(INSTALL) --editable . 'pip>=25.1'
 	touch $@
 
-$(VENV)/.tested: $(STAMP)
+# Python compiles the few modules of these libraries that are used when it needs them.
+$(VENV)/.quick: $(STAMP)
+	$(BIN)/python $(PIP) $(INSTALL) --no-compile --group quick --group lint
+	touch $@
+
+$(VENV)/.tested: $(VENV)/.quick
 	$(BIN)/python $(PIP) $(INSTALL) --group dev
 	touch $@
 
-lint: $(VENV)/.tested
-	$(MAKE) --no-print-directory -j 2 types rules
+lint: $(VENV)/.quick
+	@$(MAKE) --no-print-directory -j 2 types rules
 
 types:
 	$(BIN)/mypy
@@ -58,21 +68,28 @@ rules:
 docs: $(VENV)/.tested
 	$(BIN)/python tools/docs_site.py
 
-# Five at once on two cores: many tests wait for other processes. A file stays in one process,
-# so that its servers start once.
-IN_PARALLEL := -n 5 --dist loadfile
+# More processes than cores: many tests wait for nodes. A file stays in one process, so that its
+# servers start once.
+PYTEST = $(BIN)/pytest --quiet --numprocesses 4 --dist loadfile
 
 test: lint
-	$(BIN)/pytest $(IN_PARALLEL) --durations=10
+	$(PYTEST)
 
-# Tests that take seconds each: with a browser, etcdctl or Prometheus, large inputs, many processes.
+check: test
+	@$(MAKE) --no-print-directory rest-of-check
+
+rest-of-check: docs
+	@$(MAKE) --no-print-directory slow
+	@if [ "$$(id -u)" = 0 ]; then $(MAKE) --no-print-directory test-root; \
+	else echo "The tests that need root are left: sudo make test-root"; fi
+
 slow: $(VENV)/.tested
-	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "slow and not root and not soak and not heavy"
+	$(PYTEST) --durations=10 -m "(slow or peer) and not root and not soak and not heavy"
 
 # Tests that make network namespaces, small disks or FUSE mounts. Their nodes drop root.
 test-root: $(VENV)/.tested
 	@[ "$$(id -u)" = 0 ] || { echo "only root can run these tests"; exit 2; }
-	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "root and not soak and not heavy"
+	$(PYTEST) --durations=10 -m "root and not soak and not heavy"
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
@@ -102,23 +119,20 @@ systems: $(VENV)/.tested
 	$(BIN)/python $(PIP) $(INSTALL) --group systems
 	$(BIN)/pytest -m heavy --durations=10
 
-# The long forms of the tests: all of them, or those that fit into so many MINUTES.
-PROOF = $(BIN)/python tools/proof.py $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
-proof: $(VENV)/.tested
-	$(PROOF)
+# All tests, in units. It goes on where it stopped; UNITS selects some by the start of their names.
+proof proof-root: $(VENV)/.tested
+	$(BIN)/python -m tools.proof $(UNITS)
 
-# The parts that an ordinary user's `make proof` with the same MINUTES has left to root.
-proof-root: $(VENV)/.tested
-	$(PROOF) --root-only
+explore: $(VENV)/.tested
+	$(BIN)/python -m tools.explore --minutes $(MINUTES) $(UNITS)
 
-# The tests on another version of Python, in an environment of its own.
+# The tests of `make test` on another version of Python, in an environment of its own.
 python%: INTERPRETER = $@
-python%: MARKED = slow or not slow
 python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
-	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group test
-	.venv-$@/bin/pytest $(IN_PARALLEL) -m "($(MARKED)) and not root and not soak and not heavy"
+	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group quick
+	$(PYTEST:$(BIN)/%=.venv-$@/bin/%)
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested
