@@ -1,20 +1,14 @@
-"""What all tests share: servers of each kind, default signals, the seed, the rules for root."""
+"""What all tests share: servers of each kind, default signals, and the seed."""
 
 from __future__ import annotations
 
-import gc
-import itertools
 import logging
 import os
-import re
 import shlex
 import signal
 import sys
-import tempfile
-from collections.abc import Generator, Iterator
-from functools import partial
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TextIO
 
 import pytest
 from hypothesis import settings
@@ -24,13 +18,7 @@ from tests.seeds import SEED
 from tests.shared_servers import SharedServers, end_all, shared_by
 from tests.system import ordinary_user
 
-from quorate.cli import local_cluster
-from quorate.runtime import watchdog
-
 load_short_profile()
-
-# Nothing that the collection of thousands of tests makes is garbage.
-gc.disable()
 
 # Else each process that imports NumPy starts a thread for each core, which spins for a while.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
@@ -47,11 +35,6 @@ for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
 def pytest_configure(config: pytest.Config) -> None:
     if SEED and config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(SEED)
-    if worker := getattr(config, "workerinput", None):
-        # A port is free for a while before its server has it, so no other worker may draw it.
-        count, own = worker["workercount"], int(worker["workerid"].removeprefix("gw"))
-        ports = (port for port in local_cluster._candidates() if port % count == own % count)
-        local_cluster._candidates = partial(iter, itertools.cycle(itertools.islice(ports, 2_000)))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -71,9 +54,6 @@ def pytest_collection_finish() -> None:
     if SEED:
         # Each node gets its own order of sets, as in production: replicas must agree all the same.
         os.environ.pop("PYTHONHASHSEED", None)
-    gc.freeze()
-    gc.set_threshold(20_000)  # few objects of tests are in cycles
-    gc.enable()
 
 
 @pytest.fixture(scope="session")
@@ -100,41 +80,7 @@ def deadlines() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="session", autouse=True)
-def stalls() -> Iterator[TextIO]:
-    """The file in which all nodes that this process starts note their stalls."""
-    with tempfile.TemporaryDirectory() as place, Path(place, "stalls").open("w+") as file:
-        # The nodes of root's tests are another user's.
-        Path(place).chmod(0o711)
-        Path(file.name).chmod(0o622)
-        os.environ[watchdog.FILE_VARIABLE] = file.name
-        yield file
-
-
-@pytest.fixture(autouse=True)
-def _no_stalls(stalls: TextIO) -> Iterator[None]:
-    """Fail a test during which a node answered nobody for long, by its CPU time."""
-    yield
-    if noted := stalls.read():
-        pytest.fail(noted, pytrace=False)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item,
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Fail a test that is skipped for want of root and lacks the mark: CI would never run it."""
-    report = yield
-    reason = report.longrepr[2] if report.skipped and isinstance(report.longrepr, tuple) else ""
-    if re.search(r"\broot\b", reason) and item.get_closest_marker("root") is None:
-        report.outcome = "failed"
-        report.longrepr = f"{reason}: mark this test with pytest.mark.root"
-    return report
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("root") is not None and os.geteuid() != 0:
-        pytest.skip("this needs root: sudo make test-root")
+def pytest_runtest_setup() -> None:
     # `quorate simulate` and Celery's worker silence the log of their process, which tests share.
     logging.disable(logging.NOTSET)
     logging.getLogger().setLevel(logging.WARNING)

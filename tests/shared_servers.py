@@ -25,6 +25,7 @@ from tests.engines.servers import Servers
 from tests.engines.zookeeper_servers import TICK_MILLISECONDS, ZooKeeperServers
 from tests.files.objects.servers import Hdfs, Minio
 from tests.gateways.zookeeper.ensembles import Nodes
+from tests.harness import leftovers, selection, stalls
 from tests.transactions.databases.servers import (
     HOW_TO_GET,
     MariaDb,
@@ -39,6 +40,8 @@ from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 
 Started = tuple[str, list[subprocess.Popen[bytes]]]
 """The URL for clients, and the processes behind it."""
+OUR_OWN = ("cluster", "kafka", "zookeeper-gateway")
+"""The servers that are nodes of ours."""
 
 
 class SharedServers:
@@ -105,13 +108,17 @@ class SharedServers:
         return self._once("mariadb", _start_database(MariaDb))
 
     def _once(self, name: str, start: Callable[[Path], Started]) -> str:
+        if name not in OUR_OWN:
+            selection.require_peer_mark(f"the server {name}")
         home = self._directory / name
         home.mkdir(parents=True, exist_ok=True)
         with (home / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             address = home / "url"
             if not address.exists():
-                url, processes = start(home)
+                with stalls.blamed_on(f"the shared server {name}"):
+                    url, processes = start(home)
+                leftovers.keep(each.pid for each in processes)
                 for process in processes:
                     process.returncode = 0  # they outlive this process, and Python would warn
                 (home / "processes").write_text(" ".join(str(each.pid) for each in processes))

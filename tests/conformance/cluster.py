@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
@@ -48,8 +47,6 @@ class Cluster:
         snapshot_entries: int = 100_000,
         small: bool = False,
     ) -> None:
-        # The disks of earlier clusters are in cycles, and few objects with many bytes.
-        gc.collect()
         plan = msgspec.structs.replace(
             draw_plan(1, nodes=nodes, kinds=()),
             faults=(),

@@ -27,6 +27,8 @@ import quorate
 from quorate.errors import InvalidRequest, PathExists
 from quorate.files.fsspec_filesystem import QuorateFileSystem
 
+pytestmark = pytest.mark.peer
+
 FRAME = pd.DataFrame({"fruit": ["apples", "pears"], "count": [10, 3]})
 
 

@@ -23,6 +23,8 @@ from tests.waiting import until
 
 from quorate import TlsConfig
 
+pytestmark = pytest.mark.peer
+
 ROOT = Path(__file__).parents[2]
 CHART = ROOT / "packaging/helm/quorate"
 HELM = shutil.which("helm") or "/usr/local/lib/helm/bin/helm"

@@ -13,14 +13,11 @@ ENGINES: Final = (
     "memory",
     "file",
     "quorate",
-    "etcd",
+    pytest.param("etcd", marks=pytest.mark.peer),
     pytest.param("zookeeper", marks=pytest.mark.skipif(not installed(), reason=HOW_TO_GET)),
-    "postgresql",
+    pytest.param("postgresql", marks=pytest.mark.peer),
     pytest.param("pgbouncer", marks=pytest.mark.soak),
 )
-ALWAYS: Final = ("memory", "quorate")
-"""Recipes know only the Store port, whose contract is tested on every engine. So most tests of
-recipes run on these two, and on the others in the long form; see `every_engine`."""
 
 
 @pytest.fixture(params=ENGINES)
@@ -42,12 +39,3 @@ def url(request: pytest.FixtureRequest, shared_servers: SharedServers, tmp_path:
 def name(request: pytest.FixtureRequest) -> str:
     """A name that no other test uses."""
     return str(request.node.name)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        called = getattr(item, "callspec", None)
-        engine = called.params.get("url", "memory") if called else "memory"
-        if engine not in ALWAYS and item.get_closest_marker("every_engine") is None:
-            item.add_marker(pytest.mark.soak)

@@ -22,6 +22,8 @@ from django.db.models.functions import TruncMonth
 import quorate.sql
 from quorate import TlsConfig
 
+pytestmark = pytest.mark.peer
+
 URL = f"memory:{uuid4().hex}/shop"
 settings.configure(
     DATABASES={"default": {"ENGINE": "quorate.sql.django", "NAME": URL}},

@@ -20,6 +20,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import quorate.sql
 
+pytestmark = pytest.mark.peer
+
 SCHEMA = """
 CREATE TABLE parent(id INTEGER PRIMARY KEY, name TEXT);
 CREATE TABLE child(id REFERENCES parent(id) ON DELETE CASCADE);

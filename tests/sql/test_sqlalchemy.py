@@ -26,6 +26,8 @@ from quorate.drivers.dbapi.urls import parse_url
 from quorate.errors import StatementFailed
 from quorate.sql.sqlalchemy import AwaitingLink, database_url
 
+pytestmark = pytest.mark.peer
+
 
 class Base(DeclarativeBase):
     pass

@@ -22,6 +22,8 @@ from tests.sql.suites import cpython
 
 import quorate.drivers.dbapi
 
+pytestmark = pytest.mark.peer
+
 SUITES = Path(__file__).parent / "suites"
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}

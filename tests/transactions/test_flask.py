@@ -18,6 +18,8 @@ from quorate import Client, InvalidRequest
 from quorate.cli.worker_program import load_program
 from quorate.transactions import Plan, Retry
 
+pytestmark = pytest.mark.peer
+
 db = SQLAlchemy()
 counted: list[int] = []
 

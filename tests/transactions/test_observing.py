@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -13,6 +14,8 @@ from tests.transactions.travel import Trip
 
 from quorate import Client
 from quorate.transactions.logs import TransactionFilter
+
+pytestmark = pytest.mark.peer
 
 
 def test_log_records_have_the_name_of_the_open_transaction() -> None:

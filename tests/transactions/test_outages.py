@@ -11,6 +11,8 @@ import sqlalchemy.exc
 from quorate import Client
 from quorate.transactions import Plan, Retry
 
+pytestmark = pytest.mark.peer
+
 REQUEST = httpx.Request("POST", "http://payments/charge")
 
 

@@ -34,6 +34,8 @@ from quorate.transactions.headers import (
 from quorate.transactions.participant import participant
 from quorate.transactions.steps.caller import entered
 
+pytestmark = pytest.mark.peer
+
 CALL = Call("0123", 4, Operation.UNDO)
 
 

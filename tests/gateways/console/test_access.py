@@ -16,7 +16,7 @@ import quorate
 from quorate import Access, Credentials, Permission
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 PASSWORD = "a password"
 
 

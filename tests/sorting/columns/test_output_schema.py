@@ -16,6 +16,8 @@ from quorate.sorting.columns import worker
 
 from .test_files import read, write
 
+pytestmark = pytest.mark.peer
+
 ITEM = pa.field("element", pa.int32(), nullable=False)
 SCHEMA = pa.schema(
     [

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from tests.harness.inner_run import ROOT, run_pytest
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
-ROOT = Path(__file__).parents[1]
 SHOWS_ITS_CASES = """
 import os
 from hypothesis import given, strategies
@@ -30,15 +29,8 @@ def test_it():
 """
 
 
-def run_pytest(test: Path, **variables: str) -> str:
-    """Run a file under the rules of our tests, and return what is printed."""
-    (test.parent / "conftest.py").write_text("from tests.conftest import *")
-    (test.parent / "pytest.ini").write_text("[pytest]\nmarkers = root")
-    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables}
-    command = (sys.executable, "-m", "pytest", "--tb=line", "-rs", test.name)
-    return subprocess.run(
-        command, cwd=test.parent, env=environment, capture_output=True, text=True, check=False
-    ).stdout
+def output_of(test: Path, **variables: str) -> str:
+    return run_pytest(test.parent, "--tb=line", **variables).stdout
 
 
 @pytest.fixture
@@ -53,13 +45,13 @@ def cases(output: str) -> str:
 
 
 def test_without_a_seed_the_cases_are_the_same_everywhere(test: Path) -> None:
-    here = run_pytest(test, PYTHONHASHSEED="0")
-    assert cases(here) == cases(run_pytest(test, PYTHONHASHSEED="0", CI="true", IMPORT_MORE="1"))
+    here = output_of(test, PYTHONHASHSEED="0")
+    assert cases(here) == cases(output_of(test, PYTHONHASHSEED="0", CI="true", IMPORT_MORE="1"))
     assert not (test.parent / ".hypothesis/examples").exists()
 
 
 def test_a_failure_with_a_seed_comes_with_the_command_that_repeats_it(test: Path) -> None:
-    failed = run_pytest(test, QUORATE_TEST_SEED="7", PYTHONHASHSEED="7", CI="true")
+    failed = output_of(test, QUORATE_TEST_SEED="7", PYTHONHASHSEED="7", CI="true")
     (command,) = (line for line in failed.splitlines() if line.startswith("QUORATE_TEST_SEED="))
     environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}
     again = subprocess.run(
@@ -71,13 +63,5 @@ def test_a_failure_with_a_seed_comes_with_the_command_that_repeats_it(test: Path
         check=False,
     )
     assert cases(again.stdout) == cases(failed)
-    other = run_pytest(test, QUORATE_TEST_SEED="8", PYTHONHASHSEED="7", CI="true")
+    other = output_of(test, QUORATE_TEST_SEED="8", PYTHONHASHSEED="7", CI="true")
     assert not set(cases(other).split()) & set(cases(failed).split())
-
-
-def test_a_test_that_is_skipped_for_want_of_root_must_have_the_mark(test: Path) -> None:
-    skipping = "def test_it(): pytest.skip('only root may')"
-    test.write_text(f"import pytest\n{skipping}")
-    assert "1 failed" in run_pytest(test)
-    test.write_text(f"import pytest\n@pytest.mark.root\n{skipping}")
-    assert "1 skipped" in run_pytest(test)

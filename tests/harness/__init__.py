@@ -1,0 +1,1 @@
+"""Plugins of pytest with the rules that hold for every test."""

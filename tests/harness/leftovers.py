@@ -1,0 +1,187 @@
+"""A test fails if it leaves a process, a simulated cluster or much memory behind.
+
+Its garbage is collected at its end, so a warning about an unclosed socket has its name, too.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import sys
+import time
+import weakref
+from collections.abc import Generator, Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import psutil
+import pytest
+from tests.harness.fixtures import lasting_fixtures
+
+from quorate.simulation.scheduler import Scheduler
+
+MEMORY_MAX: Final = 100 << 20
+"""Bytes. Importing a large library takes less."""
+BLOCK_BYTES: Final = 64
+"""About the average size of Python's small objects."""
+EXIT_SECONDS: Final = float(os.environ.get("QUORATE_TEST_EXIT_SECONDS", "30"))
+"""How long a process that was told to end may take for it."""
+STARTER: Final = "QUORATE_TEST_PROCESS"
+"""The environment variable by which a process without its parent is still known as ours."""
+HELPERS_OF_PYTHON: Final = ("multiprocessing.resource_tracker", "multiprocessing.forkserver")
+
+
+class Started(NamedTuple):
+    """A process that outlived its test, and the fixtures that may still own it."""
+
+    process: psutil.Process
+    test: str
+    owners: list[pytest.FixtureDef]
+
+
+class _MallocInfo(ctypes.Structure):
+    _fields_ = (("counts", ctypes.c_size_t * 10),)
+
+
+_known: set[int] = set()
+_started: list[Started] = []
+_simulations: weakref.WeakSet[Scheduler] = weakref.WeakSet()
+_malloc_info = getattr(ctypes.CDLL(None), "mallinfo2", None)
+_MEMORY = pytest.StashKey[int]()
+
+
+def keep(processes: Iterable[int]) -> None:
+    """Let processes outlive the running test, because something else ends them."""
+    _known.update(processes)
+
+
+def memory_in_use() -> int:
+    """Return the bytes of live objects. The resident size also has what the allocators keep."""
+    size = sys.getallocatedblocks() * BLOCK_BYTES
+    if _malloc_info is not None:
+        _malloc_info.restype = _MallocInfo
+        counts = _malloc_info().counts
+        size += counts[4] + counts[7]  # glibc's hblkhd and uordblks
+    return size
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    os.environ[STARTER] = str(os.getpid())
+    create = Scheduler.__init__
+
+    def noted(scheduler: Scheduler, seed: int) -> None:
+        create(scheduler, seed)
+        _simulations.add(scheduler)
+
+    patch = pytest.MonkeyPatch()
+    patch.setattr(Scheduler, "__init__", noted)
+    config.add_cleanup(patch.undo)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection() -> None:
+    gc.disable()  # nothing that the collection of thousands of tests makes is garbage
+
+
+def pytest_collection_finish() -> None:
+    _known.update(psutil.pids())
+    _simulations.clear()
+    gc.freeze()
+    gc.set_threshold(20_000)  # few objects of tests are in cycles
+    gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    item.stash[_MEMORY] = memory_in_use()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed and _MEMORY in item.stash:
+        del item.stash[_MEMORY]  # the traceback holds all that the test had
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    owners = lasting_fixtures(item)
+    try:
+        yield
+    finally:
+        _started.extend(Started(each, item.nodeid, owners) for each in _new_processes())
+        found = [*_end_processes_without_owner(), *_objects_left_by(item)]
+    if found:
+        pytest.fail("\n".join(found), pytrace=False)
+
+
+def _new_processes() -> list[psutil.Process]:
+    """Return the processes that this one has started since the last call, also through others."""
+    now = set(psutil.pids())
+    new = sorted(now - _known)
+    _known.clear()
+    _known.update(now)
+    found = []
+    for pid in new:
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            if _is_ours(process) and not _helps_python(process):
+                found.append(process)
+    return found
+
+
+def _is_ours(process: psutil.Process) -> bool:
+    """Whether it is a child or an orphan. The children of a running server are its business."""
+    if process.ppid() == os.getpid():
+        return True
+    is_orphan = process.ppid() == 1 or process.parent() in psutil.Process().parents()
+    return is_orphan and process.environ().get(STARTER) == str(os.getpid())
+
+
+def _helps_python(process: psutil.Process) -> bool:
+    return any(name in word for word in process.cmdline() for name in HELPERS_OF_PYTHON)
+
+
+def _end_processes_without_owner() -> list[str]:
+    found = []
+    deadline = time.monotonic() + EXIT_SECONDS
+    for each in list(_started):
+        if any(owner.cached_result is not None for owner in each.owners):
+            continue
+        _started.remove(each)
+        with suppress(psutil.NoSuchProcess):
+            while _runs(each.process) and time.monotonic() < deadline:
+                time.sleep(0.02)
+            if _runs(each.process):
+                command = " ".join(each.process.cmdline())
+                found.append(f"{each.test} left a process behind: {command:.200}")
+                for process in (*each.process.children(recursive=True), each.process):
+                    process.kill()
+    return found
+
+
+def _runs(process: psutil.Process) -> bool:
+    return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+
+
+def _objects_left_by(item: pytest.Item) -> list[str]:
+    item.funcargs.clear()  # pytest lets go of them only later
+    gc.collect()
+    # Each collection of a simulation's coroutines can make more garbage.
+    while _simulations and gc.collect():
+        pass
+    gc.freeze()  # so that the next collection looks only at what the next test makes
+    clusters = len(_simulations)
+    _simulations.clear()
+    if _MEMORY not in item.stash:
+        return []
+    found = []
+    if clusters:
+        found.append(f"{item.nodeid} left {clusters} simulated clusters in memory")
+    if (size := memory_in_use() - item.stash[_MEMORY]) > MEMORY_MAX:
+        found.append(f"{item.nodeid} left {size >> 20} MiB in memory")
+    return found
