@@ -168,18 +168,26 @@ def _runs(process: psutil.Process) -> bool:
     return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
 
 
+def _collect_garbage() -> list[str]:
+    """Free the garbage, and return what its finalizers have complained about."""
+    complaints = []
+    with pytest.MonkeyPatch.context() as patch:
+        # The hook of pytest would report them with the next test.
+        patch.setattr(sys, "unraisablehook", lambda each: complaints.append(repr(each.exc_value)))
+        # Closing the coroutines of a simulation makes more garbage.
+        while gc.collect() and _simulations:
+            pass
+    gc.freeze()  # so that the next collection looks only at what the next test makes
+    return complaints
+
+
 def _objects_left_by(item: pytest.Item) -> list[str]:
     item.funcargs.clear()  # pytest lets go of them only later
-    gc.collect()
-    # Each collection of a simulation's coroutines can make more garbage.
-    while _simulations and gc.collect():
-        pass
-    gc.freeze()  # so that the next collection looks only at what the next test makes
+    found = [f"{item.nodeid} left garbage that raised {each}" for each in _collect_garbage()]
     clusters = len(_simulations)
     _simulations.clear()
     if _MEMORY not in item.stash:
-        return []
-    found = []
+        return found
     if clusters:
         found.append(f"{item.nodeid} left {clusters} simulated clusters in memory")
     if (size := memory_in_use() - item.stash[_MEMORY]) > MEMORY_MAX:
