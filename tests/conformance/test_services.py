@@ -126,6 +126,20 @@ def test_what_is_deleted_stays_deleted_and_its_name_is_free(kind: Kind) -> None:
 
 
 @every_kind
+def test_a_write_survives_the_death_of_its_leader_and_the_next_one_succeeds(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await kind.write(client, "thing", b"before")
+            await cluster.replicated(client)
+            (await cluster.leader_of(kind.service)).cut_power()
+            assert await kind.read(client, "thing") == b"before"
+            await kind.write(client, "thing", b"after")
+            assert await kind.read(client, "thing") == b"after"
+
+    Cluster().run(test)
+
+
+@every_kind
 def test_five_nodes_survive_any_two(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client(timeout=30) as client:

@@ -16,7 +16,7 @@ from quorate.transactions.databases.connections import AnyEngine
 ASYNC_DRIVERS = ("postgresql+asyncpg", "mysql+aiomysql", "mysql+asyncmy", "sqlite+aiosqlite")
 
 IN_SHORT = ("asyncpg", "pymysql", "sqlite")
-"""One driver of each database, which `make test` tries. `make proof` tries all."""
+"""One driver of each database, which `make check` tries. `make proof` tries all."""
 
 
 def in_short(names: Iterable[str]) -> list[Any]:
