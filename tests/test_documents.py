@@ -114,6 +114,7 @@ def test_a_snippet_runs(cluster: LocalCluster, code: str, tmp_path: Path) -> Non
     output_of("python snippet.py", tmp_path, environment_of(cluster))
 
 
+@pytest.mark.slow
 @pytest.mark.system
 @pytest.mark.parametrize("name", ["members.md", "ring.md"])
 def test_the_nodes_are_listed_as_the_page_says(

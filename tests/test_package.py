@@ -11,6 +11,8 @@ import pytest
 
 import quorate
 
+pytestmark = pytest.mark.slow
+
 
 def printed(code: str) -> str:
     """Run a program in a new process, and return its last line."""

@@ -22,6 +22,7 @@ def tool(monkeypatch: pytest.MonkeyPatch):
         sys.modules.pop(name, None)
 
 
+@pytest.mark.slow
 def test_the_type_hints_of_all_public_methods_resolve(tool) -> None:
     api = tool("public_api")
     things = api.classes_and_functions()
@@ -34,6 +35,7 @@ def test_the_type_hints_of_all_public_methods_resolve(tool) -> None:
             typing.get_type_hints(function)
 
 
+@pytest.mark.slow
 def test_every_public_name_has_an_entry(tool) -> None:
     api, text = tool("public_api"), "\n".join(tool("docs_site").api_pages().values())
     for path, value in api.exported().items():

@@ -54,6 +54,7 @@ def test_serial_and_merging_maps_tell_their_kind(client: quorate.Client) -> None
     assert serial.info() is merging.info() is None
 
 
+@pytest.mark.slow
 @pytest.mark.system
 @pytest.mark.parametrize("kind", FILL)
 def test_the_commands_have_the_same_verbs(tmp_path: Path, capsys, kind: str) -> None:

@@ -18,6 +18,8 @@ from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.requests import PinState
 
+pytestmark = pytest.mark.slow
+
 Wait: TypeAlias = Callable[[], Awaitable[None]]
 
 

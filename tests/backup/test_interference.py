@@ -28,6 +28,8 @@ from quorate.runtime.real_ports import RealRandomness
 from quorate.sql.client.backup_part import Databases
 from quorate.store.port import Limits
 
+pytestmark = pytest.mark.slow
+
 
 def stall(
     monkeypatch: pytest.MonkeyPatch,

@@ -30,6 +30,8 @@ from quorate.gateways.s3.versions import id_of
 from quorate.store.port import Limits
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
+pytestmark = pytest.mark.slow
+
 LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on"}
 HELD = {VERSIONED: b"", LEGAL_HOLD: b"ON"}
 

@@ -20,6 +20,8 @@ from quorate.errors import DiskFull, InvalidRequest, SnapshotDamaged, StorageFai
 from quorate.files.client.chunk_router import NodeRouter
 from quorate.files.requests import ReadChunk
 
+pytestmark = pytest.mark.slow
+
 MEBIBYTE = 1024 * 1024
 
 

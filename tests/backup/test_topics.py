@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 from tests.conformance.cluster import Cluster, until
 from tests.transactions.test_followed_tables import TABLE, events_of
 from tests.transactions.test_topics import abandon, ended, messages_of, values_of
@@ -19,6 +20,8 @@ from quorate.codecs.kafka.batches import TRANSACTIONAL, BatchBuilder
 from quorate.streams.commands import Append, Begin, ClientCommand, Code, End
 from quorate.streams.coordinator.records import State, Transaction, operations
 from quorate.streams.offsets import kafka_key
+
+pytestmark = pytest.mark.slow
 
 
 def after_restore(place: Path, check: Callable[[AsyncClient], Awaitable[None]]) -> None:

@@ -16,6 +16,8 @@ from quorate.errors import InvalidRequest, UnsupportedByEngine
 from quorate.tree.client import router
 from quorate.tree.znodes import CONTAINER, Znode
 
+pytestmark = pytest.mark.slow
+
 PRIVATE = ((31, "digest", "ann:hash"),)
 SAVED = {
     "": Znode(None, PRIVATE, 1, 9, 1_000, 2_000, 3, 2, pzxid=8, sequence=7, children=2),

@@ -57,6 +57,7 @@ def test_a_backup_can_be_looked_at(backup: Path, capsys: pytest.CaptureFixture[s
     assert document["members"] == ["old"]
 
 
+@pytest.mark.slow
 def test_every_byte_of_a_backup_is_vouched_for(
     backup: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -112,6 +113,7 @@ def test_no_such_file_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]
         verify_file(str(tmp_path / "text"))
 
 
+@pytest.mark.slow
 def test_members_restored_from_one_file_start_equal(
     backup: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -141,6 +143,7 @@ def test_a_directory_that_holds_something_is_refused_and_left_alone(
     assert [path.name for path in directory.iterdir()] == ["letter"]
 
 
+@pytest.mark.slow
 def test_a_restore_that_was_interrupted_can_be_done_again(
     backup: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -14,7 +14,7 @@ import quorate
 
 from .commands import here, quorate_command
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ import quorate
 
 from .commands import quorate_command
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 SLEEPER = "sh -c 'echo $$; exec sleep 200'"
 FAMILY = f"{SLEEPER} & setsid {SLEEPER} & (setsid {SLEEPER} &); "
 """Starts a child, one in its own session, and a daemon. Each prints its process id."""

@@ -13,6 +13,8 @@ from quorate.cli.main import COMMANDS
 
 from .commands import here
 
+pytestmark = pytest.mark.slow
+
 COMPLETE = """
 source "$1"
 shift

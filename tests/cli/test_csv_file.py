@@ -219,6 +219,7 @@ def test_any_keeps_all_digits_in_a_strict_table(tmp_path: Path) -> None:
     assert imported(numbers_in(tmp_path, "9" * 20), table)[0] == [("a", "9" * 20)]
 
 
+@pytest.mark.slow
 def test_a_plain_file_is_read_without_the_libraries_of_sorting(tmp_path: Path) -> None:
     (tmp_path / "in.csv").write_text("Prices\nid;price;unit\n1;2,5;kg\n")
     code = (

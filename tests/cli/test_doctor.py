@@ -236,6 +236,7 @@ def test_a_taken_port_is_found(capsys: Capture, node: tuple[str, ...]) -> None:
         assert problems(capsys, *node) == [f"{host}:{port} is in use by another program"]
 
 
+@pytest.mark.slow
 def test_a_low_limit_of_open_files_is_found(node: tuple[str, ...]) -> None:
     done = subprocess.run(
         ["sh", "-c", 'ulimit -n 200; exec "$0" -m quorate doctor "$@"', sys.executable, *node],
@@ -279,6 +280,7 @@ def test_a_machine_that_answers_nothing_is_found(capsys: Capture, node: tuple[st
     assert found == [f"there is no response from b at 127.0.0.1:{address[1]}"]
 
 
+@pytest.mark.slow
 def test_a_clock_that_differs_is_found(tmp_path: Path) -> None:
     class Ahead(RealClock):
         def wall(self) -> int:
@@ -299,6 +301,7 @@ def test_a_clock_that_differs_is_found(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_nodes_of_different_versions_are_found(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

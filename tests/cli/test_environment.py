@@ -18,6 +18,8 @@ from quorate.cli.main import run
 
 from .commands import here
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 

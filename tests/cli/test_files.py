@@ -76,6 +76,7 @@ def remote(files: SyncFiles, path: str) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("files")
 def test_a_file_is_copied_both_ways(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "report.csv").write_bytes(b"a,b\n")
@@ -87,6 +88,7 @@ def test_a_file_is_copied_both_ways(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert run(capsys, "cp", f"quorate:{HOME}/report.csv", "-").out == "a,b\n"
 
 
+@pytest.mark.slow
 def test_directories_are_copied_both_ways(
     files: SyncFiles, tree: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -125,6 +127,7 @@ def test_a_copy_that_fails_leaves_nothing(files: SyncFiles, tree: Path) -> None:
     assert sorted(tree.parent.rglob("*")) == before
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_an_interrupted_copy_leaves_nothing(files: SyncFiles) -> None:
     command = [sys.executable, "-m", "quorate", "files", "cp", "-", f"quorate:{HOME}/a"]
@@ -138,6 +141,7 @@ def test_an_interrupted_copy_leaves_nothing(files: SyncFiles) -> None:
     assert files.list(HOME) == []
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_standard_input_may_be_a_pipe_or_a_file(files: SyncFiles, tree: Path) -> None:
     command = [sys.executable, "-m", "quorate", "files", "cp", "-", f"quorate:{HOME}/a"]
@@ -163,6 +167,7 @@ def test_directories_are_listed_and_measured(
     assert json.loads(done.out) == {"path": f"{HOME}/a/1", "files": 1, "bytes": 2048}
 
 
+@pytest.mark.slow
 def test_files_are_moved_and_removed(files: SyncFiles, capsys: pytest.CaptureFixture[str]) -> None:
     run(capsys, "mkdir", f"{HOME}/a/b", f"{HOME}/c")
     files.write(f"{HOME}/1", b"")
@@ -175,6 +180,7 @@ def test_files_are_moved_and_removed(files: SyncFiles, capsys: pytest.CaptureFix
     assert files.list(HOME) == []
 
 
+@pytest.mark.slow
 def test_a_wrong_argument_gets_one_line(
     files: SyncFiles, tree: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -200,6 +206,7 @@ def test_names_can_only_be_read_on_a_terminal(
     assert "\\x1b" in refused(capsys, "ls", f"{HOME}/{name}/below")
 
 
+@pytest.mark.slow
 def test_removed_files_are_listed_and_restored(
     files: SyncFiles, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -29,6 +29,7 @@ def test_no_answer_is_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert done.error.startswith(f"quorate: the node does not answer at 127.0.0.1:{port}")
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_node_without_a_leader_is_healthy_but_not_ready(
     capsys: pytest.CaptureFixture[str], tmp_path: Path

@@ -13,7 +13,7 @@ import quorate
 
 from .commands import Done, here
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 NAME = "command-line/users"
 
 

@@ -141,6 +141,7 @@ def test_every_entry_counts_and_the_old_data_is_kept(
     assert found.identity.configuration == bootstrap([Member(2, "node2", "127.0.0.1:7400")])
 
 
+@pytest.mark.slow
 def test_a_second_recovery_keeps_what_the_first_one_kept(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -9,6 +9,8 @@ import pytest
 
 from quorate.cli import cap
 
+pytestmark = pytest.mark.slow
+
 TOOL = runpy.run_path(str(Path(__file__).parents[2] / "tools/command_reference.py"))
 PAGE = TOOL["PAGE"].read_text()
 updated = TOOL["updated"]

@@ -11,7 +11,7 @@ from tests.shared_servers import SharedServers
 
 import quorate
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 SHOWS = "import os; print(os.environ['QUORATE_FENCING_TOKEN'], os.environ['{variable}'])"
 
 

@@ -65,6 +65,7 @@ COMMANDS: dict[str, tuple[tuple[str, ...], Callable[[quorate.Client], bool]]] = 
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.parametrize("name", COMMANDS)
 def test_it_stays_held_until_the_command_has_ended(

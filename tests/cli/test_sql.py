@@ -77,6 +77,7 @@ def test_what_fails_says_so_with_its_exit_code(sql: Sql) -> None:
     assert (sql("SELECT 1", "--csv", "--json").code, sql(".import x").code) == (2, 2)
 
 
+@pytest.mark.slow
 def test_a_script_may_span_lines_and_stops_at_the_first_error(sql: Sql) -> None:
     done = sql.script(
         "-- a comment; with a semicolon\nCREATE TABLE t(x);\nBEGIN;\nINSERT INTO t\nVALUES (';');\n"
@@ -89,6 +90,7 @@ def test_a_script_may_span_lines_and_stops_at_the_first_error(sql: Sql) -> None:
     assert sql("SELECT count(*) FROM t").out == "3\n"
 
 
+@pytest.mark.slow
 def test_many_statements_of_a_script_travel_together(sql: Sql) -> None:
     rows = "\n".join(f"INSERT INTO t VALUES ({number});" for number in range(1_000))
     begin = f"CREATE TABLE t(x UNIQUE);\nBEGIN;\n{rows}\n"
@@ -100,6 +102,7 @@ def test_many_statements_of_a_script_travel_together(sql: Sql) -> None:
     assert (done.stderr, sql("SELECT count(*) FROM t").out) == ("", "1000\n")
 
 
+@pytest.mark.slow
 def test_a_dump_is_a_script(sql: Sql, name: str, capfd: pytest.CaptureFixture[str]) -> None:
     sql(
         "CREATE TABLE child(parent REFERENCES parent); CREATE TABLE parent(id INTEGER PRIMARY KEY);"
@@ -141,6 +144,7 @@ def test_a_query_without_end_is_stopped_after_the_timeout(sql: Sql) -> None:
     assert sql("SELECT 1").out == "1\n"
 
 
+@pytest.mark.slow
 def test_all_databases_are_saved_and_loaded_together(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -216,6 +220,7 @@ def shell(name: str, directory: Path) -> Iterator[Shell]:
             process.kill()
 
 
+@pytest.mark.slow
 def test_the_shell_serves_a_user_without_a_home(name: str) -> None:
     # As in a container that runs with an id which /etc/passwd does not have.
     nameless = "import os; os.getuid = lambda: 54321; from quorate.cli.main import main; main()"
@@ -234,6 +239,7 @@ def test_the_shell_serves_a_user_without_a_home(name: str) -> None:
             process.kill()
 
 
+@pytest.mark.slow
 def test_the_shell_talks_with_a_user(name: str, tmp_path: Path) -> None:
     with shell(name, tmp_path) as user:
         user.type("CREATE TABLE fruit(kind, number INTEGER);\n")
@@ -252,6 +258,7 @@ def test_the_shell_talks_with_a_user(name: str, tmp_path: Path) -> None:
     assert "SELECT * FROM fruit;\n" in (tmp_path / "quorate" / "sql-history").read_text()
 
 
+@pytest.mark.slow
 def test_an_interrupt_stops_the_statement_and_not_the_shell(name: str, tmp_path: Path) -> None:
     with shell(name, tmp_path) as user:
         os.write(user._in, f"{ENDLESS};\n".encode())

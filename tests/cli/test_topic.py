@@ -75,6 +75,7 @@ def test_lines_may_have_any_ends(topic: Command, name: str, end: bytes) -> None:
     assert topic("read", name).out == "1\n2\n"
 
 
+@pytest.mark.slow
 def test_a_bad_line_is_named_and_those_before_it_are_sent(topic: Command, name: str) -> None:
     done = topic("send", name, "--key-separator", ":", given=b"a:1\n\nb\nc:3\n")
     assert done.code
@@ -97,6 +98,7 @@ def test_bytes_do_nothing_to_a_terminal_and_are_exact_in_json(
     assert topic("read", name).out == "\\x1b[2J\\n\\xff\n"
 
 
+@pytest.mark.slow
 def test_a_group_goes_on_where_it_stopped_and_shows_its_lag(topic: Command, name: str) -> None:
     topic("send", name, given=b"1\n2\n3\n4\n5\n")
     assert topic("read", name, "--group", name, "--limit", "2").out == "1\n2\n"

@@ -13,6 +13,8 @@ import pytest
 
 from .commands import Done, here
 
+pytestmark = pytest.mark.slow
+
 Command = Callable[..., Done]
 
 

@@ -14,6 +14,8 @@ import pytest
 from quorate import AsyncClient, MapWrites, QuorateError
 from quorate.errors import OutcomeUnknown, Unavailable
 
+pytestmark = pytest.mark.slow
+
 HUGE = 2**64
 
 

@@ -108,6 +108,7 @@ def test_an_unclosed_client_warns_and_frees_what_it_has() -> None:
         time.sleep(0.01)
 
 
+@pytest.mark.slow
 def test_a_forked_process_is_told_to_make_its_own_client() -> None:
     program = """
 import os, quorate
@@ -124,6 +125,7 @@ client.close()
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_gevent_is_refused_by_name() -> None:
     program = """
 from gevent import monkey
@@ -147,6 +149,7 @@ def test_the_error_of_the_body_comes_out_whatever_the_release_does() -> None:
         work(quorate.Client("memory:"))
 
 
+@pytest.mark.slow
 @pytest.mark.system
 @pytest.mark.usefixtures("deadlines")
 def test_closing_is_quick_when_the_servers_are_gone(
@@ -242,6 +245,7 @@ def test_an_interrupted_release_goes_on(step: str, monkeypatch: pytest.MonkeyPat
         until(lambda: lock.holder() is None)
 
 
+@pytest.mark.slow
 def test_a_child_can_connect_although_another_thread_did_so_at_the_fork() -> None:
     program = """
 import os, quorate.sql

@@ -78,6 +78,7 @@ def test_a_closed_client_says_so(engine: str, shared_servers: SharedServers) -> 
     asyncio.run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_calls_end_with_their_client_also_if_no_node_answers(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=1, base_port=0)

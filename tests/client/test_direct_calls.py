@@ -27,7 +27,7 @@ from quorate.client.portal import Portal
 from quorate.engines.cluster import direct_line
 from quorate.engines.cluster.direct_line import OpenLine
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 @pytest.fixture(scope="module")

@@ -220,6 +220,7 @@ def test_a_client_belongs_to_its_event_loop() -> None:
         asyncio.run(use(client))
 
 
+@pytest.mark.slow
 def test_a_watch_that_nobody_reads_any_more_is_closed(shared_servers: SharedServers) -> None:
     url = shared_servers.cluster()
 

@@ -74,6 +74,7 @@ def test_other_engines_have_no_znodes() -> None:
         client.znodes.get("/")
 
 
+@pytest.mark.slow
 def test_rights_on_a_subtree_cover_neither_its_parent_nor_a_longer_name() -> None:
     async def test(cluster: Cluster) -> None:
         await cluster.enable_accounts()

@@ -11,6 +11,8 @@ from tests.conformance.kinds import Kind, every_kind
 
 from quorate.errors import InvalidRequest
 
+pytestmark = pytest.mark.slow
+
 
 def check_restored(kind: Kind, place: Path) -> None:
     async def test(cluster: Cluster) -> None:

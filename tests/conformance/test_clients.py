@@ -35,6 +35,7 @@ WRONG = Credentials(user="root", password="outdated")
 every_node = pytest.mark.parametrize("frozen", range(3))
 
 
+@pytest.mark.slow
 @every_kind
 @every_node
 @pytest.mark.parametrize("first", ["read", "write", "scan"])
@@ -60,6 +61,7 @@ def test_calls_go_on_without_a_frozen_node(kind: Kind, frozen: int, first: str) 
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 @every_node
 def test_a_frozen_node_delays_only_the_first_calls(kind: Kind, frozen: int) -> None:
@@ -79,6 +81,7 @@ def test_a_frozen_node_delays_only_the_first_calls(kind: Kind, frozen: int) -> N
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_node_that_was_frozen_gets_new_files_again() -> None:
     async def test(cluster: Cluster) -> None:
         client = cluster.client()
@@ -93,6 +96,7 @@ def test_a_node_that_was_frozen_gets_new_files_again() -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 @every_node
 def test_a_client_with_a_short_timeout_leaves_a_frozen_node_too(kind: Kind, frozen: int) -> None:
@@ -144,6 +148,7 @@ def test_a_write_that_was_never_sent_has_a_known_outcome(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_the_client_of_a_slow_network_waits_for_a_large_write(
     kind: Kind, monkeypatch: pytest.MonkeyPatch
@@ -165,6 +170,7 @@ def test_the_client_of_a_slow_network_waits_for_a_large_write(
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_a_wrong_password_is_raised_at_once_and_leaves_no_connection(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -183,6 +189,7 @@ def test_a_wrong_password_is_raised_at_once_and_leaves_no_connection(kind: Kind)
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_concurrent_calls_log_in_when_accounts_are_enabled(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -198,6 +205,7 @@ def test_concurrent_calls_log_in_when_accounts_are_enabled(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_a_pause_of_the_client_is_not_blamed_on_the_nodes(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -231,6 +239,7 @@ def test_silence_counts_from_the_request_and_not_from_the_last_answer() -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_node
 def test_calls_to_all_nodes_do_not_wait_long_for_a_frozen_one(frozen: int) -> None:
     async def test(cluster: Cluster) -> None:
@@ -271,6 +280,7 @@ async def count_disks(client: AsyncClient) -> None:
     await client.files.disks()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call", [list_databases, run_transaction, share_a_database, take_locks, count_disks]
 )
@@ -304,6 +314,7 @@ def test_a_transaction_whose_node_freezes_is_rolled_back_and_can_run_again() -> 
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_slow_statement_is_waited_for() -> None:
     async def test(cluster: Cluster) -> None:
         client = cluster.client()
@@ -345,6 +356,7 @@ def test_a_statement_that_was_sent_and_not_answered_has_an_unknown_outcome() -> 
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "delays", [(60, 0, 0), (60, 60, 0), (8, 8, 8)], ids=["one hangs", "two hang", "all are slow"]
 )

@@ -20,6 +20,8 @@ from quorate.runtime.storage import RECENT_SECONDS
 from quorate.simulation.bit_rot import Stretch, stored
 from quorate.simulation.cluster import DATA, SimulatedNode
 
+pytestmark = pytest.mark.slow
+
 NAME = "thing"
 SNAPSHOT_ENTRIES = 10
 IDLE_SECONDS = 30

@@ -40,6 +40,8 @@ from quorate.simulation.disk import VirtualFiles
 from quorate.sql.client.router import LeaderOfDatabase
 from quorate.streams.commands import Append, Code
 
+pytestmark = pytest.mark.slow
+
 GROUP_SERVICES = {each.name: each for each in SERVICES if issubclass(each, GroupService)}
 GROUP_KINDS = [each for each in KINDS if each.service in GROUP_SERVICES]
 group_kinds = pytest.mark.parametrize("kind", GROUP_KINDS, ids=lambda kind: kind.id)

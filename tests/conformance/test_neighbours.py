@@ -15,6 +15,8 @@ from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND
 
+pytestmark = pytest.mark.slow
+
 SHARED = "shared"
 REQUESTS = 20
 SILENCE_SECONDS = 7

@@ -52,6 +52,7 @@ def test_every_service_of_a_node_is_tested_here() -> None:
     assert {each.name for each in SERVICES} | {"store"} == {each.service for each in KINDS}
 
 
+@pytest.mark.slow
 @every_kind
 def test_a_reader_reads_its_own_and_changes_nothing(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -87,6 +88,7 @@ def test_a_reader_reads_its_own_and_changes_nothing(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_reading_creates_nothing(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -99,6 +101,7 @@ def test_reading_creates_nothing(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_what_is_deleted_stays_deleted_and_its_name_is_free(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -139,6 +142,7 @@ def test_a_write_survives_the_death_of_its_leader_and_the_next_one_succeeds(kind
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_five_nodes_survive_any_two(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -160,6 +164,7 @@ def test_five_nodes_survive_any_two(kind: Kind) -> None:
     Cluster(5).run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_two_of_five_that_are_lost_can_be_removed(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -178,6 +183,7 @@ def test_two_of_five_that_are_lost_can_be_removed(kind: Kind) -> None:
     Cluster(5).run(test)
 
 
+@pytest.mark.slow
 @placed_kinds
 def test_a_lost_node_that_may_have_the_last_copy_of_a_write_is_removed_only_by_force(
     kind: Kind,
@@ -204,6 +210,7 @@ def test_a_lost_node_that_may_have_the_last_copy_of_a_write_is_removed_only_by_f
     Cluster(5, copies=3).run(test)
 
 
+@pytest.mark.slow
 @copied_kinds
 def test_existing_data_follows_the_number_of_copies(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -225,6 +232,7 @@ def test_existing_data_follows_the_number_of_copies(kind: Kind) -> None:
     Cluster(5, copies=3).run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_the_loss_of_a_zone_is_survived_also_if_zones_come_after_the_data(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -255,6 +263,7 @@ def test_the_loss_of_a_zone_is_survived_also_if_zones_come_after_the_data(kind: 
     Cluster(5, copies=3).run(test)
 
 
+@pytest.mark.slow
 def test_znodes_are_available_with_a_majority_whatever_the_number_of_copies() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client(timeout=8) as client:
@@ -274,6 +283,7 @@ def test_znodes_are_available_with_a_majority_whatever_the_number_of_copies() ->
     Cluster(5, copies=1).run(test)
 
 
+@pytest.mark.slow
 @copied_kinds
 def test_health_says_unavailable_if_and_only_if_a_read_fails(kind: Kind) -> None:
     async def is_readable(client: AsyncClient, name: str) -> bool:
@@ -307,6 +317,7 @@ def test_health_says_unavailable_if_and_only_if_a_read_fails(kind: Kind) -> None
     Cluster(3, copies=1).run(test)
 
 
+@pytest.mark.slow
 @placed_kinds
 def test_a_drained_node_holds_nothing_and_no_removal_takes_the_last_copy(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -336,6 +347,7 @@ def test_a_drained_node_holds_nothing_and_no_removal_takes_the_last_copy(kind: K
     Cluster(3).run(test)
 
 
+@pytest.mark.slow
 @placed_kinds
 @pytest.mark.parametrize("change", ["fewer copies", "drain"])
 def test_a_change_while_a_minority_is_down_stops_nothing(kind: Kind, change: str) -> None:
@@ -359,6 +371,7 @@ def test_a_change_while_a_minority_is_down_stops_nothing(kind: Kind, change: str
     Cluster(3 if change == "drain" else 5).run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_no_removal_leaves_the_members_without_a_live_majority(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -388,6 +401,7 @@ def test_a_member_that_was_added_and_never_started_stops_nothing(kind: Kind) -> 
     Cluster(1).run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_a_failed_disk_is_survived_and_shown(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -406,6 +420,7 @@ def test_a_failed_disk_is_survived_and_shown(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_one_full_disk_is_survived_and_shown(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -425,6 +440,7 @@ def test_one_full_disk_is_survived_and_shown(kind: Kind) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", [each for each in KINDS if each.service == "maps"], ids=lambda kind: kind.id
 )
@@ -466,6 +482,7 @@ def test_a_node_with_a_full_disk_judges_clients_by_the_current_accounts(kind: Ki
     Cluster(small=True).run(test)
 
 
+@pytest.mark.slow
 @every_kind
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_deleting_works_while_all_disks_are_full(kind: Kind, nodes: int) -> None:

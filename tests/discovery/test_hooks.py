@@ -120,6 +120,7 @@ def test_aiohttp_raises_its_own_error_without_instances() -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_httpx_uses_the_instances_in_turn_and_skips_dead_ones() -> None:
     async def body() -> None:
         (dead,) = free_ports(1)
@@ -142,6 +143,7 @@ def test_httpx_uses_the_instances_in_turn_and_skips_dead_ones() -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_httpx_raises_its_own_error_without_reachable_instances() -> None:
     async def body() -> None:
         dead = free_ports(2)
@@ -156,6 +158,7 @@ def test_httpx_raises_its_own_error_without_reachable_instances() -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_httpx_checks_a_certificate_against_the_name_of_the_service() -> None:
     async def body() -> None:
         authority = trustme.CA()
@@ -184,6 +187,7 @@ def test_httpx_checks_a_certificate_against_the_name_of_the_service() -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_the_blocking_httpx_transport_works_the_same_way() -> None:
     (dead,) = free_ports(1)
 

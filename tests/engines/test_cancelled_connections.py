@@ -11,7 +11,7 @@ from tests.gateways.kafka.wire import Wire
 
 from quorate import AsyncClient
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 CALLS = {
     "lease": lambda client: client.store.grant(5),
     "map": lambda client: client.map("cancelled").get("a"),

@@ -65,6 +65,7 @@ class TestCluster(StoreContract):
         await store.close()
 
 
+@pytest.mark.peer
 @pytest.mark.system
 class TestPostgreSql(StoreContract):
     url: ClassVar[str]
@@ -111,6 +112,7 @@ class TestPostgreSql18(TestPostgreSql14):
     kind = NewestPostgreSql
 
 
+@pytest.mark.peer
 @pytest.mark.system
 class TestEtcd(StoreContract):
     addresses: ClassVar[list[str]]

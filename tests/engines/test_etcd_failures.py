@@ -20,7 +20,7 @@ from .etcd_servers import EtcdServers, etcdctl
 from .servers import START_SECONDS
 from .test_server_failures import put_for_certain
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.slow, pytest.mark.system, pytest.mark.timeout(180)]
 STILL_SECONDS = 30.0
 """Far below the minute after which the pings of gRPC would find out."""
 

@@ -36,6 +36,7 @@ def secure(
         yield servers, tls
 
 
+@pytest.mark.slow
 def test_certificates_are_shown_and_checked_on_both_sides(
     secure: tuple[EtcdServers, TlsConfig], tmp_path: Path
 ) -> None:
@@ -86,6 +87,7 @@ def server(authority: trustme.CA, tmp_path_factory: pytest.TempPathFactory) -> I
         yield servers.addresses[0]
 
 
+@pytest.mark.slow
 def test_a_client_needs_a_certificate_only_where_a_server_asks_for_one(
     server: str, authority: trustme.CA, tmp_path: Path
 ) -> None:
@@ -116,6 +118,7 @@ def test_renewed_files_are_used_without_a_restart(
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_user_has_the_permissions_of_its_role(guarded: EtcdServers) -> None:
     addresses = ",".join(guarded.addresses)
 
@@ -144,6 +147,7 @@ def test_an_invalid_login_is_refused_at_once(guarded: EtcdServers, login: str) -
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_an_expired_login_is_renewed_and_writes_happen_once(guarded: EtcdServers) -> None:
     """Simple tokens are known to the server that gave them, and end with it."""
     addresses = ",".join(guarded.addresses)

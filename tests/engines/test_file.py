@@ -83,6 +83,7 @@ def test_opening_a_store_warns_of_nothing(url: str, caplog: pytest.LogCaptureFix
     assert caplog.records == []
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_a_killed_process(url: str, started: list[Counting]) -> None:
     first = Counting(url, 1_000_000)
     started.append(first)
@@ -153,6 +154,7 @@ def test_a_path_that_is_no_directory_is_refused_at_once(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_damaged_store_is_reported(url: str) -> None:
     async def fill() -> None:
         async with quorate.AsyncClient(url) as client:
@@ -180,6 +182,7 @@ def test_a_path_may_be_longer_than_a_socket_name(tmp_path: Path) -> None:
         assert client.kv.get("k") is not None
 
 
+@pytest.mark.slow
 def test_a_forked_child_keeps_nothing_of_the_store(url: str) -> None:
     read, write = os.pipe()
     with quorate.Client(url) as client:

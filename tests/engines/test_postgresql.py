@@ -156,6 +156,7 @@ def test_a_notification_wakes_only_clients_that_watch_its_keys(
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_no_waiter_for_a_lock_misses_its_notification(
     postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +204,7 @@ def test_behind_a_pooler_watches_poll_and_leave_nothing_in_its_sessions(
         assert left.fetchall() == []
 
 
+@pytest.mark.slow
 def test_a_revision_larger_than_a_reply_comes_as_one_batch(postgresql_url: str) -> None:
     async def body() -> None:
         async with quorate.AsyncClient(postgresql_url, timeout=PATIENCE_SECONDS) as client:
@@ -297,6 +299,7 @@ with quorate.Client(sys.argv[1]) as parent, parent.lock("parent") as held:
 """
 
 
+@pytest.mark.slow
 def test_forked_workers_leave_the_connections_of_their_parent_alone(postgresql_url: str) -> None:
     async def body() -> None:
         async with relayed(postgresql_url) as relay:

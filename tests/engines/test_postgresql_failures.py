@@ -104,6 +104,7 @@ async def eventually_put(client: quorate.AsyncClient) -> None:
                 return
 
 
+@pytest.mark.slow
 def test_a_client_that_freezes_before_a_large_answer_holds_up_nobody(postgresql_url: str) -> None:
     async def body() -> None:
         async with relayed(postgresql_url) as relay, patient(postgresql_url) as other:
@@ -466,6 +467,7 @@ def test_no_write_is_doubled_and_no_lock_is_shared_under_faults(started, seed: i
         assert earlier.token < later.token
 
 
+@pytest.mark.slow
 def test_on_uvloop_a_client_outlives_a_session_that_ends_with_a_request_unread(started) -> None:
     url = url_of(started())
     sessions = "SELECT pid FROM pg_stat_activity WHERE application_name = 'quorate'"
@@ -526,6 +528,7 @@ def change_setting(url: str, name: str, value: str) -> None:
         until(lambda: sql(url, f"SHOW {name}") == [(value,)])
 
 
+@pytest.mark.slow
 def test_reads_go_on_while_the_server_is_read_only_and_a_lease_is_overdue(started) -> None:
     url = url_of(started())
 

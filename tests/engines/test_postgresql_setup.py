@@ -159,6 +159,7 @@ def test_a_role_without_rights_on_the_schema_is_told_so(postgresql_url: str) -> 
         other.kv.put("k", "w")
 
 
+@pytest.mark.slow
 def test_the_settings_of_a_role_do_not_matter(postgresql_url: str) -> None:
     name = schema_of(postgresql_url)
     url = as_new_role(
@@ -237,6 +238,7 @@ def test_a_schema_with_other_tables_of_our_names_is_left_alone(postgresql_url: s
     assert sql(postgresql_url, "SELECT to_regclass('keys')") == [(None,)]
 
 
+@pytest.mark.slow
 def test_a_missing_driver_names_the_extra() -> None:
     script = "import sys; sys.modules['psycopg'] = None; from quorate.cli.main import main; main()"
     arguments = ("kv", "get", "k", "--url", "postgresql://ann:s3cr@127.0.0.1:1/app")

@@ -40,6 +40,7 @@ async def foreign(store: ZooKeeperStore, operation: Operation, body: bytes) -> i
     return reply.code
 
 
+@pytest.mark.slow
 def test_a_condition_notices_a_key_that_was_deleted_and_created_again(
     server: ZooKeeperServers,
 ) -> None:

@@ -58,6 +58,7 @@ def start(script: str, *arguments: object) -> subprocess.Popen[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_of_concurrent_writes_the_one_with_the_highest_token_stays(
     tmp_path: Path,
@@ -85,6 +86,7 @@ def test_of_concurrent_writes_the_one_with_the_highest_token_stays(
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_killed_writer_leaves_the_old_file_and_the_new_token(
     tmp_path: Path,
@@ -102,6 +104,7 @@ def test_a_killed_writer_leaves_the_old_file_and_the_new_token(
     assert path.read_bytes() == b"of the next holder"
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_process_that_was_paused_too_long_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "ledger"

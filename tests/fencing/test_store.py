@@ -84,6 +84,7 @@ def test_after_a_lost_answer_the_token_is_not_accepted() -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", rest_in_soak(range(5), 2))
 def test_no_token_is_accepted_after_a_newer_one_despite_faults(
     seed: int,

@@ -15,6 +15,8 @@ from quorate.files.server.hosted import POLL_SECONDS, RETRY_SECONDS
 from quorate.files.server.repair import Repair
 from quorate.kv.history import History
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("work", [Repair, GarbageCollector])
 def test_after_an_error_of_the_disk_it_is_logged_and_starts_again(

@@ -20,6 +20,8 @@ from quorate.files.client.tree import Stage
 from quorate.files.client.upload import Upload
 from quorate.files.entries import INDEXED, Entry, encode_entry
 
+pytestmark = pytest.mark.slow
+
 KIB, MIB = 1 << 10, 1 << 20
 PAGE = 4 * KIB
 

@@ -13,6 +13,8 @@ from quorate import AsyncClient
 from quorate.errors import InvalidRequest, PathMissing
 from quorate.node import node as node_module
 
+pytestmark = pytest.mark.slow
+
 
 async def copies(client: AsyncClient, path: str) -> int:
     return len(await holders(client, path))

@@ -103,6 +103,7 @@ def test_a_file_does_what_a_bytearray_does(seed: int, monkeypatch: pytest.Monkey
     with_files(body)
 
 
+@pytest.mark.slow
 def test_many_small_writes_leave_a_small_entry() -> None:
     async def body(files: Files) -> None:
         chance = random.Random(1)
@@ -213,6 +214,7 @@ def test_copies_and_joined_files_keep_the_bytes_of_a_changed_one() -> None:
     with_files(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_writers_keep_the_bytes_of_each_other_through_compactions(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -261,6 +263,7 @@ def test_writers_keep_the_bytes_of_each_other_through_compactions(
     with_files(body)
 
 
+@pytest.mark.slow
 def test_two_programs_that_append_to_a_missing_file_keep_all_lines() -> None:
     with quorate.Client("memory:") as client:
         for number in range(80):

@@ -70,6 +70,7 @@ def test_what_was_written_is_read(url: str) -> None:
     with_files(url, body)
 
 
+@pytest.mark.slow
 def test_a_file_has_chunks_of_64_mib() -> None:
     async def body(files: Files) -> None:
         async with files.writer("t/large") as writer:
@@ -300,6 +301,7 @@ def test_other_engines_have_no_files() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "refusal"), [(650, None), (900, LimitExceeded)])
 def test_files_in_many_new_directories_appear_together_or_leave_nothing(
     count: int, refusal: type[Exception] | None

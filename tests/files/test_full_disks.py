@@ -13,6 +13,8 @@ from quorate.errors import DiskFull, Unavailable
 from quorate.runtime.ports import Space
 from quorate.simulation.cluster import SimulatedNode
 
+pytestmark = pytest.mark.slow
+
 TOTAL = 1 << 30
 
 

@@ -106,6 +106,7 @@ def test_copies_share_their_bytes_until_the_last_one_goes() -> None:
     with_files(body)
 
 
+@pytest.mark.slow
 def test_nothing_is_left_of_a_removed_directory() -> None:
     async def run() -> None:
         async with quorate.AsyncClient("memory:") as client:

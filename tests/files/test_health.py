@@ -26,6 +26,8 @@ from quorate.files.server.scrubber import SAVE_SECONDS
 from quorate.hosting.scrub import START_SECONDS
 from quorate.protocol.raft.membership import Remove
 
+pytestmark = pytest.mark.slow
+
 
 async def last_scrubs(client: AsyncClient) -> list[int]:
     return [node.last_scrub_ms for node in (await store_of(client).health()).nodes]

@@ -59,6 +59,7 @@ def test_lists_move_whole_directories_and_leave_what_stays(fs: Any) -> None:
     }
 
 
+@pytest.mark.slow
 def test_content_that_moves_up_stays(fs: Any) -> None:
     before = contents(fs)
     fs.pipe({f"t/x/{inner}f{n}": f"{inner}{n}".encode() for inner in ("", "x/") for n in range(20)})

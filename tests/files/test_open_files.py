@@ -20,6 +20,8 @@ from quorate.node.wire import VERSIONS
 from quorate.simulation.scheduler import SECOND
 from quorate.store.accounts import Access, Permission
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024 * 1024
 Body = Callable[[Cluster, Files, Files], Awaitable[None]]
 

@@ -135,6 +135,7 @@ def test_a_moved_directory_counts_where_it_is() -> None:
     with_files(body)
 
 
+@pytest.mark.slow
 def test_many_writers_fill_a_directory_to_its_quota_and_no_further() -> None:
     async def body(files: Files) -> None:
         await files.make_directory("a")

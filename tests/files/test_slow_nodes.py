@@ -11,6 +11,8 @@ from tests.files.clusters import CONTENT, becomes, chunks_on, counts, holders, i
 
 from quorate.files.requests import PIECE_BYTES
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("content", [b"small", CONTENT, bytes(3 * PIECE_BYTES)], ids=len)
 def test_a_node_that_stutters_delays_few_writes_and_gets_its_copies_later(content: bytes) -> None:

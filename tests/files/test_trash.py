@@ -74,6 +74,7 @@ def test_a_file_comes_back_unless_there_is_a_new_one() -> None:
     with_files(body)
 
 
+@pytest.mark.slow
 def test_what_was_kept_long_enough_leaves_nothing() -> None:
     async def run() -> None:
         async with quorate.AsyncClient("memory:") as client:

@@ -31,6 +31,8 @@ from quorate.simulation.world import World
 from quorate.sql.client.streams import read_parts
 from quorate.sql.server.copies.group_replica import DatabaseReplica
 
+pytestmark = pytest.mark.slow
+
 
 def files_of(node: SimulatedNode) -> list[Path]:
     assert node.process is not None

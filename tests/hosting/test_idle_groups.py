@@ -14,6 +14,8 @@ from quorate.errors import MembershipRefused, OutcomeUnknown
 from quorate.protocol.raft import replication
 from quorate.simulation.cluster import SimulatedNode
 
+pytestmark = pytest.mark.slow
+
 
 async def is_removed(cluster: Cluster, client: AsyncClient, node: SimulatedNode) -> bool:
     with suppress(MembershipRefused, OutcomeUnknown):

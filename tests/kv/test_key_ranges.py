@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -24,6 +25,7 @@ def holds(start: bytes, end: bytes | None, key: bytes) -> bool:
     return start <= key and (not end or key < end)
 
 
+@pytest.mark.slow
 @given(st.lists(ranges, max_size=8), ranges)
 @settings(max_examples=share_of(1000))
 def test_a_range_is_covered_if_all_its_keys_are(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -322,6 +323,7 @@ class World:
         self.leader = Leader(copy(self.leader.machine), self.leader.now)
 
 
+@pytest.mark.slow
 @given(steps)
 @settings(max_examples=share_of(400))
 def test_no_lease_ends_before_its_promised_time(schedule: list[tuple[str, int, int]]) -> None:

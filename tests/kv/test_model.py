@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -18,6 +19,8 @@ from quorate.store import Get, KeyValue, Range
 from . import strategies
 from .cases import LIMITS, copy, entry, envelope, one
 from .model import Model, ModelRefusalError
+
+pytestmark = pytest.mark.slow
 
 
 def comparable(outcome: object) -> object:

@@ -33,6 +33,7 @@ def machine_with_history() -> KeyValueMachine:
     return machine
 
 
+@pytest.mark.slow
 @given(st.lists(commands, max_size=30), st.lists(commands, max_size=10))
 @settings(max_examples=share_of(100))
 def test_members_made_from_one_state_stay_equal(

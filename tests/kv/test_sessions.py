@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -38,6 +39,7 @@ def entries_of(machine: KeyValueMachine) -> list[bytes]:
 deliveries = st.lists(st.tuples(st.sampled_from([1, 2]), st.integers(1, 12)), max_size=60)
 
 
+@pytest.mark.slow
 @given(deliveries, st.sets(st.integers(0, 59)), st.integers(0, 59))
 @settings(max_examples=share_of(200))
 def test_each_write_happens_once(

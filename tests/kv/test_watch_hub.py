@@ -356,6 +356,7 @@ class Play:
             listener.check()
 
 
+@pytest.mark.slow
 @given(st.lists(actions, max_size=60), st.sampled_from([0, 3, PLENTY]), st.sampled_from([1, 1024]))
 @settings(max_examples=share_of(600))
 def test_watches_deliver_the_events_of_the_model(schedule, fan_out: int, large: int) -> None:

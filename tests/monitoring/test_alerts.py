@@ -39,7 +39,7 @@ from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth, DiskHealth, NodeHealth, ServiceHealth
 from quorate.transactions.steps.caller import Retry
 
-pytestmark = NEEDED
+pytestmark = [pytest.mark.slow, NEEDED]
 MEBIBYTE = 1024 * 1024
 
 

@@ -29,6 +29,8 @@ from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello
 
 from .conversation import Conversation, serving
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 ANN = Credentials(user="ann", password="ann's")
 

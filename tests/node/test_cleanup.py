@@ -16,6 +16,8 @@ from quorate.files.server.garbage_collector import GRACE_SECONDS
 from quorate.simulation.cluster import SimulatedNode
 from quorate.store.backup_keys import RUNNING
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 64 * 1024
 
 

@@ -85,6 +85,7 @@ def test_loopback_addresses_are_recognized() -> None:
     assert not is_loopback("example.org:1")
 
 
+@pytest.mark.slow
 def test_a_file_is_utf_8_in_every_locale(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('# für Zürich\nname = "a"\ndata_dir = "d"\n', "utf-8")

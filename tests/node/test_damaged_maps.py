@@ -15,6 +15,8 @@ from quorate.dht.server.hosted import Maps
 from quorate.dht.server.lifecycle import CONSENT
 from quorate.node import Node
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = {f"customer-{number:03}": b"balance-%03d" % number for number in range(200)}
 
 

@@ -18,6 +18,8 @@ from quorate.store.port import Limits
 
 from .conversation import serving
 
+pytestmark = pytest.mark.slow
+
 KIBIBYTE = 1024
 SMALL = Limits(quota_bytes=100 * KIBIBYTE)
 

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 import trustme
 from tests.cli.commands import quorate_command
 from tests.engines.certificates import certificate
@@ -21,6 +22,8 @@ from quorate.protocol.gossip.messages import Dead
 from quorate.runtime.transport.tls import TlsConfig
 
 from .conversation import serving
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

@@ -17,6 +17,8 @@ from quorate.kv import scans
 from quorate.node.clients import scan_queue
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Put, Range, RangeOrder
 
+pytestmark = pytest.mark.slow
+
 KEYS = 5_000
 ALL_EXIST = Compare(b"k/", CompareTarget.VERSION, CompareOperator.GREATER, 0, b"k0")
 OLDEST = Range(b"k/", b"k0", limit=1, order=RangeOrder.CREATE_REVISION)

@@ -16,6 +16,8 @@ from quorate.node import Node
 from quorate.node.disk import hanging_disk
 from quorate.node.monitoring.survey import DISK_HANGS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:

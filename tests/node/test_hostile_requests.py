@@ -85,6 +85,8 @@ from quorate.store.types import (
     WatchRequest,
 )
 
+pytestmark = pytest.mark.slow
+
 LAST = 77_777
 """The id of the request that ends a conversation."""
 

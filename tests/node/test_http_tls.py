@@ -64,6 +64,7 @@ def get(node: LocalNode, tls: TlsConfig, path: str) -> str:
         connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_browsers_and_s3_need_no_certificate(tls: TlsConfig, tmp_path: Path) -> None:
     with running(tls, "--http-tls", "server", "--s3-tls", "server") as (node, client):
@@ -86,6 +87,7 @@ def test_browsers_and_s3_need_no_certificate(tls: TlsConfig, tmp_path: Path) -> 
         assert "payroll" not in page
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_with_mutual_tls_the_http_port_wants_a_certificate(tls: TlsConfig) -> None:
     with running(tls, "--http-tls", "mutual") as (node, _):

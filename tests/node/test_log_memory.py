@@ -16,6 +16,8 @@ from quorate.runtime.wal import RecoveredGroup
 
 from .conversation import MEBIBYTE, serving
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_small_store_keeps_little_of_its_log(tmp_path: Path) -> None:
     async def body() -> None:

@@ -27,6 +27,8 @@ from quorate.protocol.leaderless import MapConsistency
 
 from .conversation import serving
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 ANN = Credentials(user="ann", password="ann's")
 BOB = Credentials(user="bob", password="bob's")

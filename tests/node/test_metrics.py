@@ -51,6 +51,7 @@ def test_requests_and_refusals_are_counted(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_only_some_databases_have_metrics_of_their_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,6 +69,7 @@ def test_only_some_databases_have_metrics_of_their_own(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_names_of_databases_and_maps_need_a_login(tmp_path: Path) -> None:
     async def main() -> None:
         async with guarded(tmp_path) as (node, root):
@@ -83,6 +85,7 @@ def test_names_of_databases_and_maps_need_a_login(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_wrong_credentials_get_no_metrics(tmp_path: Path) -> None:
     async def main() -> None:
         async with guarded(tmp_path) as (node, _):

@@ -15,6 +15,8 @@ from quorate.engines.cluster import ClusterStore
 from quorate.node import NodeConfig
 from quorate.protocol.raft.membership import UpdateAddress
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 
 

@@ -103,6 +103,7 @@ def test_a_connection_that_ends_makes_room(run, monkeypatch: pytest.MonkeyPatch)
     run(test())
 
 
+@pytest.mark.slow
 def test_peers_get_in_where_clients_are_refused(tmp_path: Path, monkeypatch) -> None:
     async def test() -> None:
         cluster = Cluster(tmp_path, "abc")

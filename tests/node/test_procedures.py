@@ -12,6 +12,8 @@ from quorate.hosting.groups.planner import Planner
 from quorate.runtime.host import raft_group
 from quorate.sql.server.hosted import Databases
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:

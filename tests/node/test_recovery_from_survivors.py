@@ -38,6 +38,8 @@ from quorate.runtime.real_ports import real_ports
 from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth
 
+pytestmark = pytest.mark.slow
+
 NAMES = "abcde"
 MAPS = {"plain": PLAIN, "serial": SERIAL, "merging": MERGING}
 DATABASES = [f"shop{number}" for number in range(4)]

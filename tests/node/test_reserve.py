@@ -12,6 +12,8 @@ from quorate.errors import DiskFull
 from quorate.simulation.cluster import SimulatedNode
 from quorate.sql.server.statements.growth import may_grow
 
+pytestmark = pytest.mark.slow
+
 
 async def fill(*machines: SimulatedNode) -> None:
     for machine in machines:

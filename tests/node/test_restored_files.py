@@ -14,6 +14,8 @@ from tests.node.procedures import Cluster, until, with_cluster
 from quorate.files.server import garbage_collector
 from quorate.files.server.hosted import Files
 
+pytestmark = pytest.mark.slow
+
 CONTENT = Random(1).randbytes(200_000)
 
 

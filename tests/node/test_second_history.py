@@ -10,6 +10,8 @@ from tests.node.procedures import Cluster, until, with_cluster
 
 from quorate.errors import MembershipRefused
 
+pytestmark = pytest.mark.slow
+
 
 async def put(cluster: Cluster, prefix: str, count: int) -> None:
     """Write keys, and wait until every node has them."""

@@ -25,6 +25,8 @@ from quorate.store import mod_revision
 from quorate.store.types import Delete, Put, prefix_range
 from quorate.streams.offsets import GROUPS, offset_key
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 BLOCK = bytes(100_000)
 

@@ -33,6 +33,8 @@ from quorate.store.transaction_keys import STORE
 from quorate.streams import offsets
 from quorate.streams.server.maintenance import Maintenance
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def site(tmp_path: Path) -> SimulatedSite:

@@ -25,6 +25,7 @@ def serve(directory: Path, name: str, port: int, *options: str) -> list[str]:
     return [sys.executable, "-m", "quorate", "serve", *own, *options]
 
 
+@pytest.mark.slow
 def test_the_first_node_of_three_is_ready_and_says_that_it_lacks_a_leader(tmp_path: Path) -> None:
     a, b, c = free_ports(3)
     peers = f"--peers=a=127.0.0.1:{a},b=127.0.0.1:{b},c=127.0.0.1:{c}"
@@ -44,6 +45,7 @@ def test_the_first_node_of_three_is_ready_and_says_that_it_lacks_a_leader(tmp_pa
         first.stop()
 
 
+@pytest.mark.slow
 def test_a_node_that_can_not_start_says_why_and_is_never_ready(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

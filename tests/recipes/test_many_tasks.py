@@ -28,6 +28,7 @@ def test_tasks_that_wait_for_a_counter_fail_together_in_an_outage() -> None:
     Cluster(1).run(test)
 
 
+@pytest.mark.slow
 def test_a_task_behind_many_others_keeps_its_timeout_and_its_errors() -> None:
     async def write(client) -> None:
         async with client.write_lock("lock"):

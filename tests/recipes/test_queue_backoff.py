@@ -92,6 +92,7 @@ def test_without_a_backoff_an_element_is_set_aside_without_a_wait() -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_elements_that_wait_are_not_read_again_for_each_take() -> None:
     async def pages(clock: VirtualClock, count: int) -> int:
         context, read = context_on(clock), []

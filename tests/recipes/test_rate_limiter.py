@@ -39,6 +39,7 @@ class Bucket:
         return max((tokens - self.tokens) / self.rate, Fraction(0))
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=share_of(400), database=None)
 @given(RATES, st.integers(1, 5), CALLS)

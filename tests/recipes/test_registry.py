@@ -158,6 +158,7 @@ def test_an_instance_moves_to_a_new_lease_while_the_old_one_still_lives(
     asyncio.run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ENGINES[1:], indirect=True)
 def test_the_instance_of_a_killed_process_disappears_after_its_ttl(url: str, name: str) -> None:
     async def body() -> None:

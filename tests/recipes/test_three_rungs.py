@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.system, pytest.mark.timeout(120)]
 PROGRAM = Path(__file__).parents[2] / "examples" / "three_rungs.py"
 
 

@@ -114,6 +114,7 @@ KEYS = st.builds(lambda part, rest: bytes([0, part, rest]), st.integers(0, 1), s
 CHANGES = st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=300)), max_size=30)
 
 
+@pytest.mark.slow
 @given(batches=st.lists(st.tuples(CHANGES, st.booleans()), max_size=12), limit=st.integers(1, 9))
 @settings(max_examples=share_of(60))
 def test_it_holds_the_same_data_as_a_dict_despite_moves_and_crashes(

@@ -78,6 +78,7 @@ def test_the_log_under_test_has_several_segments() -> None:
     assert len(segments(files)) == 3
 
 
+@pytest.mark.slow
 def test_every_cut_of_the_last_segment_recovers_each_batch_that_is_still_whole() -> None:
     """A cut that takes whole batches away cannot be told from a log that ended earlier."""
     files, places = written()
@@ -100,6 +101,7 @@ def test_every_cut_of_the_last_segment_recovers_each_batch_that_is_still_whole()
         assert again[1].entries == [*(expected(whole)[1].entries if whole else []), following]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.soak)])
 def test_a_flipped_bit_is_refused_or_costs_the_last_batch_or_is_harmless(step: int) -> None:
     files, places = written()
@@ -234,6 +236,7 @@ def test_a_log_of_a_later_format_names_both_formats() -> None:
         open_wal(files, SEGMENT)
 
 
+@pytest.mark.slow
 def test_an_incomplete_batch_is_removed_completely() -> None:
     """Half of a batch of two groups must not come back, though that half arrived."""
     files = VirtualFiles()

@@ -215,6 +215,7 @@ def draws(seed: int) -> Sequence[Draw]:
     return (lambda: False, lambda: True, *(random_draw(seed * 10 + number) for number in range(4)))
 
 
+@pytest.mark.slow
 def test_a_power_cut_at_any_point_loses_nothing_that_was_acknowledged() -> None:
     for point in range(power_points()):
         files = VirtualFiles()

@@ -25,6 +25,8 @@ from quorate.simulation.workloads import Mix
 from quorate.simulation.world import World
 from quorate.store.port import Limits
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 40
 VALUE = bytes(100)
 TOLERANCE = 0.12

@@ -20,6 +20,8 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import Mix, WorkloadContext
 from quorate.simulation.world import World
 
+pytestmark = pytest.mark.slow
+
 
 def run(scene: Callable[[World, AsyncClient], Awaitable[None]]) -> None:
     """Play a scene on three nodes that have a file, without planned faults."""

@@ -80,6 +80,7 @@ def believed(world: World, observers: str = "") -> dict[str, MemberState] | None
     return views[0] if views and all(view == views[0] for view in views) else None
 
 
+@pytest.mark.slow
 def test_all_others_see_that_a_node_dies_and_comes_back() -> None:
     with running(5) as world:
         victim = world.machines["n3"]
@@ -92,6 +93,7 @@ def test_all_others_see_that_a_node_dies_and_comes_back() -> None:
         until(world, 5, lambda: believed(world) == everybody)
 
 
+@pytest.mark.slow
 def test_the_sides_of_a_partition_see_each_other_dead_and_later_alive() -> None:
     with running(5) as world:
         everybody = dict.fromkeys(world.machines, ALIVE)
@@ -165,6 +167,7 @@ def state_of(world: World, machine: SimulatedNode) -> MemberState | None:
     return None
 
 
+@pytest.mark.slow
 def test_no_node_is_seen_dead_when_only_datagrams_are_lost() -> None:
     with running(3) as world:
         for machine in world.machines.values():
@@ -187,6 +190,7 @@ def run(seed: int) -> Result:
     return gossiping(seed, 0, calm=False).run()
 
 
+@pytest.mark.slow
 def test_a_run_with_gossip_has_no_violation_and_repeats_with_its_seed() -> None:
     first = run(11)
     assert not first.violations

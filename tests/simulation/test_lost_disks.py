@@ -15,6 +15,8 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import Mix, WorkloadContext
 from quorate.simulation.world import World
 
+pytestmark = pytest.mark.slow
+
 WRITES = 100
 
 

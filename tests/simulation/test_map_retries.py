@@ -16,6 +16,8 @@ from quorate.simulation.scheduler import SECOND
 
 from .test_ring import Cluster
 
+pytestmark = pytest.mark.slow
+
 KEYS = range(12)
 """Enough that each node is the first owner of some."""
 

@@ -46,6 +46,8 @@ from quorate.simulation.workloads.znodes import Checked
 from quorate.simulation.world import World
 from quorate.store.types import Event, EventKind, KeyValue, Put, Range, ReadConsistency, prefix_end
 
+pytestmark = pytest.mark.slow
+
 RECIPES = {
     "numbers": ("number", "ids", "latch", "settings", "mail"),
     "presence": ("gate", "meeting", "group", "service", "re-entrant"),

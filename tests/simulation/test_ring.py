@@ -129,6 +129,7 @@ def test_a_follower_can_start_the_placement(cluster: Cluster) -> None:
     cluster.agreed(1)
 
 
+@pytest.mark.slow
 def test_data_moves_to_a_new_node_although_the_leader_dies(cluster: Cluster) -> None:
     cluster.call(cluster.store.ring())
     newcomer = cluster.add("n4")
@@ -250,6 +251,7 @@ def run(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         assert tuple(node.identifier for node in view.current.nodes) == configuration.identifiers
 
 
+@pytest.mark.slow
 def test_data_is_on_all_members_after_all_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     run(3, monkeypatch)
 

@@ -69,6 +69,7 @@ def test_a_seed_that_found_a_bug_passes(seed: str, mix: str) -> None:
     assert not run(int(seed), {"store": STORE, **MIXES}[mix]).violations
 
 
+@pytest.mark.slow
 def test_a_seed_gives_its_own_run_whatever_ran_before() -> None:
     alone, other, again = run(7), run(100), run(7)
     assert alone.trace == again.trace != other.trace
@@ -106,6 +107,7 @@ def test_the_same_seed_gives_the_same_run_under_another_hash_seed(mix: str) -> N
     assert len(traces) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["databases", "files", "streams", "znodes"])
 def test_the_command_runs_the_workload_that_it_is_given(
     workload: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch

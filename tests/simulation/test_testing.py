@@ -14,6 +14,8 @@ import quorate
 from quorate.simulation.plan import draw_plan
 from quorate.testing import FaultKind, SimulationFailed, simulate
 
+pytestmark = pytest.mark.slow
+
 SUITE = """
 import asyncio
 

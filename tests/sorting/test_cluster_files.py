@@ -16,7 +16,7 @@ from quorate.errors import InvalidRequest
 from quorate.sorting import Csv, Lines, Records, generate_records
 from quorate.sorting.formats import Format
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 SMALL = 256 << 20
 """Makes several runs and buckets of few records."""
 HOME = f"sort-{os.getpid()}"

@@ -62,6 +62,7 @@ KEYS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(40))
 @given(
     st.lists(st.tuples(ROWS, st.booleans()), min_size=1, max_size=3),
@@ -104,6 +105,7 @@ def test_csv_is_sorted_like_python_sorts_it(
         assert checked.rows == len(everything)
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(40))
 @given(st.lists(ROWS, min_size=1, max_size=3), KEYS, st.integers(1, 200))
 def test_json_lines_are_sorted_like_python_sorts_them(
@@ -210,6 +212,7 @@ def test_a_row_with_missing_fields_stops_the_sort(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
+@pytest.mark.slow
 def test_errors_name_compressed_files_as_the_caller_did(tmp_path: Path) -> None:
     path = tmp_path / "in.csv.gz"
     path.write_bytes(gzip.compress(b"a,b\n1,2\n3\n"))

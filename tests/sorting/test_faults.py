@@ -24,7 +24,7 @@ from quorate.sorting import KEYS, Records, check_sorted, generate_records
 from .inline import left_beside
 from .processes import descendants, workers
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 MIB = 1 << 20
 POLL_SECONDS = 0.002
 RECORDS = 500_000

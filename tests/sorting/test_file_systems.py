@@ -80,6 +80,7 @@ def website(tmp_path: Path) -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.slow
 def test_inputs_are_downloaded_and_unpacked(website: str, tmp_path: Path) -> None:
     output = tmp_path / "out"
     quorate.sort([f"{website}/plain.csv", f"{website}/packed.csv.gz"], output, format=KIND)
@@ -89,6 +90,7 @@ def test_inputs_are_downloaded_and_unpacked(website: str, tmp_path: Path) -> Non
         quorate.sort(f"{website}/missing.csv", output, format=KIND)
 
 
+@pytest.mark.slow
 def test_the_output_is_uploaded_to_its_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +186,7 @@ def test_an_event_loop_never_waits_for_a_file_system(archive: Archive, tmp_path:
     assert threading.get_ident() not in archive.askers
 
 
+@pytest.mark.slow
 def test_an_earlier_output_is_no_input(tmp_path: Path) -> None:
     (tmp_path / "in[1].txt").write_text("b\na\n")
     output = tmp_path / "out.txt"

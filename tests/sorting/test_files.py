@@ -18,6 +18,8 @@ from quorate.sorting.report import Manifest
 
 from .inline import left_beside
 
+pytestmark = pytest.mark.slow
+
 ROWS = 50_000
 
 

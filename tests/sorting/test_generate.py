@@ -10,6 +10,7 @@ import pytest
 from quorate.sorting import KEYS, Records, check_sorted, generate_records
 
 
+@pytest.mark.slow
 def test_the_first_records_have_the_right_checksum(tmp_path: Path) -> None:
     path = tmp_path / "records"
     generate_records(path, 100_000)

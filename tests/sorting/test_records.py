@@ -29,6 +29,7 @@ def record_files(draw: st.DrawFn) -> tuple[Records, list[list[bytes]]]:
     return kind, draw(st.lists(st.lists(record, max_size=40), min_size=1, max_size=4))
 
 
+@pytest.mark.slow
 @given(record_files(), st.integers(1, 20), st.integers(1, 10))
 def test_records_are_sorted_like_python_sorts_them(
     files: tuple[Records, list[list[bytes]]], run_records: int, samples: int
@@ -56,6 +57,7 @@ def test_records_are_sorted_like_python_sorts_them(
         assert checked.as_manifest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", ["uniform", "zipf", "two", "equal", "ascending", "descending"])
 def test_buckets_have_similar_sizes_for_all_distributions_of_keys(
     tmp_path: Path, keys: str

@@ -22,6 +22,7 @@ from quorate.sorting import generate_records
 COMMAND = [sys.executable, "-m", "quorate", "sort"]
 
 
+@pytest.mark.slow
 def test_standard_input_is_sorted_to_standard_output() -> None:
     lines = "".join(f"{number} x\n" for number in (10, 9, 9, 100))
     done = subprocess.run(
@@ -31,6 +32,7 @@ def test_standard_input_is_sorted_to_standard_output() -> None:
     assert not done.stderr
 
 
+@pytest.mark.slow
 def test_a_file_that_the_shell_opened_is_continued(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     path.write_text("b\na\n")
@@ -41,6 +43,7 @@ def test_a_file_that_the_shell_opened_is_continued(tmp_path: Path) -> None:
     assert sorted(each.name for each in tmp_path.iterdir()) == ["in", "out"]
 
 
+@pytest.mark.slow
 def test_a_reader_that_stops_early_is_no_error(tmp_path: Path) -> None:
     path = tmp_path / "in"
     path.write_text("line\n" * 100_000)
@@ -131,6 +134,7 @@ def test_options_of_lines_work_for_files_with_columns(
     assert "-f, -V and -b are for lines" in here(capfd, "sort", "-f", "--key", "b", str(path)).error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["link", "/dev/./stdout", "/proc/thread-self/fd/1", "all"])
 def test_a_file_that_standard_output_appends_to_is_never_replaced(
     tmp_path: Path, name: str

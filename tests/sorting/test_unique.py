@@ -21,6 +21,8 @@ from quorate.sorting.formats import Format
 
 from .inline import left_beside, sort_inline
 
+pytestmark = pytest.mark.slow
+
 Rows = list[tuple[int, int]]
 LONG = "long " * 300
 

@@ -130,6 +130,7 @@ RESHAPING = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["t", ""])
 def test_a_mirror_that_reads_again_when_it_is_told_stays_right(table: str) -> None:
     rng, reloads = Random(table), 0

@@ -26,6 +26,8 @@ from quorate.sql.server.copies import comparison, group_replica
 from quorate.sql.server.copies.checksums import connect
 from quorate.sql.server.hosted import Databases
 
+pytestmark = pytest.mark.slow
+
 ROWS = [("apples", 10), ("pears", 3)]
 
 

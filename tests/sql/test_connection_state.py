@@ -30,6 +30,8 @@ from quorate.sql.server.statements import private
 from quorate.sql.server.statements.private import SILENCE_SECONDS
 from quorate.store.accounts import Access, Permission
 
+pytestmark = pytest.mark.slow
+
 READ_SHOP = Permission(Access.READ, b"databases/shop/", b"databases/shop0")
 
 

@@ -461,6 +461,7 @@ def test_what_nodes_can_t_do_is_refused_with_a_reason(connect: Connect) -> None:
         connection.execute("SELECT 1; SELECT 2")
 
 
+@pytest.mark.slow
 def test_the_url_of_a_directory_names_the_database(tmp_path: Path) -> None:
     url = f"file:{tmp_path}/store?database=shop"
     connection = quorate.sql.connect(url)
@@ -487,6 +488,7 @@ def test_a_wrong_url_is_refused(url: str, reason: str) -> None:
         quorate.sql.connect(url)
 
 
+@pytest.mark.slow
 def test_clients_of_a_cluster_need_no_sqlite_of_their_own() -> None:
     code = (
         "import sys, quorate.sql; assert 'quorate.client' not in sys.modules; "
@@ -495,6 +497,7 @@ def test_clients_of_a_cluster_need_no_sqlite_of_their_own() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["one answer", "stream", "transaction"])
 def test_a_cursor_keeps_a_large_result_out_of_memory(
     connect: Connect, monkeypatch: pytest.MonkeyPatch, way: str

@@ -19,6 +19,8 @@ from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.database import Database
 from quorate.sql.server.service import DatabaseService
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 20
 READ = "SELECT balance FROM account WHERE id = ?"
 MOVE = "UPDATE account SET balance = balance + 1 WHERE id = ?"

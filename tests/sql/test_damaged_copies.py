@@ -46,6 +46,8 @@ from quorate.sql.server.copies.checksums import (
 from quorate.sql.server.copies.group_replica import DatabaseReplica
 from quorate.sql.server.hosted import Databases
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def original(tmp_path: Path) -> Path:

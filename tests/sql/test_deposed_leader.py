@@ -7,6 +7,8 @@ from tests.sql.test_overlap import SELL, STOCK, Shop, begun, in_shop
 
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 
+pytestmark = pytest.mark.slow
+
 
 async def in_a_with(shop: Shop, statement: str) -> int:
     async with shop.database.transaction() as transaction:

@@ -91,6 +91,7 @@ def draw_transactions(directory: Path, seed: int, count: int) -> None:
         assert_equal(copies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_if_large", [False, True])
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(each, marks=pytest.mark.soak) for each in seeds_of_run(40))]
@@ -120,6 +121,7 @@ def test_the_end_of_temporary_tables_sets_off_no_foreign_key(tmp_path: Path, act
     assert_equal(copies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_an_entry_grows_with_the_changed_rows_and_not_with_the_table(
     tmp_path: Path, shape: str
@@ -276,6 +278,7 @@ def test_what_sqlite_counts_and_does_not_report_sends_the_whole_database(tmp_pat
     assert_equal(copies)
 
 
+@pytest.mark.slow
 def test_the_upgrade_makes_hidden_rowids_equal_and_changes_no_value(tmp_path: Path) -> None:
     copies = Copies(tmp_path, upgraded=False)
     copies.run(f"CREATE TABLE t{SHAPES[1]}", f"CREATE TABLE u{SHAPES[0]}")
@@ -323,6 +326,7 @@ def test_a_large_transaction_goes_on_after_restarts_and_on_a_new_copy(
     assert not list(tmp_path.glob("[lon]*-spool"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", COMPUTED)
 def test_no_change_of_a_table_with_virtual_columns_is_missed(tmp_path: Path, shape: str) -> None:
     rng, copies = Random(1), Copies(tmp_path)

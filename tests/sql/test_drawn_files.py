@@ -14,6 +14,8 @@ from tests.conformance.cluster import Cluster
 
 from quorate.errors import StatementFailed
 
+pytestmark = pytest.mark.slow
+
 KEYS = (
     "a INTEGER PRIMARY KEY, b, c{more})",
     "a INTEGER PRIMARY KEY AUTOINCREMENT, b, c{more})",

@@ -16,7 +16,7 @@ from tests.gateways.zookeeper.ensembles import Nodes
 import quorate.sql
 from quorate import TlsConfig
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 @pytest.fixture(scope="module")

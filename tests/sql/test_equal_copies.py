@@ -15,6 +15,8 @@ from tests.sql.test_drawn_files import copies_of
 from quorate.errors import QuorateError, StatementFailed
 from quorate.sql.client.connection import DatabaseConnection
 
+pytestmark = pytest.mark.slow
+
 CLAUSES = ("", *(f"ON CONFLICT {each}" for each in ("IGNORE", "REPLACE", "FAIL", "ROLLBACK")))
 ACTIONS = ("CASCADE", "SET NULL", "SET DEFAULT", "NO ACTION")
 TABLES = (

@@ -12,6 +12,8 @@ from tests.conformance.cluster import Cluster
 from quorate.errors import StatementFailed, Unavailable
 from quorate.sql.client.database import ROLLED_BACK, TRIES_AFTER_CONFLICT, Transaction
 
+pytestmark = pytest.mark.slow
+
 TABLES = (
     "CREATE TABLE shelf(id INTEGER PRIMARY KEY ON CONFLICT ROLLBACK)",
     "CREATE TABLE book(shelf REFERENCES shelf DEFERRABLE INITIALLY DEFERRED)",

@@ -276,6 +276,7 @@ def test_only_an_empty_database_is_loaded(tmp_path: Path) -> None:
     with_database(body)
 
 
+@pytest.mark.slow
 def test_values_that_no_statement_could_carry_are_loaded(tmp_path: Path) -> None:
     values = f"(zeroblob({ROW_BYTES_MAX + 1})), (CAST(x'ff' AS TEXT))"
     old = make(
@@ -302,6 +303,7 @@ def test_a_missing_database_does_not_replace_a_saved_file(tmp_path: Path) -> Non
     assert old.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_rows_are_inserted_while_a_node_cannot_load_files(tmp_path: Path) -> None:
     old = make(tmp_path / "old.db", EVERYTHING)
     indexed = make(tmp_path / "indexed.db", "CREATE VIRTUAL TABLE s USING fts5(x, content = t)")

@@ -16,6 +16,8 @@ from tests.sql.test_drawn_files import copies_of
 from quorate.sql.server.copies import group_replica
 from quorate.sql.server.copies.group_replica import TICK_SECONDS
 
+pytestmark = pytest.mark.slow
+
 IDLE = 4 * TICK_SECONDS
 
 

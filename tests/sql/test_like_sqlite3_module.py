@@ -186,6 +186,7 @@ class User:
         return result, state, self.content()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", rest_in_soak(seeds_of_run(40), 4))
 @pytest.mark.filterwarnings("ignore:binding .* is a named parameter:DeprecationWarning")
 def test_drawn_calls_have_the_outcomes_of_sqlite3(seed: int, tmp_path: Path) -> None:

@@ -14,6 +14,8 @@ from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.server.reading import log_limit
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 1024 * 1024
 COUNT = "SELECT count(*) FROM t"
 MANY = (

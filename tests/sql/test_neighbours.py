@@ -30,6 +30,7 @@ from quorate.sql.server.writing import write_queue, writer
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("programs", "requests"), [(1, 20), (10, 2)])
 def test_frozen_programs_hold_the_writer_once_however_many_transactions_they_began(
     programs: int, requests: int
@@ -62,6 +63,7 @@ def test_frozen_programs_hold_the_writer_once_however_many_transactions_they_beg
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_program_that_froze_while_it_waited_does_not_take_the_turn_of_a_healthy_one() -> None:
     async def work(url: str, process: Process, delay: float) -> None:
         async with quorate.AsyncClient(url, timeout=600, ports=process.ports) as client:
@@ -92,6 +94,7 @@ def test_a_program_that_froze_while_it_waited_does_not_take_the_turn_of_a_health
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_question_about_prepared_transactions_does_not_wait_for_a_frozen_client() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as frozen, cluster.client() as client:
@@ -102,6 +105,7 @@ def test_a_question_about_prepared_transactions_does_not_wait_for_a_frozen_clien
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_database_waits_for_the_writer_as_long_as_its_own_timeout() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as frozen, cluster.client(timeout=2) as client:
@@ -137,6 +141,7 @@ async def quietly(call: Awaitable[object]) -> None:
         await call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_same_client", [False, True])
 def test_endless_queries_in_all_threads_leave_an_ordinary_one_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_same_client: bool
@@ -161,6 +166,7 @@ def test_endless_queries_in_all_threads_leave_an_ordinary_one_served(
     asyncio.run(test())
 
 
+@pytest.mark.slow
 def test_a_client_with_many_slow_writes_takes_turns_with_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,6 +221,7 @@ def test_a_statement_that_takes_too_long_is_reported_as_stopped(
     asyncio.run(test())
 
 
+@pytest.mark.slow
 def test_a_follower_with_a_full_disk_sends_those_on_who_wait_for_changes() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -276,6 +283,7 @@ def test_a_stored_value_above_that_limit_can_be_moved_and_deleted(
         assert list(shop.execute("SELECT x FROM u")) == [(1,)]
 
 
+@pytest.mark.slow
 def test_many_slow_queries_take_turns_and_all_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

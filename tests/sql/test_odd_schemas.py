@@ -33,6 +33,7 @@ STATES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES)
 def test_a_reachable_state_is_saved_loaded_and_restored(state: str, tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:

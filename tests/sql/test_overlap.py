@@ -29,6 +29,8 @@ from quorate.sql.client.database import ROLLED_BACK, Database, Transaction
 from quorate.sql.server.writing import write_queue
 from quorate.sql.server.writing.write_queue import WriteQueue
 
+pytestmark = pytest.mark.slow
+
 STOCK = "SELECT number FROM stock"
 SHELVES = "SELECT count(number) FROM stock"
 SELL = "UPDATE stock SET number = number - 1"

@@ -58,6 +58,7 @@ def run(copies: Copies, reader: Reader, texts: list[str]) -> bool:
     return not isinstance(outcome, Refusal)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_script", [False, True])
 @pytest.mark.parametrize("seed", range(5))
 def test_all_copies_equal_a_sqlite_file(tmp_path: Path, seed: int, *, as_script: bool) -> None:

@@ -18,6 +18,8 @@ from quorate.simulation.cluster import SimulatedNode
 from quorate.sql.client.database import Database
 from quorate.sql.client.loading import PART_BYTES
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:

@@ -157,6 +157,7 @@ def test_tables_without_a_key_keep_their_rowids(copies: Copies) -> None:
     assert copies.agree()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_many_rows_without_a_key_may_change_twice_in_a_transaction(
     seed: int, copies: Copies

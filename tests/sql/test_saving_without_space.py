@@ -16,6 +16,8 @@ from quorate.sql.client import saving, source_file
 from quorate.sql.server.applying.replica import copy_from
 from quorate.sql.server.reading import pins
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])
 @pytest.mark.parametrize("size", [1, 3])

@@ -244,6 +244,7 @@ def test_a_timeout_at_any_point_of_a_write_stops_only_that_write(tmp_path: Path,
     with_database(tmp_path, body)
 
 
+@pytest.mark.slow
 def test_a_rollback_stops_the_statement_that_runs(tmp_path: Path) -> None:
     async def body(service: DatabaseService) -> None:
         client = Client(service)

@@ -50,6 +50,7 @@ async def eventually(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 def test_a_result_may_be_larger_than_one_message() -> None:
     async def body(database: Database) -> None:
         await fill(database, 20_000, "x" * 1_000)
@@ -86,6 +87,7 @@ def test_the_blocking_client_streams_too() -> None:
         assert len(sizes) > 1
 
 
+@pytest.mark.slow
 def test_a_stream_sees_one_state_and_holds_up_no_writer() -> None:
     async def body(database: Database) -> None:
         await fill(database, 10_000)

@@ -49,6 +49,7 @@ def test_we_read_the_batches_of_aiokafka(records, codec: int) -> None:
     ]
 
 
+@pytest.mark.slow
 @given(RECORDS, CODECS, st.data())
 def test_a_malformed_batch_raises_nothing_but_value_error(records, codec: int, data) -> None:
     batch = bytearray(ours(records, codec))

@@ -21,6 +21,8 @@ from tests.examples import share_of
 
 from quorate import Client, Compacted, InvalidRequest
 
+pytestmark = pytest.mark.slow
+
 BEGINNING = datetime(2030, 1, 1, tzinfo=UTC)
 NAMES = st.sampled_from(["a", "b.c"])
 GROUPS = st.sampled_from(["g", "ü/ /%"])

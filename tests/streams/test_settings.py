@@ -36,6 +36,7 @@ async def has(client: AsyncClient, values: list[bytes]) -> bool:
     return await values_in(client) == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", [-1000, 0, 1000])
 def test_compaction_leaves_new_messages_alone_whatever_their_own_time(days: int) -> None:
     async def test(cluster: Cluster) -> None:
@@ -56,6 +57,7 @@ def test_compaction_leaves_new_messages_alone_whatever_their_own_time(days: int)
     small(1).run(test)
 
 
+@pytest.mark.slow
 def test_a_compacted_topic_takes_a_batch_that_was_compressed_very_well() -> None:
     builder = batches.BatchBuilder()
     builder.add(b"key", bytes(20 * 2**20), (), 0)
@@ -63,6 +65,7 @@ def test_a_compacted_topic_takes_a_batch_that_was_compressed_very_well() -> None
     assert checked(append, TopicSettings(compact=True), 0) == append
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("within_ms", [100_000, -1])
 def test_only_the_greatest_lag_starts_a_compaction_that_gains_little(within_ms: int) -> None:
     async def test(cluster: Cluster) -> None:

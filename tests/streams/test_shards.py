@@ -30,6 +30,8 @@ from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.state_file import ShardState, encode_state, read_state, write_state
 from quorate.streams.topics import TopicRecord, TopicSettings
 
+pytestmark = pytest.mark.slow
+
 VALUE = b"." * 2_000
 
 

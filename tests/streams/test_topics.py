@@ -84,6 +84,7 @@ async def test_a_malformed_batch_is_named_and_can_be_skipped(client, other) -> N
     assert await values(topic, group="g", skip_lost=True) == [b"after"]
 
 
+@pytest.mark.slow
 @on_both
 async def test_members_come_and_go_without_a_repeated_message(client, other) -> None:
     topic, seen = client.topic("t", values=int, partitions=6), []
@@ -156,6 +157,7 @@ async def test_work_runs_many_at_once_and_each_key_in_order(client, other) -> No
     assert await values(topic, group="g") == []
 
 
+@pytest.mark.slow
 @on_both
 async def test_the_backlog_of_a_slow_key_holds_up_no_other_partition(client, other) -> None:
     topic, done, go_on = client.topic("t", partitions=4), [], asyncio.Event()
@@ -182,6 +184,7 @@ async def test_the_backlog_of_a_slow_key_holds_up_no_other_partition(client, oth
     await asyncio.wait([working])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [None, "g"])
 def test_a_consumer_starts_while_one_shard_has_no_majority(group) -> None:
     async def main(cluster: Cluster) -> None:
@@ -210,6 +213,7 @@ def test_a_consumer_starts_while_one_shard_has_no_majority(group) -> None:
     Cluster(5, copies=3, small=True).run(main)
 
 
+@pytest.mark.slow
 @on_both
 async def test_work_commits_nothing_behind_a_message_that_fails(client, other) -> None:
     topic, calls = client.topic("t", values=int), count()
@@ -250,6 +254,7 @@ async def test_the_longest_retention_of_kafka_is_none(client, other) -> None:
     assert (await client.topic("t").info()).keep is None
 
 
+@pytest.mark.slow
 @on_both
 async def test_work_repeats_nothing_when_a_member_joins(client, other) -> None:
     topic, seen = client.topic("t", values=int, partitions=2), []
@@ -268,6 +273,7 @@ async def test_work_repeats_nothing_when_a_member_joins(client, other) -> None:
     assert sorted(seen) == list(range(300))
 
 
+@pytest.mark.slow
 @on_both
 async def test_the_largest_message_fits_the_dead_letters(client, other) -> None:
     async def fail(_message) -> None:
@@ -303,6 +309,7 @@ class Jumping:
         return getattr(self._clock, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("works", [False, True])
 def test_a_consumer_that_loses_its_lease_still_ends_at_the_end(*, works: bool) -> None:
     async def test(cluster: Cluster) -> None:
@@ -326,6 +333,7 @@ def test_a_consumer_that_loses_its_lease_still_ends_at_the_end(*, works: bool) -
     Cluster(1, small=True).run(test)
 
 
+@pytest.mark.slow
 @on_both
 async def test_a_program_that_never_awaits_lets_other_tasks_run(client, other) -> None:
     topic, turns = client.topic("t", values=int), []

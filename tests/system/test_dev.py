@@ -19,7 +19,7 @@ from tests.waiting import until
 import quorate
 from quorate.runtime.real_files import RealFiles
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 def until_free(lock: Path) -> None:

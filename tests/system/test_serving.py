@@ -21,7 +21,7 @@ from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 def quorate_command(*arguments: str) -> subprocess.CompletedProcess[str]:

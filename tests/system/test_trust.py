@@ -77,6 +77,7 @@ async def one_node(directory: Path, tls: TlsConfig | None) -> AsyncIterator[str]
         await node.stop()
 
 
+@pytest.mark.slow
 def test_a_client_with_a_certificate_of_the_authority_is_let_in(tmp_path: Path) -> None:
     authority = trustme.CA()
     tls = tls_files(tmp_path, authority, "node")
@@ -152,6 +153,7 @@ def guarded(tmp_path: Path) -> Iterator[TlsCluster]:
         node.kill()
 
 
+@pytest.mark.slow
 def test_only_the_member_itself_is_let_in_as_a_peer(guarded: TlsCluster, tmp_path: Path) -> None:
     authority = trustme.CA()
     client = tls_files(tmp_path, authority, "client")
@@ -279,6 +281,7 @@ def test_what_names_a_member() -> None:
     assert not names_member(("", "x"), Member(1, "", "no address"))
 
 
+@pytest.mark.slow
 def test_a_certificate_names_a_user_but_not_whom_a_member_speaks_for(tmp_path: Path) -> None:
     tls = tls_files(tmp_path, trustme.CA(), "root")
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -25,7 +25,7 @@ from quorate.files.requests import DropChunks, ReadChunk, WriteChunk
 from quorate.kv.scopes import directory_rules, file_index
 from quorate.store.types import Delete, DeleteRange, Operation, Put, prefix_range
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 LARGE = bytes(range(256)) * 8192
 
 

@@ -13,7 +13,7 @@ from quorate import Access, AsyncClient, Permission, PermissionDenied
 from quorate.errors import PathMissing, PathNotDirectory
 from quorate.files.client import removed
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 @pytest.fixture(autouse=True)

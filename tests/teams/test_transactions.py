@@ -21,7 +21,7 @@ from quorate.store import transaction_keys
 from quorate.store.types import prefix_range
 from quorate.transactions import Plan, Step
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 calls: list[str] = []
 
 

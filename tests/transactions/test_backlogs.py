@@ -109,6 +109,7 @@ def test_many_queued_plans_cost_a_worker_what_a_hundred_do(
     assert large["bytes"] <= few["bytes"] * 1.05
 
 
+@pytest.mark.slow
 def test_plans_of_other_workers_do_not_make_a_new_one_cost_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -151,6 +152,7 @@ def test_queued_plans_begin_in_their_order_also_while_more_come(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plans", "undos"])
 @pytest.mark.parametrize("count", [300, pytest.param(11_000, marks=pytest.mark.slow)])
 def test_no_worker_takes_all_that_a_dead_owner_had(tmp_path: Path, kind: str, count: int) -> None:

@@ -21,6 +21,8 @@ from quorate import AsyncClient
 from quorate.store.transaction_keys import LANES, OPEN, PARKED, PARTS, ROWS
 from quorate.transactions import DistributedTransaction, Plan
 
+pytestmark = pytest.mark.slow
+
 INSERT = text("INSERT INTO cancelled VALUES (:id)")
 effects: set[str] = set()
 

@@ -100,6 +100,7 @@ async def waits() -> None:
         world.running -= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("killers", "innocents"), [(1, 1), (3, 50)])
 def test_killers_are_parked_and_the_plans_beside_them_finish(
     tmp_path: Path, killers: int, innocents: int

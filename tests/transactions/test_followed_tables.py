@@ -34,6 +34,7 @@ async def check_replay(client: AsyncClient) -> None:
     assert rows == {key: {"id": key, "count": count} for key, count in table}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "file"])
 def test_rows_come_first_and_then_their_changes(engine: str, tmp_path: Path) -> None:
     with Client("memory:" if engine == "memory" else f"file:{tmp_path}/data", timeout=60) as client:
@@ -114,6 +115,7 @@ def test_a_table_that_can_not_be_followed_creates_no_topic() -> None:
         assert client.topics() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["columns", "database"])
 def test_the_table_is_read_again_if_its_changes_are_gone(cause: str) -> None:
     async def test(cluster: Cluster) -> None:
@@ -137,6 +139,7 @@ def test_the_table_is_read_again_if_its_changes_are_gone(cause: str) -> None:
     Cluster(1).run(test)
 
 
+@pytest.mark.slow
 def test_rows_that_change_while_the_table_is_read_come_once() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -162,6 +165,7 @@ def test_rows_that_change_while_the_table_is_read_come_once() -> None:
     Cluster(1).run(test)
 
 
+@pytest.mark.slow
 def test_two_followers_append_each_change_once_through_restarts() -> None:
     async def follow(client: AsyncClient) -> None:
         await client.topic("items", partitions=4).follow(client.database("shop"), "item")

@@ -79,6 +79,7 @@ def sent(call: Call, wanted: list[tuple[str, Booking]]) -> list[httpx.Request]:
         ]
 
 
+@pytest.mark.slow
 def test_drawn_steps_take_effect_once_or_not_at_all(engine: Engine) -> None:
     chance = random.Random(os.environ.get("QUORATE_TEST_SEED", "1"))
     routes = {
@@ -145,6 +146,7 @@ def test_a_retry_with_other_content_is_refused(engine: Engine) -> None:
     assert balances(engine) == {"kim": 1}
 
 
+@pytest.mark.slow
 def test_first_calls_and_their_retries_come_at_once(engine: Engine) -> None:
     booking = Booking(owner="kim", amount=Decimal("9.00"))
 

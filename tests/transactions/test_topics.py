@@ -75,6 +75,7 @@ def stall_after_writes(client: AsyncClient, count: int) -> asyncio.Event:
     return stalled
 
 
+@pytest.mark.slow
 @on_local_engines
 async def test_a_message_is_appended_after_the_commit_and_never_otherwise(
     client: AsyncClient,
@@ -121,6 +122,7 @@ async def test_a_message_that_is_done_can_not_join_a_transaction(client: AsyncCl
                 tx.consume(window)
 
 
+@pytest.mark.slow
 def test_the_transactions_of_a_client_keep_their_order_and_are_sent_before_it_closes() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -142,6 +144,7 @@ def test_the_transactions_of_a_client_keep_their_order_and_are_sent_before_it_cl
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @on_local_engines
 async def test_messages_keep_their_order_in_each_partition(client: AsyncClient) -> None:
     numbers = client.topic("numbers", values=int, partitions=3, message_bytes=300)
@@ -156,6 +159,7 @@ async def test_messages_keep_their_order_in_each_partition(client: AsyncClient) 
         assert own == sorted(own)
 
 
+@pytest.mark.slow
 @on_local_engines
 async def test_an_order_holds_across_transactions(client: AsyncClient) -> None:
     for number in range(20):
@@ -165,6 +169,7 @@ async def test_an_order_holds_across_transactions(client: AsyncClient) -> None:
     assert await values_of(client, "log") == [b"%d" % number for number in range(20)]
 
 
+@pytest.mark.slow
 @on_local_engines
 async def test_the_messages_of_a_transaction_share_a_request(client: AsyncClient) -> None:
     broker, write, requests = client.streams.broker, client.streams.broker.write, []
@@ -218,6 +223,7 @@ async def test_mistakes_are_refused_at_once(client: AsyncClient) -> None:
     assert await values_of(client, "orders") == [b"1"]
 
 
+@pytest.mark.slow
 @on_local_engines
 async def test_messages_that_were_not_committed_come_again(client: AsyncClient) -> None:
     topic, bank = client.topic("payments", values=int, partitions=2), client.database("bank")
@@ -306,6 +312,7 @@ async def test_messages_whose_transaction_has_run_before_do_not_come_again(
     assert seen == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lands", ["at once", "after a read", "never"])
 @pytest.mark.parametrize("has_worker", [False, True])
 def test_a_commit_without_an_answer_keeps_its_place_in_the_order(
@@ -379,6 +386,7 @@ async def abandon(cluster: Cluster, topic: str, values: Sequence[bytes], writes:
         await stalled.wait()
 
 
+@pytest.mark.slow
 def test_a_worker_sends_the_rest_and_nothing_twice() -> None:
     async def test(cluster: Cluster) -> None:
         await abandon(cluster, "orders", [b"1", b"2", b"3", b"4"], writes=1)
@@ -394,6 +402,7 @@ def test_a_worker_sends_the_rest_and_nothing_twice() -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_created_again", [False, True])
 def test_messages_are_deleted_with_their_topic_unless_it_exists_again(
     *, is_created_again: bool
@@ -412,6 +421,7 @@ def test_messages_are_deleted_with_their_topic_unless_it_exists_again(
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_a_message_outlasts_the_loss_of_its_answer() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -438,6 +448,7 @@ def test_a_message_outlasts_the_loss_of_its_answer() -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_the_right_to_write_is_checked_before_the_decision() -> None:
     async def test(cluster: Cluster) -> None:
         await cluster.enable_accounts()

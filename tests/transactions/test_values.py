@@ -122,6 +122,7 @@ def again(value: object) -> Any:
     return values.decode(values.encode(value, "it"))
 
 
+@pytest.mark.slow
 @given(VALUES)
 @settings(max_examples=100, derandomize=True, deadline=None)
 def test_a_value_comes_back_as_it_was(value: object) -> None:

@@ -189,6 +189,7 @@ def test_an_order_goes_on_after_its_parked_message(first: Part, way: str, after:
     assert sent == after
 
 
+@pytest.mark.slow
 def test_a_backlog_costs_the_same_for_each_message(monkeypatch: pytest.MonkeyPatch) -> None:
     async def keys_read(count: int) -> float:
         async with AsyncClient("memory:") as client:

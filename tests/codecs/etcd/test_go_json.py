@@ -31,6 +31,7 @@ documents = st.recursive(
 spaces = st.text(" \t\r\n").map(str.encode)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(documents.filter(lambda each: not isinstance(each, int | float)), spaces))
 )

@@ -350,6 +350,7 @@ def test_both_write_the_same_json(etcd: Etcd) -> None:
     assert first == without_revisions(etcd.post("/v3/kv/put", body))
 
 
+@pytest.mark.slow
 def test_an_error_ends_a_stream_alike(tmp_path: Path) -> None:
     with EtcdServers(tmp_path, count=1, program=program()) as servers:
         asked = Etcd(servers.addresses[0])
@@ -395,6 +396,7 @@ objects = st.lists(st.tuples(names, scalars), max_size=4).map(
 )
 
 
+@pytest.mark.slow
 @given(objects, st.data())
 @settings(max_examples=share_of(300), suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_any_body_is_answered_alike(etcd: Etcd, body: bytes, data: st.DataObject) -> None:

@@ -18,6 +18,8 @@ from quorate.runtime.backup_file import BackupFile
 from quorate.runtime.real_ports import real_ports
 from quorate.runtime.snapshots import SnapshotMeta
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def url(tmp_path: Path) -> str:

@@ -174,6 +174,7 @@ def client() -> Iterator[Client]:
         yield opened
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("examples", [80, pytest.param(800, marks=pytest.mark.slow)])
 def test_a_typed_map_behaves_like_a_dict(client: Client, examples: int) -> None:
     MapAndDict.client = client

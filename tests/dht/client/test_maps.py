@@ -184,6 +184,7 @@ def test_a_named_memory_map_is_shared_and_outlives_its_clients() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_a_store_in_files_keeps_its_maps(tmp_path: Path) -> None:
     url = f"file:{tmp_path}"
     with Client(url) as client:

@@ -14,6 +14,8 @@ from quorate.dht.client import move_lock
 from quorate.dht.client.migration import MapMigration
 from quorate.dht.home import HOME
 
+pytestmark = pytest.mark.slow
+
 LOCKED = '{"format": 1, "id": "nodes", "move": 7}'
 ELSEWHERE = '{"format": 1, "id": "7", "url": "mongodb://db/app"}'
 

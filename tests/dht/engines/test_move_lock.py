@@ -29,6 +29,8 @@ from quorate.dht.requests import PutKeys
 from quorate.dht.server.lifecycle import MapLifecycle
 from quorate.engines.memory import MemoryStore
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = ({"ann": value, "bob": value} for value in (b"old", b"new"))
 
 

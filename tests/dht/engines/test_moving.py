@@ -31,6 +31,8 @@ from quorate.dht.client.migration import MapMigration
 from quorate.dht.home import HOME
 from quorate.dht.keys import PLAIN, encoded_key_of, map_prefix
 
+pytestmark = pytest.mark.slow
+
 Command = Callable[..., Done]
 SERIAL = MapWrites.SERIAL
 SESSIONS = {number: b"%d" % number for number in range(1_500)}

@@ -97,6 +97,7 @@ class ClockAhead(RealClock):
         return super().wall() + HOUR_MS * 1_000_000
 
 
+@pytest.mark.slow
 def test_a_clock_an_hour_ahead_hides_no_entries(tmp_path: Path) -> None:
     async def body() -> None:
         ports = dict(zip("abc", free_ports(3), strict=True))

@@ -138,6 +138,7 @@ def test_many_calls_of_one_function_let_another_take_its_turn() -> None:
     assert asyncio.run(main()) == ["busy", "other", "busy", "busy", "busy", "busy"]
 
 
+@pytest.mark.slow
 def test_a_node_runs_only_allowed_functions(tmp_path: Path) -> None:
     async def main() -> None:
         async with (

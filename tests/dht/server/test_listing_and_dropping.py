@@ -20,6 +20,8 @@ from quorate.errors import OutcomeUnknown, PermissionDenied, Unavailable
 from quorate.simulation.scheduler import SECOND
 from quorate.store.accounts import Access, Permission
 
+pytestmark = pytest.mark.slow
+
 ALL_KINDS = [MapInfo("m", "merging"), MapInfo("m", "plain"), MapInfo("m", "serial")]
 KEYS = 20
 

@@ -9,6 +9,8 @@ import pytest
 from tests.dht.server.schedules import Schedule
 from tests.seeds import moved_by_run, rest_in_soak
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 10
 SOAK = 1_500
 LONG_CHUNK = 250

@@ -64,6 +64,7 @@ def test_find_sees_every_acknowledged_write(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_nodes_search_only_by_allowed_functions(tmp_path: Path) -> None:
     async def main() -> None:
         async with (

@@ -60,6 +60,7 @@ class TestMemoryAndDirectory(Engines):
     place = "directory"
 
 
+@pytest.mark.peer
 @pytest.mark.system
 class TestPostgreSqlAndDirectory(Engines):
     names, place = "postgresql", "directory"

@@ -78,6 +78,7 @@ async def restore(client: AsyncClient, backup: dict[bytes, bytes]) -> None:
         await client.store.put(key, value)
 
 
+@pytest.mark.slow
 @in_a_world
 async def test_after_all_is_removed_only_the_record_and_the_mark_are_left(world: World) -> None:
     async with world.writer() as client:
@@ -293,6 +294,7 @@ async def test_a_directory_that_is_not_mounted_is_refused(world: World) -> None:
         await world.write("other")
 
 
+@pytest.mark.slow
 @in_a_world
 async def test_a_run_of_small_appends_reads_nothing_that_it_has_just_written(world: World) -> None:
     client, reads = await world.client(), []
@@ -388,6 +390,7 @@ async def test_nothing_is_deleted_while_keys_with_a_lease_have_to_wait(world: Wo
     collecting.cancel()
 
 
+@pytest.mark.slow
 @in_a_world
 async def test_files_with_thousands_of_extents_are_collected(world: World) -> None:
     async with world.writer() as client:

@@ -110,6 +110,7 @@ def test_a_broken_frame_is_explained(node: LocalNode, what: str) -> None:
     assert goaway in answer_to(node, GREETING + data)
 
 
+@pytest.mark.slow
 @settings(QUIETLY, max_examples=share_of(100))
 @given(said=st.binary(max_size=200) | conversations())
 def test_whatever_is_said_has_an_end(node: LocalNode, said: bytes) -> None:
@@ -187,6 +188,7 @@ def _mutilate(encoded: bytes, place: int, wrong: bytes) -> bytes:
     return encoded[:place] + wrong + encoded[place + 1 :]
 
 
+@pytest.mark.slow
 @settings(QUIETLY, max_examples=share_of(300))
 @given(path=st.sampled_from(HARMLESS), body=mutilated | st.binary(max_size=50))
 def test_no_request_breaks_a_handler(node: LocalNode, path: str, body: bytes) -> None:

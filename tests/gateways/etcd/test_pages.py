@@ -51,6 +51,7 @@ def answer(
         connection.close()
 
 
+@pytest.mark.slow
 @needs_current_etcd
 def test_health_is_told_as_by_etcd(etcd: str, single: str) -> None:
     for path in PAGES:
@@ -106,6 +107,7 @@ def metrics(address: str) -> dict[str, float]:
     return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines)}
 
 
+@pytest.mark.slow
 def test_the_metrics_of_etcds_alerts_are_there(etcd: str, cluster: LocalCluster) -> None:
     address = cluster.nodes[0].etcd
     until(lambda: any("round_trip" in name for name in metrics(address)))

@@ -20,7 +20,7 @@ from quorate.gateways.etcd.watch import TOLD_PER_TURN
 
 from .servers import PATIENCE, Asking
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 WATCH = RPCS["/etcdserverpb.Watch/Watch"]
 PUT = RPCS["/etcdserverpb.KV/Put"]
 

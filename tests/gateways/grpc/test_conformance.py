@@ -139,6 +139,7 @@ def test_a_clients_settings_are_kept_to(loop: str, window: int, table: int) -> N
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_a_window_that_shrinks_under_a_stream_is_kept_to(loop: str) -> None:
     async def main() -> None:

@@ -136,6 +136,7 @@ async def say(server: GrpcServer, said: bytes, cuts: list[int]) -> list[tuple[in
     return got
 
 
+@pytest.mark.slow
 @all_loops
 def test_whatever_bytes_come_the_next_client_is_served(
     loop: str, caplog: pytest.LogCaptureFixture

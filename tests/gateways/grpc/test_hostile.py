@@ -265,6 +265,7 @@ def test_a_flood_ends_the_connection(loop: str, what: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 @pytest.mark.parametrize("path", [UNARY, CHAT])
 def test_rapid_resets_end_the_connection(loop: str, path: str) -> None:
@@ -417,6 +418,7 @@ def test_what_is_no_message_is_refused(
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 @pytest.mark.parametrize("path", [UNARY, CHAT])
 def test_a_bomb_is_inflated_no_further_than_the_limit(loop: str, path: str) -> None:
@@ -529,6 +531,7 @@ def test_answers_for_which_there_is_no_window_are_bounded(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_a_client_that_never_reads_is_not_read_either(loop: str) -> None:
     async def main() -> None:

@@ -49,6 +49,7 @@ def test_fields_are_read_by_others_as_they_were_meant(fields: list[tuple[bytes, 
     assert Decoder(1 << 30).decode(block(*fields), raw=True) == fields
 
 
+@pytest.mark.slow
 @given(st.text(max_size=600))
 def test_a_message_survives_its_escape(text: str) -> None:
     data = escaped(text)
@@ -59,6 +60,7 @@ def test_a_message_survives_its_escape(text: str) -> None:
     assert len(text.encode("utf-8", "replace")) > MESSAGE_BYTES - 4 or len(back) == len(text)
 
 
+@pytest.mark.slow
 @given(st.lists(FIELDS, max_size=40), st.sampled_from((0, 64, 4096)))
 def test_a_head_is_what_its_fields_say_whatever_came_before(
     requests: list[list[tuple[str, str]]], table: int

@@ -25,6 +25,7 @@ FIELDS = st.lists(
 STEPS = st.tuples(FIELDS, st.booleans(), st.none() | st.sampled_from((0, 50, 300, 4096)))
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=12))
 def test_what_others_write_is_read(
     steps: list[tuple[list[HeaderTuple], bool, int | None]],

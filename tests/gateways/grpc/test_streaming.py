@@ -55,6 +55,7 @@ def test_each_message_of_a_conversation_is_answered_when_it_comes(loop: str) -> 
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_many_conversations_share_a_connection(loop: str) -> None:
     async def main() -> None:
@@ -73,6 +74,7 @@ def test_many_conversations_share_a_connection(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 @pytest.mark.parametrize(("number", "size"), [(0, 8), (1, 8), (10_000, 8), (100, 100_000)])
 def test_a_stream_of_responses_arrives_whole_and_in_order(
@@ -88,6 +90,7 @@ def test_a_stream_of_responses_arrives_whole_and_in_order(
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 @pytest.mark.parametrize(("number", "size"), [(0, 8), (1, 8), (10_000, 8), (30, 100_000)])
 def test_a_stream_of_requests_arrives_whole_and_in_order(loop: str, number: int, size: int) -> None:
@@ -115,6 +118,7 @@ def test_requests_may_be_compressed_one_by_one(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_a_client_gets_no_further_ahead_than_its_window(loop: str) -> None:
     async def main() -> None:

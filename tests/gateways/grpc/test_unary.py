@@ -86,6 +86,7 @@ def test_the_blocking_client_is_served_as_well(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_calls_on_one_connection_do_not_wait_for_each_other(loop: str) -> None:
     async def main() -> None:
@@ -230,6 +231,7 @@ def test_a_handler_is_told_who_calls_and_with_which_headers(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_headers_that_change_with_each_call_are_not_mixed_up(loop: str) -> None:
     async def main() -> None:

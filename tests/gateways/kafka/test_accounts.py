@@ -18,7 +18,7 @@ import quorate
 from quorate.cli.local_cluster import START_SECONDS
 from quorate.codecs.kafka.error_codes import ErrorCode
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 ANN, ROOT = "\0ann\0ann's password", "\0root\0root's password"
 
 

@@ -79,6 +79,7 @@ def test_a_worker_leaves_batches_for_other_topics_than_its_own() -> None:
     assert asyncio.run(lacks(f"kafka://127.0.0.1:{free_ports(1)[0]}")) == [True, False]
 
 
+@pytest.mark.slow
 def test_a_backup_has_the_offsets_in_kafkas_topics(address: str, name: str, tmp_path: Path) -> None:
     streams, place = f"kafka://{address}", tmp_path / "backups"
     with Client(f"file:{tmp_path}/old", streams=streams, timeout=60) as old:

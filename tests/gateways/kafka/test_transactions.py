@@ -35,6 +35,7 @@ def commit_offset(wire: Wire, owner: dict[str, Any], topic: str, offset: int, **
     return answer.topics[0].partitions[0].error_code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commits", [True, False])
 def test_messages_and_offsets_count_only_after_a_commit(
     wire: Wire, topic: str, *, commits: bool

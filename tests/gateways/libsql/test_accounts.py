@@ -20,7 +20,7 @@ import quorate
 from quorate import Access, Permission
 from quorate.cli.local_cluster import LocalNode
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 PROVIDER = Ed25519PrivateKey.generate()
 REFUSED = (401, "UNAUTHORIZED")
 

@@ -56,6 +56,7 @@ def rows_of(cluster: LocalCluster) -> Any:
     return HttpStream(cluster.nodes[1], NAME).run("SELECT * FROM t")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status"),
     [

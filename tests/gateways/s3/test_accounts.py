@@ -19,7 +19,7 @@ import quorate
 from quorate import Access, Credentials, Permission
 from quorate.cli.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 ROOT = Credentials(user="root", password="root's password")
 
 

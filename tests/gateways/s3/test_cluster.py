@@ -14,7 +14,7 @@ from tests.shared_servers import SharedServers
 
 import quorate
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 def test_objects_are_files_of_the_cluster(shared_servers: SharedServers) -> None:

@@ -40,6 +40,7 @@ def test_a_deletion_has_conditions(s3: Any, bucket: str) -> None:
     assert code_of(s3.delete_object, **place, IfMatch=etag) == "NoSuchKey"
 
 
+@pytest.mark.slow
 def test_versions_that_are_deleted_at_once_are_all_gone(s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     versions = [s3.put_object(Bucket=bucket, Key="a")["VersionId"] for _ in range(20)]
@@ -49,6 +50,7 @@ def test_versions_that_are_deleted_at_once_are_all_gone(s3: Any, bucket: str) ->
     assert "Versions" not in s3.list_object_versions(Bucket=bucket)
 
 
+@pytest.mark.slow
 def test_a_bucket_can_be_emptied_page_by_page(s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     for write in (s3.put_object, s3.delete_object, s3.put_object) * 2:

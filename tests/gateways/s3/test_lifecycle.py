@@ -113,6 +113,7 @@ def test_objects_expire_by_prefix_tag_and_size(served: Served, s3: Any, bucket: 
         assert pages_of(s3, bucket)[0] == [*left, "other", "small"]
 
 
+@pytest.mark.slow
 def test_versions_expire_once_however_many_nodes_run(served: Served, s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     for size in range(5):

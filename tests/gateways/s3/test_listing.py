@@ -93,6 +93,7 @@ NAMES = st.text("-.0a", min_size=1, max_size=3).filter(lambda name: name not in 
 TREES = st.lists(st.lists(NAMES, min_size=1, max_size=3).map("/".join), max_size=12, unique=True)
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(25), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(TREES, st.integers(1, 4), st.text("-./0a", max_size=4), st.sampled_from(["", "/"]))
 def test_any_tree_is_listed_in_order(
@@ -111,6 +112,7 @@ def test_any_tree_is_listed_in_order(
     assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_large_trees_are_listed_in_order(served: Served, s3: Any, bucket: str, seed: int) -> None:
     chance = random.Random(seed)

@@ -30,6 +30,7 @@ def code_of(call: Any, **arguments: Any) -> str:
     return code
 
 
+@pytest.mark.slow
 def test_buckets_are_created_listed_and_deleted(s3: Any) -> None:
     s3.create_bucket(Bucket="first.bucket")
     assert "first.bucket" in [each["Name"] for each in s3.list_buckets()["Buckets"]]
@@ -144,6 +145,7 @@ def test_a_download_that_breaks_off_is_noticed(
         s3.get_object(Bucket=bucket, Key="a")["Body"].read()
 
 
+@pytest.mark.slow
 def test_a_missing_object_is_an_error(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="a/b", Body=b"")
     for key in ("x", "a", "a/b/c", "a/b/", "x/", "a//b", "..", "a//"):
@@ -213,6 +215,7 @@ def test_a_copy_keeps_or_replaces_the_metadata(s3: Any, bucket: str) -> None:
     assert code_of(s3.copy_object, **wrong) == "PreconditionFailed"
 
 
+@pytest.mark.slow
 def test_many_objects_are_deleted_together(s3: Any, bucket: str) -> None:
     keys = [f"d{number % 3}/{number} <&>" for number in range(100)]
     for key in [*keys, "d0/stays"]:
@@ -243,6 +246,7 @@ def test_an_object_has_tags(s3: Any, bucket: str) -> None:
     assert s3.get_object(**place)["Body"].read() == b"1"
 
 
+@pytest.mark.slow
 def test_an_object_is_copied_while_others_replace_it(s3: Any, bucket: str) -> None:
     source = {"Bucket": bucket, "Key": "a"}
     s3.put_object(**source, Body=b"0")

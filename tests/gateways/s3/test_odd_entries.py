@@ -49,6 +49,7 @@ def fill(served: Served, bucket: str, entries: dict[str, Entry]) -> None:
     served.run(served.files.tree.change(put))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_versioned", [False, True])
 def test_what_is_listed_can_be_read_copied_and_deleted(
     served: Served, s3: Any, bucket: str, *, is_versioned: bool

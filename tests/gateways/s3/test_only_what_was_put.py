@@ -63,6 +63,7 @@ def test_nor_are_those_that_a_file_has_moved_from(served: Served, s3: Any, bucke
     assert everything(s3, bucket) == ["out/", "out/done"]
 
 
+@pytest.mark.slow
 def test_a_prefix_is_found_behind_many_emptied_directories(
     served: Served, s3: Any, bucket: str
 ) -> None:
@@ -139,6 +140,7 @@ def between_all_reads(monkeypatch: pytest.MonkeyPatch, writes: Iterator[Any]) ->
         yield
 
 
+@pytest.mark.slow
 def test_a_page_of_versions_shows_one_moment(
     s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -146,6 +146,7 @@ def test_a_file_after_the_delete_marker_null_has_another_id(key: Key) -> None:
     assert key.read(file) == b"1"
 
 
+@pytest.mark.slow
 def test_a_renamed_directory_brings_the_newest_version(key: Key) -> None:
     key.prepare("staged")
     older = [key.put(b"1"), key.put(b"22")][::-1]

@@ -86,6 +86,7 @@ def test_what_cannot_be_kept_is_refused_by_name(operator, key, value, named) -> 
         read(operator, key, value, "s3:*Object*")
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_user_lists_only_its_own_prefix(site: Site) -> None:  # noqa: F811  a fixture
     (name, s3), (guest, other) = site.team(), site.team()
@@ -102,6 +103,7 @@ def test_a_user_lists_only_its_own_prefix(site: Site) -> None:  # noqa: F811  a 
     assert code_of(other.get_object, Bucket=name, Key="home/bob/missing") == DENIED
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_backup_program_without_a_role_cannot_bypass_a_lock(site: Site) -> None:  # noqa: F811  a fixture
     (name, s3), (guest, program) = site.team(), site.team()

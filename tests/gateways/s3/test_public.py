@@ -24,7 +24,7 @@ from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.s3.access import Caller
 from quorate.gateways.s3.access_keys import add_key, list_keys
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 DENIED = "AccessDenied"
 PUBLIC = "public-read"
 _numbers = count()

@@ -71,6 +71,7 @@ def ask(address: str, bucket: str, operation: Any, *more: tuple[str, bool]) -> t
     return send(operation.http["method"], url, b"", headers)
 
 
+@pytest.mark.slow
 def test_other_operations_are_refused(address: str, s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"stays")
     # The latter is like ListBuckets, but for another endpoint.
@@ -81,6 +82,7 @@ def test_other_operations_are_refused(address: str, s3: Any, bucket: str) -> Non
     assert s3.get_object(Bucket=bucket, Key="a")["Body"].read() == b"stays"
 
 
+@pytest.mark.slow
 def test_other_parameters_and_headers_are_refused_by_name(address: str, bucket: str) -> None:
     tried = 0
     for operation in map(MODEL.operation_model, sorted(OFFERED & set(MODEL.operation_names))):

@@ -24,6 +24,7 @@ from quorate.runtime import stalls
 SIZE = 32 * 1024 * 1024
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_a_download_that_is_not_read_lets_go_of_its_object(

@@ -21,6 +21,7 @@ MIB = 1024 * 1024
 FIRST, LAST = random.Random(1).randbytes(5 * MIB), b"the end"
 
 
+@pytest.mark.slow
 def test_a_large_file_is_uploaded_and_downloaded(s3: Any, bucket: str) -> None:
     data = random.Random(2).randbytes(17 * MIB + 3)
     extra = {"ContentType": "text/plain", "Metadata": {"x": "1"}}
@@ -36,6 +37,7 @@ def test_a_large_file_is_uploaded_and_downloaded(s3: Any, bucket: str) -> None:
     assert s3.list_multipart_uploads(Bucket=bucket).get("Uploads", []) == []
 
 
+@pytest.mark.slow
 def test_parts_come_in_any_order_and_are_replaced(s3: Any, bucket: str) -> None:
     place = {"Bucket": bucket, "Key": "a"}
     upload = {**place, "UploadId": s3.create_multipart_upload(**place)["UploadId"]}
@@ -85,6 +87,7 @@ def test_an_upload_can_be_empty(s3: Any, bucket: str) -> None:
     assert s3.get_object(**place)["Body"].read() == b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [50, pytest.param(10_000, marks=pytest.mark.soak)])
 def test_an_upload_has_up_to_10000_parts(
     s3: Any, bucket: str, count: int, monkeypatch: pytest.MonkeyPatch
@@ -136,6 +139,7 @@ def test_a_part_that_comes_after_its_upload_has_ended_is_refused(
     assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
 
 
+@pytest.mark.slow
 def test_a_part_can_be_a_copy(s3: Any, bucket: str) -> None:
     source = {"Bucket": bucket, "Key": "source"}
     s3.put_object(**source, Body=FIRST + LAST)
@@ -163,6 +167,7 @@ def test_a_checksum_that_parts_can_not_have_is_refused_at_once(s3: Any, bucket: 
     assert code == "InvalidRequest"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["CRC32", "CRC32C", "CRC64NVME"])
 def test_the_checksum_of_an_upload_is_that_of_the_whole_object(
     s3: Any, bucket: str, algorithm: str

@@ -52,6 +52,7 @@ def versions_of(s3: Any, bucket: str, **arguments: Any) -> list[Shown]:
     ]
 
 
+@pytest.mark.slow
 def test_a_replaced_object_can_still_be_read(s3: Any, versioned: str) -> None:
     place = {"Bucket": versioned, "Key": "a/b"}
     first = s3.put_object(**place, Body=b"1", Metadata={"x": "1"})["VersionId"]
@@ -129,6 +130,7 @@ def test_an_upload_in_parts_keeps_what_it_replaces(s3: Any, versioned: str) -> N
     assert s3.get_object(**place, VersionId=second)["Body"].read() == b"2"
 
 
+@pytest.mark.slow
 def test_versions_are_listed_by_prefix_and_delimiter(s3: Any, versioned: str) -> None:
     keys = ["a", "b-", "b/1", "b/2", "c/d/1", "e"]
     for key in [*keys, *keys]:
@@ -150,6 +152,7 @@ def test_versions_are_listed_by_prefix_and_delimiter(s3: Any, versioned: str) ->
         assert sorted(shown) == ["a", "a", "b-", "b-", "b/", "c/", "e", "e"]
 
 
+@pytest.mark.slow
 def test_of_many_versions_at_the_same_time_none_is_lost(s3: Any, versioned: str) -> None:
     place = {"Bucket": versioned, "Key": "a"}
     with ThreadPoolExecutor(8) as threads:
@@ -244,6 +247,7 @@ def test_a_bucket_moves_into_a_directory_only_without_versions() -> None:
     with_files(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_older_null", [False, True])
 def test_a_file_without_an_id_is_served_without_reading_all_versions(
     served: Served, s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch, *, has_older_null: bool

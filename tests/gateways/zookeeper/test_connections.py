@@ -20,7 +20,7 @@ from tests.waiting import until
 from quorate import Client
 from quorate.cli.local_cluster import LOG
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 MIB = 1024 * 1024
 
 

@@ -17,6 +17,8 @@ from quorate.simulation.workloads.znodes import TIMEOUT, Link, Session
 from quorate.simulation.world import World
 from quorate.tree.server.leader import TreeLeader
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def no_pings(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_steps_one_after_the_other_are_undone_backwards() -> None:
     assert duties(Phase.UNDOING, parts) == [[Duty(3, undo=True)], [Duty(1, undo=True)]]
 
 
+@pytest.mark.slow
 @given(graphs())
 def test_whatever_acted_is_undone_once_and_after_all_that_followed_it(
     parts: dict[int, PartProgress],
@@ -65,6 +67,7 @@ def test_whatever_acted_is_undone_once_and_after_all_that_followed_it(
             assert place < order[before]
 
 
+@pytest.mark.slow
 @given(graphs())
 def test_a_planned_part_begins_when_all_before_it_are_done(parts: dict[int, PartProgress]) -> None:
     for number, part in parts.items():
@@ -72,6 +75,7 @@ def test_a_planned_part_begins_when_all_before_it_are_done(parts: dict[int, Part
         assert (number in to_begin(parts)) == (part.state is PLANNED and ready)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.integers(0, 11)), max_size=12))
 def test_what_begins_comes_after_everything_that_ran(dropped: list[set[int]]) -> None:
     """Each part begins when some of those before it still run."""

@@ -13,6 +13,8 @@ from quorate.protocol.crdt import Actor, AddElements, Increment, apply, join, va
 
 from .schedules import Schedule
 
+pytestmark = pytest.mark.slow
+
 
 @settings(max_examples=share_of(50))
 @given(st.randoms(use_true_random=False))

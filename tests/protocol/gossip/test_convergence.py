@@ -10,6 +10,8 @@ from tests.examples import share_of
 
 from quorate.protocol.gossip import Announce, Join, Leave, MemberState
 
+pytestmark = pytest.mark.slow
+
 NODES = 8
 HEALING = 600 * SECOND
 """Some twenty exchanges of whole states."""

@@ -123,6 +123,7 @@ def test_all_nodes_learn_of_a_death_and_suspect_no_other_node() -> None:
     assert {verdict.subject for verdict in network.verdicts} == {3}
 
 
+@pytest.mark.slow
 def test_lost_datagrams_declare_no_node_dead() -> None:
     network = Network(10, loss=0.2)
     network.run(LONG)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ members = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(members, unique_by=lambda member: member.node), st.lists(members), st.integers())
 def test_a_table_behaves_like_a_dict(known: list[Member], later: list[Member], seed: int) -> None:
     book = AddressBook(known)

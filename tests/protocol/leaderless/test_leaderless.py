@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from random import Random
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -334,6 +335,7 @@ class Schedule:
                 output = machine.step(Receive(at, node, reply))
 
 
+@pytest.mark.slow
 @given(data=st.data())
 @settings(max_examples=share_of(150))
 def test_a_quorum_read_sees_what_a_quorum_has_written_and_what_was_read_before(

@@ -83,6 +83,7 @@ def test_any_cluster_can_become_any_other(
     assert after is before or after.epoch == before.epoch + 1
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(30))
 @given(st.integers(1, 30), st.integers(1, 4), st.integers(1, 4))
 def test_a_joining_node_takes_its_share_and_nothing_else_moves(
@@ -99,6 +100,7 @@ def test_a_joining_node_takes_its_share_and_nothing_else_moves(
     assert moved(after, back) <= 1.05 * least_moved(after, back)
 
 
+@pytest.mark.slow
 def test_a_sixth_node_moves_a_sixth_of_the_data() -> None:
     before = first_placement(equal_nodes(5, zones=5))
     after = next_placement(before, equal_nodes(6, zones=6))
@@ -107,6 +109,7 @@ def test_a_sixth_node_moves_a_sixth_of_the_data() -> None:
     assert all(abs(amount - sixth) <= 0.05 * sixth for amount in held(after).values())
 
 
+@pytest.mark.slow
 def test_nodes_are_first_equally_often_and_rarely_change() -> None:
     before = first_placement(equal_nodes(5, zones=5))
     after = next_placement(before, equal_nodes(6, zones=6))

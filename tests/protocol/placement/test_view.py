@@ -169,6 +169,7 @@ def _majority(row: tuple[int, ...]) -> int:
     return len(row) // 2 + 1
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(150))
 @given(
     st.sets(st.integers(1, 7), min_size=1),

@@ -79,6 +79,7 @@ def test_large_frames_keep_their_place_among_others(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 def test_a_dial_can_be_cancelled_at_any_moment(loop: str) -> None:
     async def main() -> None:
         async with listening(Desk()) as listener:
@@ -94,6 +95,7 @@ def test_a_dial_can_be_cancelled_at_any_moment(loop: str) -> None:
     run(loop, main)
 
 
+@pytest.mark.slow
 def test_a_dial_ends_with_its_event_loop(loop: str) -> None:
     async def main() -> None:
         # Its connections are accepted by the kernel alone, so that all tasks are the caller's.

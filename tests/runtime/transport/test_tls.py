@@ -76,6 +76,7 @@ def test_clients_without_a_trusted_certificate_are_refused(loop: str, tmp_path: 
     run(loop, main)
 
 
+@pytest.mark.slow
 @all_loops
 def test_changed_certificate_files_are_reloaded(
     loop: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

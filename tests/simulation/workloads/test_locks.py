@@ -27,6 +27,7 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_no_seed_has_a_violation() -> None:
     for seed in seeds_of_run(2):

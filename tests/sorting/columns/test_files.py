@@ -53,6 +53,7 @@ def read(kind: type[Parquet | Arrow], path: Path) -> pa.Table:
     return parquet.read_table(path) if kind is Parquet else feather.read_table(str(path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Parquet, Arrow])
 @settings(max_examples=share_of(30))
 @given(st.lists(ROWS, min_size=1, max_size=3), st.integers(1, 20))
@@ -127,6 +128,7 @@ def test_a_damaged_row_group_is_reported(tmp_path: Path) -> None:
     refused(tmp_path, Parquet.by("a"), [path], "in is damaged in row group 2")
 
 
+@pytest.mark.slow
 def test_the_output_keeps_compression_and_metadata(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     times = pa.array([datetime(2026, 1, 2, tzinfo=UTC), None, datetime(2026, 1, 1, tzinfo=UTC)])
@@ -178,6 +180,7 @@ def test_views_and_dictionaries_are_sorted_by_their_values(tmp_path: Path) -> No
 FAR = [datetime(9999, 12, 31), datetime(2026, 1, 2, 3, 4, 5, 678901), datetime(1, 1, 1)]  # noqa: DTZ001
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [FAR, FAR[1:2] * 2])
 def test_times_of_the_old_type_keep_their_value(tmp_path: Path, times: list[datetime]) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
@@ -189,6 +192,7 @@ def test_times_of_the_old_type_keep_their_value(tmp_path: Path, times: list[date
     assert check_sorted(output).fine
 
 
+@pytest.mark.slow
 def test_times_that_fit_no_type_are_refused(tmp_path: Path) -> None:
     paths = [tmp_path / "far", tmp_path / "precise"]
     columns = [pa.array(FAR, pa.timestamp("us")), pa.array([1], pa.timestamp("ns"))]
@@ -198,6 +202,7 @@ def test_times_that_fit_no_type_are_refused(tmp_path: Path) -> None:
         quorate.sort(paths, tmp_path / "out", format=Parquet.by("t"))
 
 
+@pytest.mark.slow
 def test_the_compression_of_hadoop_is_replaced_by_its_successor(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     parquet.write_table(pa.table({"a": [3, 1, 2]}), path, compression="lz4")

@@ -34,6 +34,7 @@ COLUMNS: dict[pa.DataType, st.SearchStrategy[Any]] = {
 }
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_the_hash_does_not_depend_on_the_position_of_a_row(data: st.DataObject) -> None:
     kinds = data.draw(st.lists(st.sampled_from(list(COLUMNS)), min_size=1, max_size=3))

@@ -33,6 +33,7 @@ def written(path: Path, rows: list[tuple[int, str]], group: int) -> Path:
     return path
 
 
+@pytest.mark.slow
 @given(rows=ROWS, buckets=st.integers(1, 5), unique=st.booleans())
 def test_buckets_are_ranges_of_keys_that_keep_equal_rows_in_order(
     tmp_path_factory: pytest.TempPathFactory,
@@ -89,6 +90,7 @@ def test_a_key_column_with_only_nulls_is_sorted(tmp_path: Path) -> None:
     assert parquet.read_table(output).column("b").to_pylist() == list(range(299, -1, -1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unique", [False, True])
 def test_runs_are_sorted_if_the_samples_were_misleading(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, unique: bool

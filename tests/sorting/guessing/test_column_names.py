@@ -28,6 +28,7 @@ def written(path: Path, columns: dict[str, list[int]]) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", FORMATS)
 def test_a_key_finds_its_column_in_another_case(tmp_path: Path, suffix: str) -> None:
     source = written(tmp_path / f"in.{suffix}", {"id": [1, 2, 3], "ÜBRIG": [10, 9, 100]})

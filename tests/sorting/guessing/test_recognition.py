@@ -29,6 +29,7 @@ def zstd(data: bytes) -> bytes:
     return bytes(target.getvalue())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd])
 def test_compressed_files_are_unpacked(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
     path, output = tmp_path / "in.csv.packed", tmp_path / "out"
@@ -40,6 +41,7 @@ def test_compressed_files_are_unpacked(tmp_path: Path, pack: Callable[[bytes], b
     assert output.read_text() == "Adam,10\nZoe,9\nname,amount\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-8-sig"])
 def test_text_in_the_encodings_of_windows_is_sorted_like_utf_8(
     tmp_path: Path, encoding: str
@@ -61,6 +63,7 @@ def test_the_last_of_plain_lines_gets_no_carriage_return(tmp_path: Path, kind: F
     assert (tmp_path / "out").read_bytes() == b"a\nb\r\nc\n"
 
 
+@pytest.mark.slow
 def test_lines_in_utf_16_stay_whole_with_every_format(tmp_path: Path) -> None:
     path, output = tmp_path / "in", tmp_path / "out"
     path.write_text("b\na\n", "utf-16")
@@ -68,6 +71,7 @@ def test_lines_in_utf_16_stay_whole_with_every_format(tmp_path: Path) -> None:
     assert output.read_text() == "a\nb\n"
 
 
+@pytest.mark.slow
 def test_a_key_is_enough_for_files_with_columns(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -79,6 +79,7 @@ def sorted_by(rows: list[tuple[Any, ...]], keys: list[Key]) -> list[int]:
     return order
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_rows_have_the_same_order_as_in_python(data: st.DataObject) -> None:
     kinds = data.draw(st.lists(st.sampled_from(list(TYPES)), min_size=1, max_size=3))

@@ -43,6 +43,7 @@ KEYS = st.lists(
 FLAGS = st.sampled_from(["", "n", "r", "f", "fr", "nr", "b"])
 
 
+@pytest.mark.slow
 @settings(max_examples=share_of(100))
 @given(
     LINES, KEYS, st.sampled_from(["", "n", "r", "f", "fr", "nr", "b"]), st.sampled_from(["", ","])

@@ -15,6 +15,8 @@ from quorate.sorting.rows.records import RecordTable
 from quorate.sorting.rows.row_hashes import sum_of_hashes
 from quorate.sorting.rows.row_order import equal_neighbours, first_disorder, stable_order
 
+pytestmark = pytest.mark.slow
+
 
 def table(keys: list[bytes]) -> RecordTable:
     length = len(keys[0])

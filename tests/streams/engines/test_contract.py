@@ -27,6 +27,7 @@ class TestMemory(InVirtualTime):
         return AsyncClient("memory:shared", ports=self.cluster.process.ports)
 
 
+@pytest.mark.slow
 class TestSimulatedCluster(InVirtualTime):
     def open(self):
         return self.cluster.client()

@@ -12,6 +12,8 @@ from quorate.errors import InvalidRequest, LimitExceeded, OutcomeUnknown
 from quorate.streams.client.destination import REFRESH_SECONDS
 from quorate.streams.topics import SettingsChange, TopicSettings
 
+pytestmark = pytest.mark.slow
+
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 FUTURE = NOON.replace(year=2200)
 LIMITED = TopicSettings(time_after_ms=3_600_000)

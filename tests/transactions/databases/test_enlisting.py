@@ -60,6 +60,7 @@ def client() -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 def test_an_engine_that_is_enlisted_again_gives_the_same_connection(client, engine) -> None:
     with client.transaction() as tx:
         tx.enlist(engine).execute(TAKE)
@@ -130,6 +131,7 @@ def test_a_semicolon_in_quotes_ends_no_statement(client, databases, connect) -> 
     assert coins(engine) == 1
 
 
+@pytest.mark.slow
 def test_a_table_that_cannot_roll_back_is_refused(client, databases, connect, caplog) -> None:
     engine = fill(connect(databases(MARIADB)))
     with engine.begin() as connection:
@@ -143,6 +145,7 @@ def test_a_table_that_cannot_roll_back_is_refused(client, databases, connect, ca
     assert "these changes stay" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_user_who_may_only_read_takes_part(client, databases, connect) -> None:
     engine, user = fill(connect(databases(MARIADB))), f"reader{os.getpid()}"
     with client.transaction() as tx:
@@ -227,6 +230,7 @@ def test_an_undo_in_another_database_of_the_same_name_is_not_done(connect, tmp_p
     assert "another database" in parked.parked
 
 
+@pytest.mark.slow
 def test_callers_with_undo_share_an_idle_connection(client, engine) -> None:
     with suppress(LookupError), client.transaction() as tx:
         outer = tx.enlist(engine, undo=True)

@@ -10,6 +10,8 @@ from sqlalchemy import Engine, create_engine, text
 
 from quorate import Client
 
+pytestmark = pytest.mark.slow
+
 BOOK = text("INSERT INTO booked VALUES (:name)")
 
 

@@ -19,6 +19,8 @@ from tests.transactions.databases.conftest import engine_for
 from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo
 
+pytestmark = pytest.mark.slow
+
 SEEDS: Final = int(os.environ.get("UNDO_SEEDS", "12"))
 COMMITS: Final = 3
 STATEMENTS: Final = 8

@@ -187,6 +187,7 @@ def test_what_a_listener_sets_for_the_transaction_applies_to_the_branch(bank, dr
     use(engine, body)
 
 
+@pytest.mark.slow
 def test_a_branch_that_lost_its_connection_is_committed_although_the_pool_is_full(
     client, server, relayed
 ) -> None:
@@ -230,6 +231,7 @@ def test_those_who_wait_for_a_branch_cannot_take_the_session_that_ends_it(
     use(engine, body)
 
 
+@pytest.mark.slow
 def test_a_role_of_the_branch_runs_its_deferred_triggers_and_stays_for_nobody(
     client, bank, pooled
 ) -> None:
@@ -377,6 +379,7 @@ def test_a_branch_that_was_never_prepared_needs_no_server_to_end(client, relayed
 # What proves a commit
 
 
+@pytest.mark.slow
 def test_the_proofs_go_with_their_transactions_and_old_ones_by_their_age(
     server, monkeypatch
 ) -> None:
@@ -410,6 +413,7 @@ def test_the_id_of_a_transaction_proves_nothing_on_a_server_that_was_started_lat
         asyncio.run(commit_branch(engine, "gone", f"{committed}/1/public"))
 
 
+@pytest.mark.slow
 def test_a_table_of_proofs_that_a_migration_has_dropped_is_made_again(client, server) -> None:
     engine = create_engine(server)
     deposit(client, engine)
@@ -421,6 +425,7 @@ def test_a_table_of_proofs_that_a_migration_has_dropped_is_made_again(client, se
     engine.dispose()
 
 
+@pytest.mark.slow
 def test_a_worker_ends_the_branch_of_a_transaction_that_an_outage_has_parked(
     server, relayed, monkeypatch
 ) -> None:
@@ -454,6 +459,7 @@ def capture(url: str) -> None:
     sql(url, "UPDATE account SET balance = balance * 10")
 
 
+@pytest.mark.slow
 def test_a_confirm_runs_after_the_databases_have_committed(client, server, relayed) -> None:
     _, engine = relayed
     for _ in range(5):
@@ -465,6 +471,7 @@ def test_a_confirm_runs_after_the_databases_have_committed(client, server, relay
         assert sql(server, "SELECT count(*) FROM account WHERE balance = 1") == [(0,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("comes_back", [True, False])
 def test_a_commit_hook_never_runs_before_its_rows_can_be_seen(
     client, server, relayed, monkeypatch, comes_back
@@ -661,6 +668,7 @@ def test_a_commit_that_the_driver_gives_up_has_an_unknown_outcome(bank) -> None:
     use(engine, body)
 
 
+@pytest.mark.slow
 def test_with_undo_an_insert_of_several_rows_reports_the_first_key(client, own_databases) -> None:
     url = make_url(own_databases(MARIADB))
     sql(url, "CREATE TABLE line (id INT AUTO_INCREMENT PRIMARY KEY, item INT)")
@@ -687,6 +695,7 @@ def test_the_async_drivers_of_mariadb_delete_proofs_too(own_databases, driver) -
     use(engine, body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["aiomysql", "asyncmy"])
 def test_a_timeout_frees_the_rows_of_an_async_driver_of_mariadb(own_databases, driver) -> None:
     url = make_url(own_databases(MARIADB))

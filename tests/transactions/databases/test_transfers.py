@@ -15,6 +15,8 @@ from tests.shared_servers import SharedServers
 from quorate import AsyncClient, Client, InvalidRequest
 from quorate.errors import ConfigurationError, TransactionConflict
 
+pytestmark = pytest.mark.slow
+
 DRIVERS = ("postgresql+psycopg", "mysql+pymysql")
 ADD = text("UPDATE purses SET money = money + :amount WHERE owner = 'kim'")
 

@@ -33,6 +33,8 @@ from quorate.transactions.databases.two_phase import (
     rollback_branch,
 )
 
+pytestmark = pytest.mark.slow
+
 DRIVERS = {
     "psycopg": "postgresql+psycopg",
     "psycopg2": "postgresql+psycopg2",

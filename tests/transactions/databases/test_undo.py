@@ -221,6 +221,7 @@ def test_a_locking_read_claims_its_rows(engine: AnyEngine, name: str) -> None:
     assert claimed == ["2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["postgresql+psycopg", "mysql+pymysql", "sqlite"])
 def test_rows_have_one_name_for_all_ways_to_write_their_key(
     driver: str, databases: Callable[[str], str], tmp_path: Path, name: str
@@ -347,6 +348,7 @@ class Owners:
         self._owners = {row: each for row, each in self._owners.items() if each != owner}
 
 
+@pytest.mark.slow
 def test_changes_at_the_same_time_are_undone_alone(engine: AnyEngine, name: str) -> None:
     """Every second one is undone, and nobody else changes its rows until then."""
     owners = Owners()

@@ -427,6 +427,7 @@ def test_a_trigger_that_does_more_is_refused(client: Client, engine: Engine, bod
         connection.exec_driver_sql("UPDATE seat SET fee = 0 WHERE id = 1")
 
 
+@pytest.mark.slow
 @mariadb
 @pytest.mark.parametrize(
     "question", ["SELECT ROW_COUNT()", "SHOW WARNINGS", "SELECT @@warning_count"]

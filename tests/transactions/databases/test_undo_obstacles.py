@@ -118,6 +118,7 @@ def test_an_update_that_misses_a_row_whose_key_changes_is_a_conflict(
     assert run(engine, "SELECT DISTINCT fee FROM seat") == [(10,)]
 
 
+@pytest.mark.slow
 @mariadb
 def test_a_limit_for_queries_hides_no_rows_from_the_undo(engine: Engine) -> None:
     limited = like(engine, init_command="SET sql_select_limit = 1")
@@ -127,6 +128,7 @@ def test_a_limit_for_queries_hides_no_rows_from_the_undo(engine: Engine) -> None
     assert rows(engine) == [(1, 10)]
 
 
+@pytest.mark.slow
 @mariadb
 def test_a_column_that_was_generated_in_a_time_zone_keeps_its_value(engine: Engine) -> None:
     tokyo, lima = (like(engine, init_command=f"SET time_zone = '{z}:00'") for z in ("+09", "-05"))
@@ -140,6 +142,7 @@ def test_a_column_that_was_generated_in_a_time_zone_keeps_its_value(engine: Engi
         assert rows(engine) == before
 
 
+@pytest.mark.slow
 def test_a_deposit_that_equals_the_withdrawal_is_not_taken_for_the_undo(engine: Engine) -> None:
     undo = commit(engine, "UPDATE seat SET fee = fee - 3")
     run(engine, "UPDATE seat SET fee = fee + 3")
@@ -194,6 +197,7 @@ def test_a_branch_with_a_role_of_its_own_is_committed_in_two_phases(engine: Engi
     until(lambda: rows(engine) == [(1, 0)])
 
 
+@pytest.mark.slow
 @mariadb
 def test_triggers_let_others_write_to_locked_tables(engine: Engine) -> None:
     asyncio.run(branches.set_triggers(engine))
@@ -204,6 +208,7 @@ def test_triggers_let_others_write_to_locked_tables(engine: Engine) -> None:
     assert run(engine, "SHOW TABLES LIKE 'quorate_changes'") == []
 
 
+@pytest.mark.slow
 @mariadb
 def test_a_join_that_leaves_a_row_as_it_is_records_no_new_time(engine: Engine) -> None:
     run(engine, "ALTER TABLE seat ADD at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6)")
@@ -236,6 +241,7 @@ def test_a_row_that_breaks_an_unvalidated_check_is_refused(engine: Engine) -> No
     assert rows(engine) == [(1, 10), (2, 0)]
 
 
+@pytest.mark.slow
 def test_an_orphan_is_changed_only_where_it_could_be_put_back(engine: Engine) -> None:
     dialect = engine.dialect.name
     run(engine, BAG, "ALTER TABLE bag ADD weight INT")
@@ -249,6 +255,7 @@ def test_an_orphan_is_changed_only_where_it_could_be_put_back(engine: Engine) ->
     assert rows(engine, "bag") == [(1, 99, 0), (2, 1, 0)]
 
 
+@pytest.mark.slow
 @servers
 def test_an_insert_is_refused_until_its_user_may_delete(engine: Engine) -> None:
     commit(engine)  # which creates the table of records
@@ -310,6 +317,7 @@ def test_a_user_without_rights_on_the_records_is_told_the_grant(engine: Engine) 
         commit(own)
 
 
+@pytest.mark.slow
 @servers
 def test_an_undo_reports_a_lock_that_stays(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     undo = commit(engine, "UPDATE seat SET fee = 0")
