@@ -10,34 +10,23 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import quorate
 
 SOURCE = Path(quorate.__file__).parent
 FUNCTION_LINES_MAX = 70
-LOOKED_AT = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Attribute)
+# TaskGroup and wait act in the order of memory addresses, which no seed can repeat. wait_for of
+# CPython 3.11 loses a cancellation that arrives together with the answer.
+FAULTY_IN_ASYNCIO = ("TaskGroup", "wait", "wait_for")
 
 
-# When a test needs them, not when tests are collected, as each process of a run does that.
-@cache
-def nodes_of() -> dict[str, list[ast.AST]]:
-    """Return the nodes of each module's syntax tree that the rules look at."""
-    return {
-        str(path.relative_to(SOURCE)): [
-            node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, LOOKED_AT)
-        ]
-        for path in SOURCE.rglob("*.py")
-    }
-
-
-def functions() -> Iterator[tuple[str, ast.FunctionDef | ast.AsyncFunctionDef]]:
-    """Iterate over all functions, with the names of their modules."""
-    for name, nodes in nodes_of().items():
-        for node in nodes:
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                yield name, node
+def nodes_in_modules(containing: str = "") -> Iterator[tuple[str, ast.AST]]:
+    """Iterate over the nodes of the modules with some text, with the names of these modules."""
+    for path in SOURCE.rglob("*.py"):
+        if re.search(containing, text := path.read_text()):
+            name = str(path.relative_to(SOURCE))
+            yield from ((name, node) for node in ast.walk(ast.parse(text)))
 
 
 def project_files() -> list[Path]:
@@ -67,22 +56,20 @@ def test_no_file_has_merge_conflict_markers() -> None:
 def test_a_function_fits_a_screen() -> None:
     assert not [
         f"{name}:{node.lineno} {node.name}"
-        for name, node in functions()
-        if (node.end_lineno or 0) - node.lineno > FUNCTION_LINES_MAX
+        for name, node in nodes_in_modules()
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        and (node.end_lineno or 0) - node.lineno > FUNCTION_LINES_MAX
     ]
 
 
 def test_asyncio_features_with_known_faults_are_not_used() -> None:
-    # TaskGroup and wait act in the order of memory addresses, which no seed can repeat. wait_for
-    # of CPython 3.11 loses a cancellation that arrives together with the answer.
-    refused = {"asyncio.TaskGroup", "asyncio.wait", "asyncio.wait_for"}
     assert not [
         f"{name}:{node.lineno}"
-        for name, nodes in nodes_of().items()
-        for node in nodes
+        for name, node in nodes_in_modules(rf"\.\s*({'|'.join(FAULTY_IN_ASYNCIO)})\b")
         if isinstance(node, ast.Attribute)
         and isinstance(node.value, ast.Name)
-        and f"{node.value.id}.{node.attr}" in refused
+        and node.value.id == "asyncio"
+        and node.attr in FAULTY_IN_ASYNCIO
     ]
 
 

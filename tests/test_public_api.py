@@ -43,6 +43,7 @@ def test_every_public_name_has_an_entry(tool) -> None:
         assert entry in text
 
 
+@pytest.mark.peer
 def test_every_public_class_and_function_has_a_docstring(tool) -> None:
     api = tool("public_api")
     things = api.classes_and_functions()

@@ -108,6 +108,7 @@ def test_both_clients_offer_the_same() -> None:
     assert blocking == other - low_level
 
 
+@pytest.mark.peer
 def test_every_error_and_every_returned_type_can_be_imported(monkeypatch) -> None:
     for name, each in vars(errors).items():
         if inspect.isclass(each) and issubclass(each, errors.QuorateError):

@@ -11,7 +11,6 @@ import itertools
 import os
 import random
 import secrets
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -28,7 +27,7 @@ def explore(logs: Path, units: Sequence[Unit], minutes: float) -> list[Path]:
     """Run units in a random order until the time is over; return the logs of the findings."""
     deadline, findings = time.monotonic() + 60 * minutes, []
     output = logs / "running"
-    with suppress(KeyboardInterrupt, subprocess.TimeoutExpired):
+    with suppress(KeyboardInterrupt, TimeoutError):
         for unit in itertools.cycle(random.sample(units, len(units))):
             seed = 1 + secrets.randbelow(SEEDS)
             print(f"running {unit.name} with the seed {seed}", flush=True)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -122,10 +124,10 @@ def selected(units: Sequence[Unit], names: Sequence[str]) -> list[Unit]:
     return [unit for unit in units if not names or unit.name.startswith(tuple(names))]
 
 
-def run(unit: Unit, log: Path, seed: int = 0, seconds: float | None = None) -> bool:
+def run(unit: Unit, log: Path, seed: int = 0, seconds: float = math.inf) -> bool:
     """Run a unit with its output in `log`, and return whether it passed.
 
-    Raises KeyboardInterrupt, or TimeoutExpired after `seconds`, once its processes have ended.
+    Raises KeyboardInterrupt, or TimeoutError after `seconds`, once its processes have ended.
     """
     environment = {
         **os.environ,
@@ -133,10 +135,9 @@ def run(unit: Unit, log: Path, seed: int = 0, seconds: float | None = None) -> b
         "PYTHONHASHSEED": str(seed),
         **({} if seed else {"CI": "true"}),  # a skipped test proves nothing
     }
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(signal.SIGINT, signal.default_int_handler)
     log.parent.mkdir(parents=True, exist_ok=True)
-    with log.open("wb") as output:
+    deadline = time.monotonic() + seconds
+    with _noting_signals() as signals, log.open("wb") as output:
         process = subprocess.Popen(
             unit.command,
             cwd=ROOT,
@@ -146,16 +147,31 @@ def run(unit: Unit, log: Path, seed: int = 0, seconds: float | None = None) -> b
             stderr=output,
             process_group=0,
         )
-    try:
-        return process.wait(seconds) == 0
-    except (KeyboardInterrupt, subprocess.TimeoutExpired):
+        while not signals and time.monotonic() < deadline:
+            with suppress(subprocess.TimeoutExpired):
+                return process.wait(0.1) == 0
         with suppress(ProcessLookupError, subprocess.TimeoutExpired):
             os.killpg(process.pid, signal.SIGINT)
             process.wait(END_SECONDS)
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
-        raise
+    raise KeyboardInterrupt if signals else TimeoutError
+
+
+@contextmanager
+def _noting_signals() -> Iterator[list[int]]:
+    """Only note interruptions: an exception at any point could leave a unit running."""
+    noted: list[int] = []
+    before = {
+        number: signal.signal(number, lambda number, _: noted.append(number))
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    }
+    try:
+        yield noted
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def _make(target: str) -> tuple[str, ...]:

@@ -15,6 +15,8 @@ from quorate.protocol.raft.membership import AddLearner, Member
 
 from .commands import quorate_command
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.slow
 def test_only_a_node_that_can_lead_gets_the_leadership(tmp_path: Path) -> None:

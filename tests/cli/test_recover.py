@@ -125,6 +125,7 @@ def test_it_warns_of_what_may_be_lost(directory: Path, capsys: pytest.CaptureFix
     assert "add them as new members" in shown
 
 
+@pytest.mark.slow
 def test_every_entry_counts_and_the_old_data_is_kept(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

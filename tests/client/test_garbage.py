@@ -11,7 +11,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from quorate import AsyncClient
+
+pytestmark = pytest.mark.slow
 
 REQUESTS = 200
 

@@ -18,7 +18,7 @@ from .certificates import certificate
 from .etcd_servers import EtcdServers, etcdctl
 from .test_server_failures import put_for_certain
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.peer, pytest.mark.system, pytest.mark.timeout(120)]
 
 
 @pytest.fixture(scope="module")

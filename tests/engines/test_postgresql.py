@@ -22,7 +22,7 @@ from quorate.testing.contract.base import following
 
 from .postgresql_servers import eventually, relayed, schema_of, sql
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 
 
 async def fill(client: quorate.AsyncClient, count: int, value: bytes = b"") -> None:

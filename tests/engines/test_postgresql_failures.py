@@ -35,7 +35,7 @@ from quorate.testing.contract.base import following
 
 from .postgresql_servers import Link, catch_up, crash, eventually, relayed, schema_of, sql, url_of
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 LONG_TTL = 600
 """No renewal falls into a test."""
 

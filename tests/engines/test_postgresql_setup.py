@@ -40,6 +40,7 @@ def as_new_role(url: str, *settings: str) -> str:
     return url.replace("postgres@", f"{role}@")
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("scheme", ["postgres", "postgresql+psycopg", "postgresql+psycopg2"])
 def test_other_spellings_name_the_same_store(postgresql_url: str, scheme: str) -> None:
     with quorate.Client(postgresql_url) as one:
@@ -48,6 +49,7 @@ def test_other_spellings_name_the_same_store(postgresql_url: str, scheme: str) -
         assert other.kv.get("k").value == b"v"
 
 
+@pytest.mark.peer
 def test_the_variables_of_libpq_fill_in_the_url(
     postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +132,7 @@ def test_passwords_and_tls(started, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     put(f"postgresql://ann@{place}")
 
 
+@pytest.mark.peer
 def test_a_role_needs_only_a_schema_of_its_own(postgresql_url: str) -> None:
     url, name = as_new_role(postgresql_url), schema_of(postgresql_url)
     with quorate.Client(url) as client:
@@ -142,6 +145,7 @@ def test_a_role_needs_only_a_schema_of_its_own(postgresql_url: str) -> None:
     assert sql(postgresql_url, "SELECT origin IS NOT NULL FROM head") == [(True,)]
 
 
+@pytest.mark.peer
 def test_a_role_without_rights_on_the_schema_is_told_so(postgresql_url: str) -> None:
     with quorate.Client(postgresql_url) as owner:
         owner.kv.put("k", "v")
@@ -194,6 +198,7 @@ def test_the_settings_of_a_role_do_not_matter(postgresql_url: str) -> None:
         assert client.counter("n").add() == 41
 
 
+@pytest.mark.peer
 def test_twenty_clients_make_one_schema_at_once(postgresql_url: str) -> None:
     async def put(number: int) -> int:
         async with quorate.AsyncClient(postgresql_url, timeout=60) as client:
@@ -206,6 +211,7 @@ def test_twenty_clients_make_one_schema_at_once(postgresql_url: str) -> None:
     assert revisions == list(range(revisions[0], revisions[0] + 20))
 
 
+@pytest.mark.peer
 def test_a_schema_of_a_later_format_is_refused(postgresql_url: str) -> None:
     with quorate.Client(postgresql_url) as client:
         client.kv.put("k", "v")
@@ -228,6 +234,7 @@ def test_the_functions_change_only_with_the_format() -> None:
     )
 
 
+@pytest.mark.peer
 def test_a_schema_with_other_tables_of_our_names_is_left_alone(postgresql_url: str) -> None:
     sql(postgresql_url, f"CREATE SCHEMA {schema_of(postgresql_url)}; CREATE TABLE sessions ()")
     with (

@@ -16,10 +16,7 @@ import quorate
 
 from .zookeeper_servers import HOW_TO_GET, installed
 
-pytestmark = [
-    pytest.mark.system,
-    pytest.mark.timeout(180),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.system, pytest.mark.timeout(180)]
 PROGRAM = Path(__file__).parents[2] / "examples" / "zookeeper_lock.py"
 
 

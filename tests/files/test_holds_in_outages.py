@@ -11,6 +11,8 @@ from quorate.errors import QuorateError
 from quorate.files.server.garbage_collector import GRACE_SECONDS
 from quorate.simulation.scheduler import SECOND
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("open_seconds", [20, 110])
 def test_a_removed_file_stays_for_its_reader_and_goes_after_it(open_seconds: int) -> None:

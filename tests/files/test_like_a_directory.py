@@ -40,7 +40,7 @@ from tests.waiting import until
 import quorate
 from quorate.errors import FileChanged
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 SEEDS = st.integers(0, 1 << 32)
 NAMES = ("a", "b", "c")

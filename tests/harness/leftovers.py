@@ -49,6 +49,8 @@ _started: list[Started] = []
 _simulations: weakref.WeakSet[Scheduler] = weakref.WeakSet()
 _malloc_info = getattr(ctypes.CDLL(None), "mallinfo2", None)
 _MEMORY = pytest.StashKey[int]()
+"""In the stash of the run: what was in use after the last test."""
+_HAS_FAILED = pytest.StashKey[bool]()
 
 
 def keep(processes: Iterable[int]) -> None:
@@ -84,7 +86,8 @@ def pytest_collection() -> None:
     gc.disable()  # nothing that the collection of thousands of tests makes is garbage
 
 
-def pytest_collection_finish() -> None:
+def pytest_collection_finish(session: pytest.Session) -> None:
+    session.stash[_MEMORY] = memory_in_use()
     _known.update(psutil.pids())
     _simulations.clear()
     gc.freeze()
@@ -92,22 +95,18 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    item.stash[_MEMORY] = memory_in_use()
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    if report.failed and _MEMORY in item.stash:
-        del item.stash[_MEMORY]  # the traceback holds all that the test had
+    if report.failed:
+        item.stash[_HAS_FAILED] = True
     return report
 
 
-@pytest.hookimpl(wrapper=True)
+# The outermost, so that pytest has let go of the captured log records, which refer to nodes.
+@pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     owners = lasting_fixtures(item)
     try:
@@ -186,10 +185,11 @@ def _objects_left_by(item: pytest.Item) -> list[str]:
     found = [f"{item.nodeid} left garbage that raised {each}" for each in _collect_garbage()]
     clusters = len(_simulations)
     _simulations.clear()
-    if _MEMORY not in item.stash:
+    before, item.session.stash[_MEMORY] = item.session.stash[_MEMORY], memory_in_use()
+    if _HAS_FAILED in item.stash:  # its traceback holds all that it had
         return found
     if clusters:
         found.append(f"{item.nodeid} left {clusters} simulated clusters in memory")
-    if (size := memory_in_use() - item.stash[_MEMORY]) > MEMORY_MAX:
+    if (size := item.session.stash[_MEMORY] - before) > MEMORY_MAX:
         found.append(f"{item.nodeid} left {size >> 20} MiB in memory")
     return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -79,6 +80,7 @@ values = st.one_of(
 operations = st.lists(st.builds(Put, keys, values) | st.builds(Delete, keys), max_size=3)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["root", "red"]), operations, st.booleans())))
 def test_a_node_that_has_just_restored_a_snapshot_decides_like_the_others(
     steps: list[tuple[str, list[Put | Delete], bool]],

@@ -26,7 +26,7 @@ from quorate import Access, Permission
 from quorate.cli.local_cluster import LocalCluster
 from quorate.migration import Migration, Place
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 KEYS = 2500
 
 

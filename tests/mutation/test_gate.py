@@ -55,6 +55,7 @@ def trial(tmp_path: Path, monkeypatch, capsys) -> Trial:
     return Trial(tmp_path, monkeypatch, capsys)
 
 
+@pytest.mark.slow
 def test_one_survivor_fails_the_gate(trial: Trial) -> None:
     harmless = PROMISE._replace(name="nothing changes", new=PROMISE.old)
     status, said = trial.run({PROMISE: 0, harmless: 0})
@@ -68,12 +69,14 @@ def test_a_mutant_without_a_record_fails_the_gate(trial: Trial) -> None:
     assert (status, said.splitlines()[0]) == (1, f"NO RECORD: {PROMISE.name}")
 
 
+@pytest.mark.slow
 def test_a_mutant_that_does_not_fit_the_code_fails_the_gate(trial: Trial) -> None:
     status, said = trial.run({PROMISE._replace(old="no such line"): 0})
     assert status == 1
     assert said.startswith("CRASHED")
 
 
+@pytest.mark.slow
 def test_a_search_records_a_seed_that_the_gate_then_replays(trial: Trial) -> None:
     assert trial.run({PROMISE: None}, "--search")[0] == 0
     assert trial.run({PROMISE: gate.read_killers()[PROMISE.name]})[0] == 0

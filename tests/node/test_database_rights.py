@@ -10,6 +10,8 @@ from tests.node.conversation import serving
 
 from quorate import Access, AsyncClient, Credentials, Permission, PermissionDenied, Unauthenticated
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 ANN = Credentials(user="ann", password="ann's")
 BOB = Credentials(user="bob", password="bob's")

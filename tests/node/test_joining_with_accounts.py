@@ -17,6 +17,8 @@ from quorate.engines.cluster import ClusterStore
 from quorate.node import Node, NodeConfig
 from quorate.protocol.raft.membership import AddLearner, Member
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 NEW_ID = 77
 

@@ -20,6 +20,8 @@ from quorate.protocol.leaderless import Fetched
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.link import SMALL_BYTES
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024 * 1024
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from tests.node.conversation import introduce, serving
 
 import quorate
@@ -13,6 +14,7 @@ from quorate.kv.requests import OpenWatch, WatchEvents, WatchOpened, encode
 from quorate.store.types import WatchRequest
 
 
+@pytest.mark.slow
 def test_an_idle_watch_is_told_the_revision_on_the_wire(tmp_path: Path) -> None:
     async def body() -> None:
         async with serving(tmp_path) as node:

@@ -17,6 +17,8 @@ from quorate.node import NodeConfig
 from quorate.node.recovery import begin_new_cluster, read_stopped_node
 from quorate.runtime.real_ports import real_ports
 
+pytestmark = pytest.mark.slow
+
 
 def test_databases_go_on_in_the_new_cluster(tmp_path: Path) -> None:
     async def run(*texts: str) -> list[int]:

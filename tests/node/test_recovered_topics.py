@@ -12,6 +12,8 @@ from tests.node.conversation import serving
 
 from quorate import AsyncClient
 
+pytestmark = pytest.mark.slow
+
 
 def test_topics_go_on_in_the_new_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -46,6 +46,7 @@ def test_a_node_alone_can_get_another_port(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
+@pytest.mark.slow
 def test_a_node_whose_peers_differ_is_refused_with_the_reason_until_they_are_corrected(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -17,6 +17,8 @@ from tests.seeds import moved_by_run, seeds_of_run
 
 from quorate.node import Node
 
+pytestmark = pytest.mark.slow
+
 SEASONS = {
     "members": ("restart_one", "grow", "shrink", "replace", "change_addresses", "restart_all"),
     "losses": ("turn_accounts_on", "lose_disk", "change_copies", "grow", "lose_minority"),

@@ -25,7 +25,10 @@ EXPOSURE_MAX = 20
 """In tenths, as `systemd-analyze security` judges: 100 is a service without any protection."""
 ANALYZE = shutil.which("systemd-analyze")
 
-pytestmark = pytest.mark.skipif(ANALYZE is None, reason="there is no systemd-analyze")
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.skipif(ANALYZE is None, reason="there is no systemd-analyze"),
+]
 
 
 def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:

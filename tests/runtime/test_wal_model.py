@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
@@ -13,6 +14,8 @@ from quorate.runtime.wal import GroupWrite, RecoveredGroup
 from quorate.simulation.disk import PowerLost, VirtualFiles
 
 from .wal_cases import entries, open_wal
+
+pytestmark = pytest.mark.slow
 
 
 class Model:

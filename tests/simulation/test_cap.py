@@ -7,6 +7,8 @@ import pytest
 from quorate.cli.cap import _rows
 from quorate.simulation.cap import SIDES, run_experiment
 
+pytestmark = pytest.mark.slow
+
 EVERYWHERE = {"map put ONE", "map get ONE"}
 NOWHERE = {"map put ALL", "map get ALL"}
 

@@ -16,6 +16,8 @@ from quorate.simulation.scheduler import SECOND
 from quorate.simulation.workloads import Mix, WorkloadContext
 from quorate.simulation.world import World
 
+pytestmark = pytest.mark.slow
+
 AWAY = (2 * SECOND, 3 * SECOND)
 END_SECONDS = 6
 

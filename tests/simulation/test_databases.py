@@ -7,6 +7,7 @@ from random import Random
 
 import apsw
 import msgspec
+import pytest
 
 from quorate.client import AsyncClient
 from quorate.engines.cluster import ClusterStore
@@ -16,6 +17,8 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import Mix, WorkloadContext
 from quorate.simulation.world import World
 from quorate.sql.server.hosted import Databases
+
+pytestmark = pytest.mark.slow
 
 
 async def settled(nodes: list[Node]) -> list[list[tuple[object, ...]]]:

@@ -14,6 +14,8 @@ from quorate.protocol.leaderless import MapConsistency
 
 from .test_ring import Cluster
 
+pytestmark = pytest.mark.slow
+
 ROOT = Credentials(user="root", password="secret")
 ANN = Credentials(user="ann", password="ann's")
 

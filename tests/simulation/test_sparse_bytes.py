@@ -6,6 +6,7 @@ import os
 import tempfile
 import tracemalloc
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ OFFSETS = st.integers(0, 24)
 DATA = st.binary(min_size=1, max_size=12) | st.integers(1, 12).map(bytes)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.tuples(OFFSETS, DATA | st.none(), OFFSETS, OFFSETS)))
 def test_writes_and_resizes_give_what_a_real_file_holds(steps) -> None:

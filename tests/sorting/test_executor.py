@@ -17,6 +17,8 @@ from quorate.sorting.cluster.messages import Job, Ticket, queue_name, task_name
 from quorate.sorting.splits import Piece, Run
 from quorate.sorting.workers.tasks import SortRun
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 NAME = "0" * 16
 

@@ -113,6 +113,7 @@ def test_a_transaction_that_only_reads_holds_nobody_up(connect: Connect) -> None
     assert writer.execute("SELECT x FROM t").fetchall() == [(1,), (2,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "BEGIN", "BEGIN IMMEDIATE", "CREATE TEMP TABLE mine(x)"])
 def test_a_result_of_any_size_is_read_in_any_state(connect: Connect, start: str) -> None:
     connection = connect(isolation_level=None)

@@ -522,6 +522,7 @@ def test_only_random_rowids_are_left_out_of_the_comparison(
     assert bool(differences(*map(without_drawn_rowids, contents))) == is_noticed
 
 
+@pytest.mark.slow
 def test_a_database_behaves_like_a_sqlite_file() -> None:
     run_steps(150, seeds_of_run(1)[0], at_most=30)
 

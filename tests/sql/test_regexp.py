@@ -45,6 +45,7 @@ def sqlite() -> Iterator[apsw.Connection]:
         yield connection
 
 
+@pytest.mark.slow
 @given(patterns, st.lists(texts, min_size=5, max_size=10))
 @example(r"^\w+$", ["Müller", "Müller\n", "Müller\n\n"])
 @example(r"\bller", ["Müller"])

@@ -324,6 +324,7 @@ def test_an_entry_made_on_another_state_has_no_effect(copies: Copies) -> None:
     assert copies.run("SELECT * FROM t")[0].rows == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_copied_file_holds_everything(copies: Copies, tmp_path: Path) -> None:
     copies.run("CREATE TABLE t(x)", "INSERT INTO t VALUES (zeroblob(3000000))")
     index = copy_to(copies.leader.path, str(tmp_path / "copy.db"))

@@ -11,6 +11,8 @@ from quorate import Access, Credentials, Permission
 from quorate.errors import PermissionDenied
 from quorate.sql.client.connection import DatabaseConnection
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_follower_of_changes_gets_no_row_after_its_role_was_revoked() -> None:
     async def test(cluster: Cluster) -> None:

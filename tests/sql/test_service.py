@@ -236,6 +236,8 @@ def test_a_timeout_at_any_point_of_a_write_stops_only_that_write(tmp_path: Path,
             except StatementFailed as error:
                 if "took longer" not in str(error):
                     raise
+            # The commit follows the answer, and must not count towards the next point.
+            await client.run("SELECT count(*) FROM t")
             if left > 0:
                 break
         assert 1 < len(written) < point

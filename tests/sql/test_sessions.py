@@ -10,6 +10,8 @@ from tests.conformance.cluster import Cluster
 from quorate.sql.client import database
 from quorate.sql.server.applying import replica
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_client_that_only_read_for_long_can_still_write(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica, "SESSION_SECONDS", 36)

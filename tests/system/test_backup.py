@@ -22,7 +22,7 @@ from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, ConnectionLimits, Hello, Role
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 MEBIBYTE = 1024 * 1024
 
 

@@ -17,7 +17,7 @@ from quorate.cli.local_cluster import LocalCluster
 from quorate.sql.client.router import ClusterRouter
 from quorate.sql.server.copies.checksums import connect
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 ACCOUNTS = 10
 BALANCE = 1_000
 BANKER = """

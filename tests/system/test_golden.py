@@ -24,6 +24,7 @@ RELEASED = sorted(GOLDEN.glob("format-*"))
 SIZE_MAX = 100 * 1024
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.system,
     pytest.mark.parametrize("golden", RELEASED, ids=lambda path: path.name),
 ]

@@ -15,6 +15,8 @@ from tests.waiting import until
 from quorate import AsyncClient
 from quorate.transactions.steps import caller
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 from pathlib import Path
 

@@ -20,6 +20,7 @@ async def post(endpoint, *dependencies, raises=True) -> int:
         return (await customer.post("/")).status_code
 
 
+@pytest.mark.slow
 def test_a_dependency_of_the_scope_function_is_joined_and_decides_the_answer() -> None:
     async def body() -> None:
         async def transaction():

@@ -29,6 +29,7 @@ def test_ordered_messages_keep_their_turns(tmp_path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.system
 def test_a_url_in_the_place_of_a_module_is_shown_without_its_password() -> None:
     line = "transaction", "work", "postgresql://app:s3cret@db/shop", "--url", "memory:"

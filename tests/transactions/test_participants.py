@@ -26,6 +26,8 @@ from quorate.transactions.headers import serving, transaction_auth
 from quorate.transactions.participant import participant
 from quorate.transactions.steps.caller import entered
 
+pytestmark = pytest.mark.peer
+
 
 class Booking(BaseModel):
     owner: str

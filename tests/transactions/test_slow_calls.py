@@ -141,6 +141,7 @@ def test_a_wide_plan_runs_no_more_steps_than_the_worker_takes_plans() -> None:
     assert max(running) == 12
 
 
+@pytest.mark.peer
 def test_an_undo_that_waits_gives_back_the_place_of_its_branch(databases) -> None:
     none = values.encode([], "nothing")
     refund = Part(PartKind.CALL, PartState.DONE, undo=f"{__name__}:webhook", arguments=none)

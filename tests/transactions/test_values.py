@@ -130,6 +130,7 @@ def test_a_value_comes_back_as_it_was(value: object) -> None:
     assert repr(again(value)) == repr(value)
 
 
+@pytest.mark.slow
 @given(st.sets(KEYS) | st.frozensets(KEYS))
 @settings(max_examples=30, derandomize=True, deadline=None)
 def test_a_set_comes_back_as_it_was(value: set[object]) -> None:

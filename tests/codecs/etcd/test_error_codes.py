@@ -9,6 +9,8 @@ from quorate.codecs.etcd.error_codes import FAILURES, Failure
 
 from .definitions import program_bytes
 
+pytestmark = pytest.mark.peer
+
 LATER = {
     error_codes.INVALID_CLIENT_API_VERSION,
     error_codes.INVALID_SORT_OPTION,

@@ -34,7 +34,7 @@ from quorate.codecs.etcd.json_codec import (
 from quorate.codecs.etcd.services import RPCS_BY_HTTP_PATH, Rpc
 from quorate.errors import InvalidRequest
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 
 Answer = tuple[int, bytes]
 INVALID = 3

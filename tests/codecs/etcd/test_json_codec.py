@@ -81,6 +81,7 @@ def any_message(draw: st.DrawFn, kind: Any, levels: int = LEVELS) -> Any:
 messages = st.sampled_from(sorted(MESSAGES)).flatmap(lambda name: any_message(MESSAGES[name]))
 
 
+@pytest.mark.slow
 @given(messages)
 def test_what_is_written_is_read_again(message: Any) -> None:
     assert from_json(type(message), to_json(message)) == message

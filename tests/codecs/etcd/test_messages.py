@@ -58,6 +58,7 @@ def without_later(file: FileDescriptorProto) -> FileDescriptorProto:
     return file
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize(
     ("name", "file"),
     [

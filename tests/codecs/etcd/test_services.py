@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.codecs.etcd.services import RPCS, RPCS_BY_HTTP_PATH, SERVICES, Rpc
 
@@ -11,6 +13,7 @@ CORRECTED = "/etcdserverpb.Maintenance/HashKV"
 """In 3.5 its path of HTTP is that of another call."""
 
 
+@pytest.mark.peer
 def test_json_is_posted_where_etcd_takes_it() -> None:
     theirs = {
         f"/{file.package}.{service.name}/{method.name}": http_paths(method)

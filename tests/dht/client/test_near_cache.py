@@ -136,6 +136,7 @@ def test_a_cache_without_news_reads_from_the_nodes(monkeypatch: pytest.MonkeyPat
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_cache_that_is_cut_off_serves_nothing_older_than_its_staleness() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client(timeout=3) as client:

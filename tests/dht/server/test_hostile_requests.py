@@ -18,6 +18,8 @@ from quorate.protocol.crdt import Actor, AddElements, Increment, Update, apply, 
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.paxos import Operation
 
+pytestmark = pytest.mark.slow
+
 QUORUM = MapConsistency.QUORUM
 CELL = encoded_key_of(map_prefix("m", MERGING), "a")
 PATH = "tests.dht.server.test_entry_processor:take"

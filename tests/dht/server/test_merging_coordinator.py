@@ -12,6 +12,8 @@ from tests.conformance.cluster import Cluster
 from quorate import AsyncClient
 from quorate.dht.client.routes import Routes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:

@@ -29,6 +29,7 @@ def write_while_the_other_owners_are_frozen(count: int, seconds: float) -> None:
     Cluster().run(test)
 
 
+@pytest.mark.slow
 def test_many_waiting_writes_are_retried_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
     sent, send = Counter(), PeerRequests.send
 
@@ -42,6 +43,7 @@ def test_many_waiting_writes_are_retried_less_often(monkeypatch: pytest.MonkeyPa
     assert 1 < max(sent.values()) <= 4
 
 
+@pytest.mark.slow
 def test_an_owner_that_wakes_up_casts_a_bounded_number_of_votes_per_turn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

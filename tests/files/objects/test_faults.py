@@ -27,6 +27,8 @@ from quorate.files.objects.keys import ELECTION
 from quorate.recipes.changes import read_range
 from quorate.store.types import Range
 
+pytestmark = pytest.mark.slow
+
 PATHS = [f"top/{directory}/{name}" for directory in "abc" for name in "xyz"]
 RECORD = b"[0123456789]"
 """Each file repeats it, so that a part of one shows."""

@@ -319,6 +319,7 @@ async def test_a_client_that_has_outlived_its_store_writes_nothing(world: World)
         await old.files.write("file", b"2")
 
 
+@pytest.mark.slow
 @in_a_world
 async def test_an_editor_goes_on_after_an_outage_of_the_place(world: World) -> None:
     await world.write("file")

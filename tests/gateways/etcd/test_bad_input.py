@@ -36,7 +36,7 @@ from .conftest import serving
 from .requests import requests
 from .test_differential import QUIETLY
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 GROWTH_BYTES: Final = 700 * 1024 * 1024
 PATIENCE: Final = 120.0
 BROKE: Final = "the server failed to answer the call"

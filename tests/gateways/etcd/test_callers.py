@@ -7,9 +7,13 @@ from contextlib import ExitStack
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
 from quorate.gateways.etcd.callers import CALLERS_KEPT, Callers, Identity
 from quorate.gateways.grpc.methods import Peer
 from quorate.runtime.tasks import TaskScope
+
+pytestmark = pytest.mark.slow
 
 
 class Services:

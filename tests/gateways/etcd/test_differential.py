@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from .requests import Asked, requests
 from .servers import Asking
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 LENGTH: Final = 50
 EXAMPLES: Final = 25
 COMPARED_MIN: Final = 1_000

@@ -23,7 +23,7 @@ from .requests import any_range, compares, deletions, keys, nested_range, puts
 from .servers import Asking
 from .test_differential import QUIETLY
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 LENGTH: Final = 40
 EXAMPLES: Final = 2
 LONG_EXAMPLES: Final = 80

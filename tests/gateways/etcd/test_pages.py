@@ -16,7 +16,7 @@ from quorate.cli.local_cluster import LocalCluster
 
 from .callers import GrpcCaller
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 PAGES = [
     "/health",
     "/health?serializable=true",

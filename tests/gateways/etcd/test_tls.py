@@ -18,7 +18,7 @@ from quorate.runtime.transport.tls import TlsConfig
 
 from .programs import Ctl, programs
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.peer, pytest.mark.system]
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from quorate.codecs.etcd.services import RPCS
 
 from .servers import Asking
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 WORKERS = 2
 PATIENCE_SECONDS = 60.0
 

@@ -140,6 +140,7 @@ def check_once_and_in_order(output: Path, count: int) -> None:
     assert output.name == "kafkajs" or "assigned" not in lines, output.name
 
 
+@pytest.mark.soak
 def test_a_consumer_of_kafka_python_goes_on_after_a_refused_connection(tmp_path: Path) -> None:
     cluster, output = LocalCluster(tmp_path, 1, 0, gateways={"kafka": 0}), tmp_path / "output"
     (node,) = cluster.nodes

@@ -71,6 +71,7 @@ def test_a_probe_finds_the_versions(cluster: LocalCluster, path: str, status: in
     assert send(cluster.nodes[0], path)[0] == status
 
 
+@pytest.mark.slow
 def test_every_kind_of_value_comes_back(stream: HttpStream) -> None:
     values = [
         {"type": "null"},

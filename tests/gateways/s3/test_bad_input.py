@@ -11,6 +11,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from tests.examples import share_of
 
+pytestmark = pytest.mark.slow
+
 KEYS = ("there", "there", "new", "there/below", "x/", "a//b", "..", "%00", "%ff", "%", "\xfc")
 REQUESTS = (
     *("GET /", "GET /{b}", "HEAD /{b}", "GET /{b}?list-type=2", "GET /{b}?uploads", "PUT /.a/a"),

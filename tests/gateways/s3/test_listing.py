@@ -68,6 +68,7 @@ def test_keys_are_listed_by_prefix_and_delimiter(
         assert shown == wanted
 
 
+@pytest.mark.slow
 def test_a_listing_can_begin_after_any_key(s3: Any, filled: str) -> None:
     for after in [*KEYS, "a", "a/", "a//", "a/c", "a/c/", "..", "b", "é", "zz"]:
         wanted = [key for key in sorted(KEYS) if key > after]

@@ -53,6 +53,7 @@ def test_buckets_are_created_listed_and_deleted(s3: Any) -> None:
     assert code_of(s3.list_objects_v2, Bucket="first.bucket") == "NoSuchBucket"
 
 
+@pytest.mark.slow
 def test_buckets_are_listed_in_pages(s3: Any) -> None:
     names = [f"paged{number}" for number in range(5)]
     for name in names:

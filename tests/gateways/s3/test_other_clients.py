@@ -107,6 +107,7 @@ def wait(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     return wait
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [Key.append, Key.write])
 def test_deleting_older_versions_leaves_a_file_that_python_changed(key: Key, change: Any) -> None:
     key.write(b"first")
@@ -162,6 +163,7 @@ def test_a_renamed_directory_brings_the_newest_version(key: Key) -> None:
     assert key.ids(1) == before
 
 
+@pytest.mark.slow
 def test_files_of_one_commit_are_different_versions_with_different_etags(key: Key) -> None:
     names = ["blue", "grey", "pink"]
     key.prepare(*names)

@@ -118,6 +118,7 @@ def test_a_backup_program_without_a_role_cannot_bypass_a_lock(site: Site) -> Non
     s3.delete_object(**version)
 
 
+@pytest.mark.slow
 def test_the_connection_decides_about_address_and_tls(address: str, s3: Any, bucket: str) -> None:
     claims = {"X-Forwarded-For": "10.0.0.1", "X-Forwarded-Proto": "https"}
     for condition, status in (

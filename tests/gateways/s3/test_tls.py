@@ -18,7 +18,7 @@ import quorate
 from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 from quorate.runtime.transport.tls import TlsConfig
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 @pytest.fixture(scope="module")

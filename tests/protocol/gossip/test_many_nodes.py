@@ -8,6 +8,8 @@ from benchmarks.gossip.network import SECOND
 
 from quorate.protocol.gossip import GossipConfig
 
+pytestmark = pytest.mark.slow
+
 SMALL = 100
 LARGE = pytest.param(1000, marks=[pytest.mark.soak, pytest.mark.timeout(900)])
 

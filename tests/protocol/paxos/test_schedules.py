@@ -6,6 +6,8 @@ import pytest
 from tests.protocol.paxos.schedules import Schedule
 from tests.seeds import moved_by_run
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 250
 SOAK_SEEDS = 20_000
 

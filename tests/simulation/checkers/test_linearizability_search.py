@@ -10,6 +10,8 @@ from tests.simulation.checkers.executions import damaged, executions, is_explain
 from quorate.simulation.checkers.linearizability import check_linearizability
 from quorate.simulation.history import Operation
 
+pytestmark = pytest.mark.slow
+
 
 @given(executions(30))
 @settings(max_examples=share_of(300))

@@ -23,7 +23,7 @@ from quorate.errors import DiskFull, SortFailed
 from quorate.sorting import Csv, Parquet, check_sorted, job
 from quorate.sorting.files.workspace import Workspace
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 MIB = 1 << 20
 ROWS = 100_000
 KIND = Parquet.by("a", "b:desc")

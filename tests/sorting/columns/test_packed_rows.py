@@ -37,6 +37,7 @@ def batch_of(kinds: list[pa.DataType], rows: list[tuple[Any, ...]]) -> pa.Record
     return pa.record_batch(arrays, [str(place) for place in range(len(kinds))])
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_packed_rows_equal_the_original_rows(data: st.DataObject) -> None:
     kinds = [

@@ -32,6 +32,7 @@ def written(directory: Path, kind: Columns, table: pa.Table) -> Piece:
     return Piece(path, 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Parquet.by("t"), Arrow.by("t")], ids=["parquet", "arrow"])
 @pytest.mark.parametrize("column", COLUMNS)
 def test_long_repeated_texts_are_read_in_small_parts(

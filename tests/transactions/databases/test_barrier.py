@@ -18,6 +18,8 @@ from sqlalchemy.orm import Session
 from quorate.errors import InvalidRequest
 from quorate.transactions.databases.barrier import Barrier
 
+pytestmark = pytest.mark.peer
+
 BARRIER = Barrier()
 NUMBERS = count()
 

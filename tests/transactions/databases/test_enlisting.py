@@ -19,6 +19,8 @@ from quorate.errors import BranchLost, BranchRefused, InvalidRequest, Transactio
 from quorate.store.compare import version
 from quorate.transactions.databases.two_phase import commit_branch
 
+pytestmark = pytest.mark.peer
+
 TAKE = text("UPDATE purse SET coins = coins - 1")
 POSTGRESQL, MARIADB = "postgresql+psycopg", "mysql+pymysql"
 

@@ -25,6 +25,8 @@ from quorate import AsyncClient, Client
 from quorate.errors import BranchRefused, InvalidRequest, TransactionConflict
 from quorate.store.compare import version
 
+pytestmark = pytest.mark.peer
+
 
 class Base(DeclarativeBase):
     pass

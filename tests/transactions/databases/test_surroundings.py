@@ -28,6 +28,8 @@ from quorate.transactions.databases.two_phase import branches_in_doubt, commit_b
 from quorate.transactions.enlisting import branches
 from quorate.transactions.participant import participant
 
+pytestmark = pytest.mark.peer
+
 POSTGRESQL, MARIADB = "postgresql+psycopg", "mysql+pymysql"
 DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 UNPREPARED = {

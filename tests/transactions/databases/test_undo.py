@@ -20,6 +20,8 @@ from quorate.errors import BranchRefused, InvalidRequest, RowChanged, Transactio
 from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import forget_undo, open_undoable, undo
 
+pytestmark = pytest.mark.peer
+
 DRIVERS = {
     "psycopg": "postgresql+psycopg",
     "asyncpg": "postgresql+asyncpg",

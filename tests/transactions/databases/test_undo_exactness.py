@@ -27,6 +27,8 @@ from quorate.transactions.databases.undo.catalogs import postgresql as catalogs
 from quorate.transactions.databases.undo.driver import driver_proxy
 from quorate.transactions.enlisting import leftovers, undoable
 
+pytestmark = pytest.mark.peer
+
 DRIVERS: Final = {"postgresql": "postgresql+psycopg", "mysql": "mysql+pymysql", "sqlite": ""}
 KEYS: Final = {"postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT", "sqlite": "INTEGER"}
 FIRST: Final = [(1, "a", 10), (2, "b", 20)]

@@ -23,6 +23,8 @@ from quorate.transactions.databases.undo import branch as branches
 from quorate.transactions.databases.undo import restore
 from quorate.transactions.databases.undo.catalogs import postgresql as catalog
 
+pytestmark = pytest.mark.peer
+
 SEAT: Final = "CREATE TABLE seat (id INT PRIMARY KEY, fee INT)"
 BAG: Final = (
     "CREATE TABLE bag (id INT PRIMARY KEY, seat INT, FOREIGN KEY (seat) REFERENCES seat (id))"

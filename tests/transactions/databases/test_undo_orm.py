@@ -34,6 +34,8 @@ from tests.transactions.databases.test_undo import DRIVERS
 from quorate.transactions.databases.connections import AnyEngine, run
 from quorate.transactions.databases.undo.branch import open_undoable, undo
 
+pytestmark = pytest.mark.peer
+
 NUMBERS: Final = count()
 
 

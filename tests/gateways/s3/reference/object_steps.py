@@ -66,7 +66,7 @@ DATES = [f"{year}-01-01T00:00:00.000Z" for year in (2200, 2200, 2201, 2202, 2202
 BYPASS = "x-amz-bypass-governance-retention"
 CHECKSUMS = {
     "crc32": lambda data: zlib.crc32(data).to_bytes(4),
-    "sha1": lambda data: sha1(data).digest(),  # noqa: S324  S3's
+    "sha1": lambda data: sha1(data).digest(),
     "sha256": lambda data: sha256(data).digest(),
 }
 
@@ -158,7 +158,7 @@ class ObjectSteps:
         if algorithm := both.sometimes("", *CHECKSUMS, share=0.2):
             headers |= self.checksum(body, algorithm)
         elif both.random.random() < 0.04:
-            headers["content-md5"] = b64encode(md5(b"other").digest()).decode()  # noqa: S324  S3's
+            headers["content-md5"] = b64encode(md5(b"other").digest()).decode()
         is_locked = key.endswith("/") and self.has_lock  # in MinIO, by the default retention
         if (is_locked and differs("A folder has no content")) or self.is_in_the_way(key):
             return

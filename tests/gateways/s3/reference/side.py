@@ -135,7 +135,7 @@ class Side:
         target += f"?{query}" if query else ""
         headers = {name: self.real(value) for name, value in request.headers.items()}
         if body:
-            headers.setdefault("content-md5", b64encode(md5(body).digest()).decode())  # noqa: S324  S3's
+            headers.setdefault("content-md5", b64encode(md5(body).digest()).decode())
         signed = AWSRequest(request.method, self.address + target, headers, body)
         S3SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(signed)
         self._connection.request(request.method, target, body, dict(signed.headers.items()))
