@@ -315,3 +315,5 @@ class Consumer:
             if self._membership is not None:
                 self._membership.abandon()
             self._source.context.closers.pop(self.close, None)
+            # The garbage collector does not look into messages, so it can't free their cycles.
+            self.ready, self._current = deque(), None
