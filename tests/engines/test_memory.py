@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 
 import pytest
+import uvloop
+from tests.waiting import until
 
+from quorate import AsyncClient
 from quorate.engines.memory import MemoryStore
 from quorate.errors import (
     Compacted,
@@ -304,6 +309,21 @@ def test_named_stores_share_data_and_private_ones_do_not() -> None:
     asyncio.run(main())
     # Another loop has states of its own.
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_shared_data_is_freed_with_its_loop(run_loop) -> None:
+    async def main() -> weakref.ref:
+        async with AsyncClient("memory:shared") as client:
+            await client.kv.put("key", "value")
+            await client.map("map").put("key", b"value")
+            await client.database("database").execute("CREATE TABLE t(x)")
+            await client.files.write("file", b"content")
+            await client.topic("topic").send(b"message")
+        return weakref.ref(asyncio.get_running_loop())
+
+    loop = run_loop(main())
+    until(lambda: gc.collect() == 0 and loop() is None)  # threads may still be ending
 
 
 def test_every_watch_of_one_key_gets_every_event() -> None:

@@ -5,12 +5,10 @@ It runs the same code as a node of a cluster, but writes nothing to disk.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
@@ -29,6 +27,7 @@ from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode, first_view
+from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.named_functions import load_function
 from quorate.runtime.ports import Ports
 from quorate.runtime.storage import Change
@@ -37,7 +36,7 @@ from quorate.runtime.tasks import TaskScope, result_of
 NODE: Final = 1
 PARTITIONS: Final = 64
 ADDRESS: Final = "memory:"
-_named: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, _Node]] = WeakKeyDictionary()
+_named: LoopLocal[_Node] = LoopLocal()
 """The shared nodes by name, for each event loop; they live as long as the loop."""
 
 
@@ -143,7 +142,7 @@ class LocalRouter(Router):
         self.scope = TaskScope(log_failure)
         self._node = _Node()
         if name := store.name:
-            named = _named.setdefault(asyncio.get_running_loop(), {})
+            named = _named.of_running_loop()
             self._node = named.setdefault(name, self._node)
         self._maps = self._node.enter(ports)
         self._closed = False

@@ -10,7 +10,6 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, Protocol, TypeVar
-from weakref import WeakKeyDictionary
 
 from quorate.errors import InvalidRequest, LeaseNotFound, QuorateError
 from quorate.kv.commands import (
@@ -32,6 +31,7 @@ from quorate.kv.lessor import Lessor
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import error_of
 from quorate.kv.watch_hub import WatchHub
+from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.ports import Clock, Randomness
 from quorate.runtime.real_ports import RealClock, RealRandomness
 from quorate.store.port import Capabilities, Limits
@@ -205,7 +205,7 @@ class MemorySpace:
             self._sweeping = self.loop.call_soon(self._sweep)
 
 
-_named: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, MemorySpace]] = WeakKeyDictionary()
+_named: LoopLocal[MemorySpace] = LoopLocal()
 """The shared spaces by name, for each event loop; they live as long as the loop."""
 
 
@@ -367,7 +367,7 @@ class MemoryStore:
             if not self._name:
                 self._bound = MemorySpace(self._limits, self._clock, loop)
                 return self._bound
-            spaces = _named.setdefault(loop, {})
+            spaces = _named.of_running_loop()
             space = spaces.get(self._name)
             if space is None:
                 space = spaces[self._name] = MemorySpace(self._limits, self._clock, loop)

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -23,12 +22,13 @@ from quorate.files.server.service import FileService
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode
+from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.ports import Background, Done, Table
 from quorate.runtime.tasks import result_of
 from quorate.store.types import Operation
 
 NODE: Final = 1
-_named: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, _Node]] = WeakKeyDictionary()
+_named: LoopLocal[_Node] = LoopLocal()
 """The shared nodes by the store's name, for each event loop; they live as long as the loop."""
 
 
@@ -180,7 +180,7 @@ class LocalRouter(ChunkRouter):
     def _enter(self) -> _Node:
         node = _Node()
         if self._store.name:
-            named = _named.setdefault(asyncio.get_running_loop(), {})
+            named = _named.of_running_loop()
             node = named.setdefault(self._store.name, node)
         node.enter(self._store)
         return node

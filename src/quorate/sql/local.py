@@ -16,7 +16,7 @@ from itertools import count
 from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Final, NamedTuple
-from weakref import WeakKeyDictionary, finalize
+from weakref import finalize
 
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, Unavailable
@@ -26,6 +26,7 @@ from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
+from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.ports import Background, Ports
 from quorate.runtime.tasks import result_of
 from quorate.sql.client.router import Make, SqlRouter, StreamLink
@@ -302,7 +303,7 @@ class Databases:
                 self._pins.close()
 
 
-_named: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, Databases]] = WeakKeyDictionary()
+_named: LoopLocal[Databases] = LoopLocal()
 """The shared databases by the store's name, for each event loop; they live as long as the loop."""
 
 
@@ -314,7 +315,7 @@ class LocalRouter(SqlRouter):
         self._ports = ports
         self._databases = Databases()
         if name:
-            named = _named.setdefault(asyncio.get_running_loop(), {})
+            named = _named.of_running_loop()
             self._databases = named.setdefault(name, self._databases)
         self._databases.enter()
         self._closed = False

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from typing import Final
-from weakref import WeakKeyDictionary
 
 import msgspec
 
 from quorate.errors import CLIENT_CLOSED, LimitExceeded, Unavailable
+from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.ports import Ports
 from quorate.store.port import Store
 from quorate.streams import topics
@@ -53,7 +53,7 @@ class _Space:
         self.shard = Shard()
 
 
-_named: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, _Space]] = WeakKeyDictionary()
+_named: LoopLocal[_Space] = LoopLocal()
 
 
 class MemoryBroker(Broker):
@@ -63,7 +63,7 @@ class MemoryBroker(Broker):
         self.timeout = timeout
         space = _Space()
         if name:
-            space = _named.setdefault(asyncio.get_running_loop(), {}).setdefault(name, space)
+            space = _named.of_running_loop().setdefault(name, space)
         self._topics, self._shard = space.topics, space.shard
         self._store = store
         self._ports = ports
