@@ -57,7 +57,7 @@ names: $(VENV)/.tested
 rules:
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
-	$(BIN)/lint-imports
+	$(BIN)/lint-imports --no-logo
 	$(BIN)/python tools/import_rules.py
 	$(BIN)/python tools/blocking_classes.py --check
 	$(BIN)/python tools/command_reference.py --check

@@ -68,7 +68,7 @@ class Row:
     size: int
     work: Callable[[Run], Any]
     quick: bool = False
-    """Whether `make test` has it. `make check` has the others."""
+    """Whether `make test` has it. `make proof` has the others."""
     flat: tuple[str, ...] = ()
     """Measures that must not grow at all, such as "left" where all is deleted again."""
     cluster: Callable[[], Cluster] = Cluster

@@ -19,7 +19,7 @@ WITHOUT_DATA = {
 """Packages that keep no data of their own. They pass calls on to a part, or work below all."""
 
 EVERY_ROW = [
-    pytest.param(row, id=name, marks=() if row.quick else pytest.mark.slow)
+    pytest.param(row, id=name, marks=() if row.quick else pytest.mark.soak)
     for name, row in ROWS.items()
 ]
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.seeds import rest_in_soak
 from tests.system import ordinary_user
 
 ROOT = Path(__file__).parents[2]
@@ -56,7 +57,7 @@ def place() -> Iterator[Path]:
 @pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("line", ORDERED)
+@pytest.mark.parametrize("line", rest_in_soak(ORDERED, 2))
 def test_the_first_program_runs_after_an_install_line(
     place: Path, line: str, shared_servers
 ) -> None:

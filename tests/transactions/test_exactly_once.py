@@ -67,6 +67,7 @@ async def pay_and_kill(cluster: LocalCluster, kill: Callable[[int], None]) -> No
         assert sorted([(each.key, each.value) async for each in every]) == sorted(paid)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.system
 @pytest.mark.timeout(900)

@@ -50,6 +50,7 @@ def outcomes_in(log: Path) -> dict[str, str]:
     return dict(line.split() for line in log.read_text().split("\n")[:-1])
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.soak)])
 def test_money_moves_while_leaders_are_killed(
     cluster: LocalCluster, scripts: Path, kills: int

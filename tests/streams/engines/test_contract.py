@@ -48,6 +48,11 @@ class TestCluster(OnServers):
     def _url(cls, shared_servers):
         cls.url = shared_servers.cluster()
 
+    @pytest.mark.soak
+    def test_the_largest_messages_fit(self) -> None:
+        """On a busy machine, such a batch delays the heartbeats of nodes that others share."""
+        super().test_the_largest_messages_fit()
+
 
 @pytest.mark.slow
 class TestGateway(OnServers):
