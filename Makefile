@@ -70,10 +70,12 @@ docs: $(VENV)/.tested
 
 # More processes than cores: many tests wait for nodes. A file stays in one process, so that its
 # servers start once.
-PYTEST = $(BIN)/pytest --quiet --numprocesses 4 --dist loadfile
+PROCESSES = 3
+slow test-root: PROCESSES = 4
+IN_PARALLEL = --quiet --numprocesses $(PROCESSES) --dist loadfile
 
 test: lint
-	$(PYTEST)
+	$(BIN)/pytest $(IN_PARALLEL)
 
 check: test
 	@$(MAKE) --no-print-directory rest-of-check
@@ -84,12 +86,12 @@ rest-of-check: docs
 	else echo "The tests that need root are left: sudo make test-root"; fi
 
 slow: $(VENV)/.tested
-	$(PYTEST) --durations=10 -m "(slow or peer) and not root and not soak and not heavy"
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "(slow or peer) and not root and not soak and not heavy"
 
 # Tests that make network namespaces, small disks or FUSE mounts. Their nodes drop root.
 test-root: $(VENV)/.tested
 	@[ "$$(id -u)" = 0 ] || { echo "only root can run these tests"; exit 2; }
-	$(PYTEST) --durations=10 -m "root and not soak and not heavy"
+	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "root and not soak and not heavy"
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
@@ -132,7 +134,7 @@ python%:
 	$(INTERPRETER) -m venv .venv-$@
 	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
 	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group quick
-	$(PYTEST:$(BIN)/%=.venv-$@/bin/%)
+	.venv-$@/bin/pytest $(IN_PARALLEL)
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested

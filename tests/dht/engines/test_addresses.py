@@ -48,7 +48,11 @@ def test_a_wrong_url_is_refused_before_any_server_is_asked(url: str, advice: str
     assert "\n" not in str(caught.value)
 
 
-@pytest.mark.parametrize("engine", ENGINES)
+# PyMongo does not close the socket of a monitor that is cancelled while it connects.
+LEAKS = pytest.mark.filterwarnings("ignore:unclosed <socket.socket:ResourceWarning")
+
+
+@pytest.mark.parametrize("engine", ["cassandra", pytest.param("mongodb", marks=LEAKS)])
 def test_a_server_that_is_not_there_is_named_without_the_login(
     engine: str, caplog: pytest.LogCaptureFixture
 ) -> None:
