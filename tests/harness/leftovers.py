@@ -47,7 +47,8 @@ class _MallocInfo(ctypes.Structure):
 _known: set[int] = set()
 _started: list[Started] = []
 _simulations: weakref.WeakSet[Scheduler] = weakref.WeakSet()
-_malloc_info = getattr(ctypes.CDLL(None), "mallinfo2", None)
+_libc = ctypes.CDLL(None)
+_malloc_info = getattr(_libc, "mallinfo2", None)
 _MEMORY = pytest.StashKey[int]()
 """In the stash of the run: what was in use after the last test."""
 _HAS_FAILED = pytest.StashKey[bool]()
@@ -107,13 +108,15 @@ def pytest_runtest_makereport(
 
 # The outermost, so that pytest has let go of the captured log records, which refer to nodes.
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
     owners = lasting_fixtures(item)
     try:
         yield
     finally:
         _started.extend(Started(each, item.nodeid, owners) for each in _new_processes())
         found = [*_end_processes_without_owner(), *_objects_left_by(item)]
+    if nextitem is not None and nextitem.path != item.path and hasattr(_libc, "malloc_trim"):
+        _libc.malloc_trim(0)  # else each process keeps what its largest test has needed
     if found:
         pytest.fail("\n".join(found), pytrace=False)
 
