@@ -95,7 +95,7 @@ test-root: $(VENV)/.tested
 
 # Every line and branch of the protocol, by its own tests and the scenarios.
 coverage: $(VENV)/.tested
-	$(BIN)/coverage run -m pytest -q --hypothesis-profile=long tests/protocol tests/scenarios
+	$(BIN)/coverage run -m pytest -q -m "not soak" --hypothesis-profile=long tests/protocol tests/scenarios
 	$(BIN)/coverage report
 
 # Servers of other projects, for the benchmark and the tests against real peers.
