@@ -55,7 +55,7 @@ from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
 from quorate.recipes import claim, queues
-from quorate.runtime import silences, stalls
+from quorate.runtime.connections import silences, stalls
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
 from quorate.sorting.guessing import header
 from quorate.sql import entry, local

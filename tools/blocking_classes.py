@@ -258,7 +258,7 @@ def _source(name: str, module: Module) -> str:
             into = for_types if other in LOADED_WHEN_USED and other in lazy else imports
             into[other] = f"from quorate.{home} import {other}"
     body = _with_lazy_names("\n\n".join(classes), (for_types.keys() & lazy.keys()) - own)
-    imports["renamed"] = "from quorate.runtime.renamed import renamed"
+    imports["renamed"] = "from quorate.runtime.interpreter.renamed import renamed"
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
     used -= module.classes.keys()

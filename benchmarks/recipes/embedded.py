@@ -13,7 +13,7 @@ from typing import Final
 from benchmarks.recipes.workloads import Numbers
 from quorate import AsyncClient, Client
 from quorate.runtime.ports import Done, File
-from quorate.runtime.real_ports import ThreadBackground
+from quorate.runtime.real.ports import ThreadBackground
 from quorate.store.compare import create_revision
 from quorate.store.port import Store
 from quorate.store.types import (

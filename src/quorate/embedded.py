@@ -26,10 +26,10 @@ from quorate.errors import ConfigurationError, HandshakeRefused, QuorateError
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
 from quorate.protocol.raft import RaftConfig
-from quorate.runtime.network import UnixNetwork, is_served
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import Ports
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.real.network import UnixNetwork, is_served
+from quorate.runtime.real.ports import real_ports
 from quorate.store.port import Capabilities
 
 NAME: Final = "embedded"

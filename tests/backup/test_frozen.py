@@ -11,7 +11,7 @@ from tests.conformance.cluster import Cluster, until
 
 from quorate import AsyncClient
 from quorate.errors import Unavailable
-from quorate.runtime.silences import SILENCE_SECONDS
+from quorate.runtime.connections.silences import SILENCE_SECONDS
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND

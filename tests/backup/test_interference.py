@@ -23,8 +23,8 @@ from quorate.cli.main import run
 from quorate.errors import InvalidRequest, QuorateError, QuotaExceeded, Unavailable
 from quorate.node.recovery import restore as restore_snapshot
 from quorate.recipes.changes import wait_for_change
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import RealRandomness
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import RealRandomness
 from quorate.sql.client.backup_part import Databases
 from quorate.store.port import Limits
 

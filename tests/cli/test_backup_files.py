@@ -11,9 +11,9 @@ from quorate.errors import SnapshotDamaged
 from quorate.kv.commands import BATCH_FORMAT, Batch, Envelope, encode_batch, encode_commands
 from quorate.kv.machine import KeyValueMachine
 from quorate.protocol.raft.membership import Member, bootstrap, encode_configuration
-from quorate.runtime.backup_file import BackupFile, verify_file
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.snapshots import SnapshotMeta
+from quorate.runtime.disk.backup_file import BackupFile, verify_file
+from quorate.runtime.disk.snapshots import SnapshotMeta
+from quorate.runtime.real.files import RealFiles
 from quorate.store import Limits, Put
 
 from .commands import here, quorate_command

@@ -24,7 +24,7 @@ from quorate.cli.local_cluster import LocalCluster, free_ports
 from quorate.doctor import limits
 from quorate.doctor.examination import examine_cluster
 from quorate.node import Node, NodeConfig
-from quorate.runtime.real_ports import RealClock, real_ports
+from quorate.runtime.real.ports import RealClock, real_ports
 
 from .commands import here
 

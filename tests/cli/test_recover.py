@@ -15,8 +15,8 @@ from quorate.node.disk.identity import Identity, load_identity, save_identity
 from quorate.node.recovery import read_stopped_node
 from quorate.protocol.raft.membership import Member, bootstrap, encode_configuration
 from quorate.protocol.raft.messages import Entry, EntryKind, HardState
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.real.files import RealFiles
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.store import Get, KeyValue, Limits, Put
 

@@ -12,7 +12,7 @@ from quorate.engines.cluster.leader_link import LeaderLink
 from quorate.engines.cluster.writes import EARLY_BATCHES, EARLY_COMMANDS, Writer
 from quorate.kv.commands import decode_commands
 from quorate.kv.requests import Write, decode_request
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.store.port import Limits
 from quorate.store.types import Put
 

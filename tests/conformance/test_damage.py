@@ -16,7 +16,7 @@ from tests.seeds import SEED
 
 from quorate import AsyncClient
 from quorate.errors import QuorateError
-from quorate.runtime.storage import RECENT_SECONDS
+from quorate.runtime.disk.storage import RECENT_SECONDS
 from quorate.simulation.bit_rot import Stretch, stored
 from quorate.simulation.cluster import DATA, SimulatedNode
 

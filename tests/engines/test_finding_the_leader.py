@@ -12,8 +12,8 @@ from quorate.engines.cluster.leader_link import LeaderLink
 from quorate.errors import ConnectionLost
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed, encode
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Hello, Welcome

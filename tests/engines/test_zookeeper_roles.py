@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate.engines.zookeeper.session import Servers, sync_waits
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 from .servers import START_SECONDS
 from .zookeeper_servers import HOW_TO_GET, ZooKeeperServers, installed

@@ -29,10 +29,10 @@ from quorate.files.server.service import FileService, Tell
 from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import Failed
-from quorate.runtime.lmdb_table import LmdbTable
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Space
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.tasks import result_of
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.lmdb_table import LmdbTable
 
 FILE = b"f" * 12
 DATA = random.Random(1).randbytes(5 * PIECE + 100_001)

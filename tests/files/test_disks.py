@@ -15,9 +15,9 @@ from tests.node.procedures import until
 
 from quorate.files.server import disks
 from quorate.files.server.disks import Disk
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import real_ports
 
 
 class Mounts(RealFiles):

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from quorate.files.server.chunk_store import Claim, DiskChunks, Row
-from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Space
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.lmdb_table import LmdbTable
 
 DATA = bytes(range(250)) * 240
 

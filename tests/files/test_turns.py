@@ -12,7 +12,7 @@ from quorate.files.client import turns
 from quorate.files.client.stage import Stage
 from quorate.files.client.tree import Tree
 from quorate.files.entries import Entry, Kind
-from quorate.runtime.real_ports import RealClock, RealRandomness
+from quorate.runtime.real.ports import RealClock, RealRandomness
 
 PATH = ("top", "counter")
 

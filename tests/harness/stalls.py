@@ -23,7 +23,7 @@ from typing import Final
 import pytest
 from tests.harness.fixtures import lasting_fixtures
 
-from quorate.runtime import watchdog
+from quorate.runtime.monitoring import watchdog
 
 STEPS_MAX: Final = 10_000_000
 """Steps of `seconds_for_steps`. They take about the watchdog's half second on a fast machine."""

@@ -22,7 +22,7 @@ from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import Code, CreateMode, Operation, Reader, integer, text
 from quorate.engines.zookeeper.connection import Connection, Request
 from quorate.engines.zookeeper.session import Servers, Session
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.tree.acl import OPEN, digest_of
 from quorate.tree.client.zookeeper_source import Source
 from quorate.tree.znodes import Acl, Znode

@@ -30,10 +30,10 @@ from quorate.cli.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.hosting.damage import DamageLog
 from quorate.node import Node, NodeConfig
 from quorate.node.monitoring.metrics import of_damage, of_health
+from quorate.runtime.monitoring.prometheus import samples_of
 from quorate.runtime.ports import File
-from quorate.runtime.prometheus import samples_of
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth, DiskHealth, NodeHealth, ServiceHealth

@@ -40,7 +40,7 @@ OWNERS = (
         )
     ),
     LEADERLESS,
-    "runtime/storage.py",
+    "runtime/disk/storage.py",
     "protocol/placement/",
 )
 """The code that the owners of a key run among themselves. It has its own random schedules."""
@@ -52,7 +52,7 @@ MIXES = {
     "znodes": ("tree/",),
     "files": ("files/",),
     "transactions": ("transactions/", "ledger/", "protocol/commit/"),
-    "maps": (DHT, LEADERLESS, "runtime/storage.py", "protocol/placement/"),
+    "maps": (DHT, LEADERLESS, "runtime/disk/storage.py", "protocol/placement/"),
 }
 """The workloads that use some files. The first that fits is taken."""
 STALE = re.compile(r"\b(NameError|UnboundLocalError|ImportError|ModuleNotFoundError)\b")

@@ -14,7 +14,7 @@ from quorate.errors import ConnectionLost, TransportError
 from quorate.kv.requests import Response, WatchEvents, decode_response, encode
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, ConnectionLimits, Hello

@@ -22,7 +22,7 @@ from quorate.node.config import Tuning
 from quorate.node.recovery import Recovery, recover_cluster
 from quorate.protocol.raft import RaftConfig
 from quorate.protocol.raft.membership import AddLearner, Change, Member, Promote, Remove
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.server.hosted import Databases
 
 TIMEOUT_SECONDS = 60

@@ -17,8 +17,8 @@ import uvloop
 from quorate.cli.local_cluster import free_ports
 from quorate.errors import ConfigurationError
 from quorate.node import Node, NodeConfig
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import real_ports
 
 
 def config(directory: Path, name: str, port: int, http: str = "") -> NodeConfig:

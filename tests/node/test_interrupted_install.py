@@ -17,8 +17,8 @@ from quorate.node.disk.identity import FORMAT, Identity, save_identity
 from quorate.node.recovery import read_stopped_node
 from quorate.protocol.raft import Entry, EntryKind, HardState, Member, bootstrap
 from quorate.protocol.raft.membership import encode_configuration
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.real.files import RealFiles
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.store.port import Limits
 

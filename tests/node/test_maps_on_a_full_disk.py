@@ -13,9 +13,9 @@ from quorate.cli.local_cluster import free_ports
 from quorate.dht.server import lifecycle
 from quorate.errors import DiskFull
 from quorate.node import Node, NodeConfig
-from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Table
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.lmdb_table import LmdbTable
+from quorate.runtime.real.ports import real_ports
 
 
 def test_maps_start_when_the_disk_has_space(

@@ -11,7 +11,7 @@ from quorate import AsyncClient, Credentials, Unauthenticated
 from quorate.engines.cluster.probe import metrics_at
 from quorate.errors import StatementFailed, UnsupportedByEngine
 from quorate.kv.requests import AskStatus
-from quorate.runtime.prometheus import samples_of
+from quorate.runtime.monitoring.prometheus import samples_of
 from quorate.runtime.transport.connection import Connection
 
 from .conversation import PATIENCE_SECONDS, serving

@@ -15,7 +15,7 @@ from tests.node.procedures import Cluster, until, with_cluster
 from quorate import AsyncClient
 from quorate.node import NodeConfig
 from quorate.node.recovery import begin_new_cluster, read_stopped_node
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 pytestmark = pytest.mark.slow
 

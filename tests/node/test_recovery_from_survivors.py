@@ -33,8 +33,8 @@ from quorate.files.server.recovery import _all_files
 from quorate.hosting.recovery import Damage
 from quorate.node import NodeConfig
 from quorate.node.recovery import Recovery, recover_cluster
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.server.hosted import Databases
 from quorate.store.health import ClusterHealth
 

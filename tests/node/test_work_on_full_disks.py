@@ -20,7 +20,7 @@ from quorate.gateways.user_clients import UserClients
 from quorate.kv import growth
 from quorate.protocol.consumer_groups import Join, Member
 from quorate.recipes.changes import read_range
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store import mod_revision
 from quorate.store.types import Delete, Put, prefix_range
 from quorate.streams.offsets import GROUPS, offset_key

@@ -14,8 +14,8 @@ from quorate.recipes.barriers import DoubleBarrier
 from quorate.recipes.claim import ClaimContext, LocalTurns
 from quorate.recipes.groups import Group
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.real_ports import RealClock
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.ports import RealClock
 from quorate.store.types import DeleteResult, Range, prefix_end
 
 PATIENCE = 60

@@ -15,7 +15,7 @@ from quorate.errors import LockTimeout
 from quorate.recipes import Group, Lock, Queue, Registry, Semaphore, queues
 from quorate.recipes.barriers import DoubleBarrier
 from quorate.recipes.claim import ClaimContext
-from quorate.runtime.real_ports import RealRandomness
+from quorate.runtime.real.ports import RealRandomness
 
 from .virtual_clients import context_on
 

@@ -13,8 +13,8 @@ from quorate.recipes import claim
 from quorate.recipes.claim import ClaimContext, LocalTurns
 from quorate.recipes.leases import LeaseKeeper
 from quorate.recipes.locks import Lock, Semaphore
-from quorate.runtime.real_ports import RealClock
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.ports import RealClock
 from quorate.store.types import CommitResult, Compare, DeleteResult, Operation, Range, prefix_end
 
 QUEUE = Range(b"orders/", prefix_end(b"orders/"))

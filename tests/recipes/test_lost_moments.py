@@ -10,8 +10,8 @@ import pytest
 from quorate.engines.memory import MemoryStore
 from quorate.recipes import Group, LeaseKeeper, Queue, queues
 from quorate.recipes.claim import ClaimContext, LocalTurns
-from quorate.runtime.real_ports import RealClock
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.ports import RealClock
 from quorate.store.types import (
     CommitResult,
     Compare,

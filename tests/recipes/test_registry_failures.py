@@ -10,7 +10,7 @@ import pytest
 from quorate.engines.memory import MemoryStore
 from quorate.errors import Compacted, InvalidRequest, LimitExceeded, OutcomeUnknown, Unavailable
 from quorate.recipes import Registry
-from quorate.runtime.real_ports import RealRandomness
+from quorate.runtime.real.ports import RealRandomness
 from quorate.store.port import Watch
 from quorate.store.types import (
     DeleteResult,

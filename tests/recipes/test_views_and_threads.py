@@ -10,7 +10,7 @@ from typing import Any
 
 from quorate.recipes.groups import ChangeKind, Member, MemberChange, View
 from quorate.recipes.registry import Document, InstanceView
-from quorate.runtime.real_ports import RealClock, RealRandomness
+from quorate.runtime.real.ports import RealClock, RealRandomness
 
 
 def interleaved(main: Callable[[], object], other: Callable[[], object]) -> None:

@@ -7,7 +7,7 @@ from tests.engines.virtual_time import VirtualClock
 from quorate.engines.memory import MemoryStore
 from quorate.recipes.claim import ClaimContext, LocalTurns
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 
 class _OffsetClock:

@@ -7,7 +7,7 @@ import sys
 
 PROGRAM = """
 import gc, weakref
-from quorate.runtime import collector
+from quorate.runtime.interpreter import collector
 
 class Cycle:
     def __init__(self):

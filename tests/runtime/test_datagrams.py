@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 import uvloop
 
-from quorate.runtime.network import RealDatagrams
+from quorate.runtime.real.network import RealDatagrams
 
 
 def has_ipv6() -> bool:

@@ -12,7 +12,7 @@ from quorate.errors import StorageFailed
 from quorate.runtime.host import Journal
 from quorate.runtime.host.journal import NANOSECONDS, PINNED_SEGMENTS_MAX, SLOW_SECONDS
 from quorate.runtime.ports import Background, Done, File
-from quorate.runtime.real_ports import RealClock
+from quorate.runtime.real.ports import RealClock
 from quorate.runtime.wal import GroupWrite
 from quorate.runtime.wal.batches import behind_snapshot
 from quorate.simulation.disk import VirtualFiles

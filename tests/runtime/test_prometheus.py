@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.runtime.durations import Durations
-from quorate.runtime.histogram import BOUNDS
-from quorate.runtime.prometheus import Metric, counter, gauge, page_of, samples_of
+from quorate.runtime.monitoring.durations import Durations
+from quorate.runtime.monitoring.histogram import BOUNDS
+from quorate.runtime.monitoring.prometheus import Metric, counter, gauge, page_of, samples_of
 
 
 def test_labels_are_escaped() -> None:

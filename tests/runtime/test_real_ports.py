@@ -17,10 +17,10 @@ import pytest
 from caio import linux_aio
 
 from quorate.protocol.raft.messages import HardState
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.ports import Background, Clock, File, Files, Randomness
-from quorate.runtime.real_files import RealFile, RealFiles
-from quorate.runtime.real_ports import RealClock, RealRandomness, ThreadBackground
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.real.files import RealFile, RealFiles
+from quorate.runtime.real.ports import RealClock, RealRandomness, ThreadBackground
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.simulation.disk import VirtualFiles
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from quorate.errors import DiskFull, SnapshotDamaged, StorageError, StorageFailed
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
 from quorate.simulation.disk import PowerLost, VirtualFiles, random_draw
 
 DIRECTORY = "/data/snapshots/1"

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import StorageFailed
+from quorate.runtime.disk.spill import WRITES_PER_FILE, Spill
 from quorate.runtime.ports import Files
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.spill import WRITES_PER_FILE, Spill
+from quorate.runtime.real.files import RealFiles
 from quorate.simulation.disk import VirtualFiles
 
 

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from tests.examples import share_of
 
 from quorate.errors import StorageFailed
+from quorate.runtime.disk.storage import LoggedStorage
 from quorate.runtime.host import Journal
-from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Background, Files, Table
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import RealClock, ThreadBackground
-from quorate.runtime.storage import LoggedStorage
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.lmdb_table import LmdbTable
+from quorate.runtime.real.ports import RealClock, ThreadBackground
 from quorate.runtime.wal import Wal
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.table import VirtualTable

@@ -13,9 +13,9 @@ import lmdb
 import pytest
 
 from quorate.errors import DiskFull, StorageFailed
-from quorate.runtime.lmdb_table import LmdbTable
 from quorate.runtime.ports import Space
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.lmdb_table import LmdbTable
 
 KIBIBYTE = 1024
 SPACE_OF_A_RASPBERRY_PI = 1 << 38

@@ -17,8 +17,8 @@ import pytest
 from google_crc32c import value as checksum
 
 from quorate.errors import TableDamaged
-from quorate.runtime.lmdb_table import READERS, LmdbTable
 from quorate.runtime.ports import EVERYTHING
+from quorate.runtime.real.lmdb_table import READERS, LmdbTable
 
 ROWS = {b"key-%04d" % number: b"v" * (20 if number % 100 else 9_000) for number in range(600)}
 PAGE = 4096

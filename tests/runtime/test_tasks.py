@@ -7,7 +7,7 @@ import inspect
 
 import pytest
 
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 
 def test_close_cancels_and_waits_in_the_order_of_spawning() -> None:

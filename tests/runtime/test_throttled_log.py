@@ -8,7 +8,7 @@ import logging
 import pytest
 from tests.engines.virtual_time import VirtualClock, run
 
-from quorate.runtime.throttled_log import REPORT_SECONDS, TEXTS_MAX, ThrottledLog
+from quorate.runtime.monitoring.throttled_log import REPORT_SECONDS, TEXTS_MAX, ThrottledLog
 
 
 def test_a_repeated_message_is_logged_once_and_later_counted(

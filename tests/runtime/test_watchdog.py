@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.runtime.watchdog import BEAT_SECONDS, FILE_VARIABLE, Watchdog
+from quorate.runtime.monitoring.watchdog import BEAT_SECONDS, FILE_VARIABLE, Watchdog
 
 STALL_SECONDS = 0.1
 

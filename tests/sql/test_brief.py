@@ -15,7 +15,7 @@ from tests.sql.test_differences import NUMBERS
 from tests.sql.test_service import Client
 
 from quorate.errors import StatementFailed
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.local import open_local
 from quorate.sql.requests import End
 from quorate.sql.server.applying.replica import Replica

@@ -15,7 +15,7 @@ from tests.sql.test_service import Client
 
 import quorate
 from quorate.errors import LimitExceeded, QuorateError, StatementFailed
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.errors import StorageFailed
 from quorate.kv.commands import Refusal
-from quorate.runtime.real_files import RealLocalFiles
+from quorate.runtime.real.files import RealLocalFiles
 from quorate.sql.entry import Receipt
 from quorate.sql.requests import (
     End,

@@ -14,8 +14,8 @@ import pytest
 from quorate.errors import StatementFailed
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.local import open_local
 from quorate.sql.requests import (
     DatabaseRequest,

@@ -18,7 +18,7 @@ from quorate import AsyncClient
 from quorate.codecs.kafka import batches
 from quorate.errors import DiskFull, FileDamaged, OutcomeUnknown, SnapshotDamaged
 from quorate.hosting.scrub import START_SECONDS
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.disk import VirtualFiles
 from quorate.streams.client.outcomes import inspect_all

@@ -17,7 +17,7 @@ import pytest
 import quorate
 from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.kv.requests import SaveSnapshot, SnapshotPart, decode_response, encode
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, ConnectionLimits, Hello, Role

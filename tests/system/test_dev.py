@@ -17,7 +17,7 @@ from tests.system.dev_cluster import Dev, quorate_command
 from tests.waiting import until
 
 import quorate
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -8,8 +8,8 @@ import socket
 import pytest
 from tests.system.namespaces import HUB, Network, inside, unavailable
 
-from quorate.runtime import keepalive
-from quorate.runtime.keepalive import is_gone
+from quorate.runtime.connections import keepalive
+from quorate.runtime.connections.keepalive import is_gone
 
 REASON = unavailable()
 pytestmark = [pytest.mark.system, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON)]

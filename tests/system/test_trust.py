@@ -22,7 +22,7 @@ from quorate.node import Node, NodeConfig
 from quorate.node.members.peers import names_member
 from quorate.protocol.raft import Member
 from quorate.protocol.raft.membership import AddLearner, Promote
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import ignore_frames, ignore_loss
 from quorate.runtime.transport.dialer import Dialer

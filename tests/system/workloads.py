@@ -22,7 +22,7 @@ from quorate.kv.requests import (
     decode_response,
     encode,
 )
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection, ignore_loss
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, ConnectionLimits, Hello

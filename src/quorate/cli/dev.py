@@ -34,8 +34,8 @@ from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Una
 from quorate.gateways.table import GATEWAYS
 from quorate.kv.requests import Status
 from quorate.node.start_errors import directory_error
-from quorate.runtime.network import KEEP_SOCKET
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.network import KEEP_SOCKET
 
 # `quorate dev start`, `stop` and `kill` talk to the running `quorate dev` through a Unix socket in
 # its directory, with one line of JSON in each direction. Only the owner can open it. A lock file

@@ -19,7 +19,7 @@ from quorate.errors import InvalidRequest, PathMissing, PathNotDirectory
 from quorate.files.client.files import Files, PathKind
 from quorate.files.local_copies import OnCopied, parts_of, save, send
 from quorate.files.requests import PIECE_BYTES
-from quorate.runtime.tasks import end_of, ended
+from quorate.runtime.concurrency.tasks import end_of, ended
 
 AT_ONCE: Final = 8
 """How many files are copied at the same time."""

@@ -23,7 +23,7 @@ from quorate.errors import ConfigurationError, QuorateError, Unavailable
 from quorate.gateways.table import GATEWAYS, Gateway
 from quorate.kv.requests import Status
 from quorate.node.disk.identity import load_identity
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
 
 HTTP_OFFSET: Final = 100
 SORTS: Final = all(map(importlib.util.find_spec, ("pyarrow", "numpy")))

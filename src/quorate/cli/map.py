@@ -27,7 +27,7 @@ from quorate.dht.writes import MapWrites
 from quorate.errors import InvalidRequest
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement import Key
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 LEVELS: Final = tuple(level.name.lower() for level in MapConsistency)
 EXIT_ABSENT: Final = 1

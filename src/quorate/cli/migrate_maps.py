@@ -22,7 +22,7 @@ from quorate.dht.home import FORMAT, NODES, Home
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.maps.address import parse_maps_address
 from quorate.errors import InvalidRequest, UnsupportedByEngine
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 VARIABLE: Final = "env:"
 STILL_LOCKED: Final = (

@@ -26,7 +26,7 @@ from quorate.cli.ownership import keeping_owner
 from quorate.errors import ConfigurationError, StorageError
 from quorate.hosting.recovery import Damage, Loss
 from quorate.node.recovery import Recovery, disk_directories, recover_cluster
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.address import split_address
 
 SHOWN_MAX: Final = 10

@@ -35,8 +35,8 @@ from quorate.node.config import NodeConfig, load_config
 from quorate.node.monitoring.http import LazyPages
 from quorate.node.node import Node
 from quorate.node.start_errors import address_error
-from quorate.runtime.collector import Collector
-from quorate.runtime.network import open_listener
+from quorate.runtime.interpreter.collector import Collector
+from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
 
 if TYPE_CHECKING:  # for the import rules

@@ -25,10 +25,10 @@ from quorate.hosting.host import STORE_GROUP
 from quorate.node.config import NodeConfig
 from quorate.node.recovery import load_backup, restore
 from quorate.protocol.raft.membership import decode_configuration
-from quorate.runtime.backup_file import BackupFile
-from quorate.runtime.real_files import RealFiles
-from quorate.runtime.real_ports import RealRandomness
-from quorate.runtime.snapshots import SnapshotMeta
+from quorate.runtime.disk.backup_file import BackupFile
+from quorate.runtime.disk.snapshots import SnapshotMeta
+from quorate.runtime.real.files import RealFiles
+from quorate.runtime.real.ports import RealRandomness
 
 LEFT_OUT = (
     "note: a snapshot leaves out maps, databases, topics, znodes and the contents of files: "

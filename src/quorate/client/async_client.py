@@ -42,10 +42,10 @@ from quorate.recipes.leases import LeaseKeeper
 from quorate.recipes.locks import Holds, Lock, ReadLock, ReentrantLock, Semaphore, WriteLock
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.renamed import deprecated
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.accounts import Accounts, HasAccounts
 from quorate.store.arguments import checked, checked_when_made

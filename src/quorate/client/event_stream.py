@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from quorate.errors import Unavailable
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 from quorate.store.port import Watch
 from quorate.store.types import Event, WatchBatch
 

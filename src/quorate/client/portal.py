@@ -25,9 +25,9 @@ from typing import Any, Final, Generic, TypeVar, cast
 import uvloop
 
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
-from quorate.runtime.changes import Changes
-from quorate.runtime.lasting_threads import LastingExecutor
-from quorate.runtime.tasks import current_owner, ended, in_the_name_of
+from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.lasting_threads import LastingExecutor
+from quorate.runtime.concurrency.tasks import current_owner, ended, in_the_name_of
 
 Result = TypeVar("Result")
 Thing = TypeVar("Thing")

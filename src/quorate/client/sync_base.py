@@ -36,7 +36,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
-from quorate.runtime.renamed import deprecated, renamed
+from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.accounts import AccountList, Accounts, Permission
 from quorate.store.types import (
     CommitResult,

@@ -10,7 +10,7 @@ from os import PathLike
 
 from quorate.client.database_mixins import DatabaseBody, TransactionBody
 from quorate.client.portal import Portal, collected, follow, iterate
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
 from quorate.sql.client.database import Database, OnProgress, Position, Transaction
 from quorate.sql.client.listing import DatabaseInfo

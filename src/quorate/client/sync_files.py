@@ -27,7 +27,7 @@ from quorate.files.client.files import (
 from quorate.files.client.quotas import DirectoryQuota
 from quorate.files.client.tree import Found, Publish, Stage
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.interpreter.renamed import deprecated
 
 
 class SyncFileReader:

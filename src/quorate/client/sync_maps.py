@@ -28,7 +28,7 @@ from quorate.dht.requests import NEVER, Version
 from quorate.errors import ChangeUnknown
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.interpreter.renamed import deprecated
 
 
 class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):

@@ -28,7 +28,7 @@ from quorate.recipes.registry import (
     Registration,
     Registry,
 )
-from quorate.runtime.renamed import deprecated, renamed
+from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.types import Compare, Put
 
 

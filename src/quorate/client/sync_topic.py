@@ -13,7 +13,7 @@ from quorate.client.portal import Portal, follow
 from quorate.client.topic_mixins import TopicBody
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.listing import TopicInfo
 from quorate.streams.client.message import Message

@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.dht.shapes import type_of
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError
-from quorate.runtime.named_functions import load_function
+from quorate.runtime.interpreter.named_functions import load_function
 from quorate.runtime.ports import Background
 
 SECONDS: Final = 1.0

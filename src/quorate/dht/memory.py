@@ -27,11 +27,11 @@ from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode, first_view
-from quorate.runtime.loop_local import LoopLocal
-from quorate.runtime.named_functions import load_function
+from quorate.runtime.concurrency.loop_local import LoopLocal
+from quorate.runtime.concurrency.tasks import TaskScope, result_of
+from quorate.runtime.disk.storage import Change
+from quorate.runtime.interpreter.named_functions import load_function
 from quorate.runtime.ports import Ports
-from quorate.runtime.storage import Change
-from quorate.runtime.tasks import TaskScope, result_of
 
 NODE: Final = 1
 PARTITIONS: Final = 64

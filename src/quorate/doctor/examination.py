@@ -16,7 +16,7 @@ from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
 from quorate.node.disk.data_directory import WAL
 from quorate.node.disk.identity import load_identity
-from quorate.runtime.real_files import RealFiles
+from quorate.runtime.real.files import RealFiles
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 

@@ -8,7 +8,7 @@ from quorate.doctor.finding import Finding, fine, problem
 from quorate.gateways.table import addresses_of
 from quorate.node.config import NodeConfig
 from quorate.node.start_errors import address_error
-from quorate.runtime.network import open_listener
+from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
 
 ABOUT: Final = "port"

@@ -31,9 +31,9 @@ from quorate.kv.lessor import Lessor
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import error_of
 from quorate.kv.watch_hub import WatchHub
-from quorate.runtime.loop_local import LoopLocal
+from quorate.runtime.concurrency.loop_local import LoopLocal
 from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.real_ports import RealClock, RealRandomness
+from quorate.runtime.real.ports import RealClock, RealRandomness
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
     Commit,

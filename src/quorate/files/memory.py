@@ -22,9 +22,9 @@ from quorate.files.server.service import FileService
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode
-from quorate.runtime.loop_local import LoopLocal
+from quorate.runtime.concurrency.loop_local import LoopLocal
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Background, Done, Table
-from quorate.runtime.tasks import result_of
 from quorate.store.types import Operation
 
 NODE: Final = 1

@@ -11,7 +11,7 @@ from quorate.gateways.table import Gateway
 from quorate.gateways.user_clients import UserClients
 from quorate.node.monitoring.http import Closeable, LazyServer
 from quorate.node.node import Node
-from quorate.runtime.network import open_listener
+from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.store.types import prefix_end

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from quorate.node.node import Node
-from quorate.runtime.loopback import LoopbackNetwork
+from quorate.runtime.connections.loopback import LoopbackNetwork
 from quorate.runtime.ports import Ports
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.address import split_address
 
 

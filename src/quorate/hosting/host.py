@@ -15,9 +15,9 @@ from quorate.hosting.store_view import StoreState, StoreView
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.versions import HEALING_VERSION, HOSTING
 from quorate.protocol.raft import RaftConfig
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.host import Journal, RaftGroup
 from quorate.runtime.ports import Background, Ports, Table
-from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.runtime.wal import RecoveredGroup
 from quorate.store.credentials import Credentials

@@ -19,8 +19,8 @@ from quorate.hosting.recovery import ServiceRecovery, Survivors
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.kv.accounts import Rights
 from quorate.protocol.placement import View
+from quorate.runtime.monitoring.prometheus import Metric
 from quorate.runtime.ports import Ports
-from quorate.runtime.prometheus import Metric
 from quorate.store.health import DiskHealth
 
 

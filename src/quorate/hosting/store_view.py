@@ -15,8 +15,8 @@ from quorate.kv.history import History
 from quorate.kv.refusals import error_of
 from quorate.kv.scopes.directory_rules import DirectoryRules
 from quorate.protocol.raft.membership import Configuration
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ProposalFailed, RaftGroup
-from quorate.runtime.tasks import result_of
 from quorate.store.types import Commit, Compare, Operation
 
 

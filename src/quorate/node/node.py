@@ -81,15 +81,16 @@ from quorate.protocol.raft import Entry, Member
 from quorate.protocol.raft.membership import Configuration
 from quorate.protocol.raft.step import Role as RaftRole
 from quorate.protocol.raft.step import RoleChange
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.disk.snapshots import SnapshotStore
+from quorate.runtime.disk.spill import WRITE_BYTES, Spill
 from quorate.runtime.host import Journal, RaftGroup
 from quorate.runtime.host.snapshots import GroupSnapshots
+from quorate.runtime.monitoring.prometheus import Metric
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
+from quorate.runtime.monitoring.watchdog import Watchdog
 from quorate.runtime.ports import Ports
-from quorate.runtime.prometheus import Metric
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.snapshots import SnapshotStore
-from quorate.runtime.spill import WRITE_BYTES, Spill
-from quorate.runtime.tasks import TaskScope
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
@@ -107,7 +108,6 @@ from quorate.runtime.transport.listener import Listener, ListenerEvents
 from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
-from quorate.runtime.watchdog import Watchdog
 from quorate.store.health import DISK_FULL, DISK_HANGS, FULL, STORE
 from quorate.store.port import Limits
 

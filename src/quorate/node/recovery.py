@@ -46,11 +46,11 @@ from quorate.node.services import SERVICES
 from quorate.protocol.placement import PlacedNode, decode_view, encode_view, first_view
 from quorate.protocol.raft.membership import Configuration, Member, bootstrap, decode_configuration
 from quorate.protocol.raft.messages import Entry, EntryKind, HardState
-from quorate.runtime.backup_file import chunks_of, verify_file
+from quorate.runtime.disk.backup_file import chunks_of, verify_file
+from quorate.runtime.disk.read_only_files import ReadOnlyFiles
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.ports import Files, Ports, Randomness
-from quorate.runtime.read_only_files import ReadOnlyFiles
-from quorate.runtime.real_ports import for_reading
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
+from quorate.runtime.real.ports import for_reading
 from quorate.runtime.wal import RecoveredGroup
 from quorate.runtime.wal.recovery import WAY_OUT
 from quorate.runtime.wal.salvage import DAMAGED

@@ -36,8 +36,8 @@ from quorate.errors import (
 )
 from quorate.recipes.changes import deadline, in_time, read_range
 from quorate.recipes.leases import RETRY_SECONDS, Hold, LeaseKeeper, SharedLease
+from quorate.runtime.concurrency.tasks import TaskScope, current_owner
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import TaskScope, current_owner
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
 from quorate.store.optional import is_lost

@@ -14,8 +14,8 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.recipes.changes import read_key, wait_for_change
-from quorate.runtime.changes import Changes, singly
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.concurrency.changes import Changes, singly
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store

@@ -15,7 +15,7 @@ from quorate.errors import LockLost, LockNotHeld
 from quorate.recipes.changes import wait_for_change
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.locks import PAGE, Lock
-from quorate.runtime.changes import Changes, singly
+from quorate.runtime.concurrency.changes import Changes, singly
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
 from quorate.store.types import Direction, Put, Range, RangeOrder

@@ -17,9 +17,9 @@ from quorate.recipes.changes import read_range
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.recipes.leases import RETRY_SECONDS
-from quorate.runtime.changes import Changes, singly
-from quorate.runtime.renamed import deprecated
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.changes import Changes, singly
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
 from quorate.store.port import Store

@@ -20,9 +20,9 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from quorate.errors import LeaseNotFound, QuorateError
+from quorate.runtime.concurrency.setup_lock import SetupLock
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock
-from quorate.runtime.setup_lock import SetupLock
-from quorate.runtime.tasks import TaskScope
 from quorate.store.optional import follow_losses
 from quorate.store.port import Store
 

@@ -35,7 +35,7 @@ from quorate.recipes.claim import (
     Place,
 )
 from quorate.recipes.leases import SharedLease
-from quorate.runtime.tasks import current_owner
+from quorate.runtime.concurrency.tasks import current_owner
 from quorate.store.arguments import checked
 from quorate.store.types import (
     Content,

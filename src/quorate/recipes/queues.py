@@ -32,7 +32,7 @@ from quorate.recipes.changes import deadline, in_time, read_range, wait_for_chan
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
 from quorate.store.optional import read_page

@@ -25,9 +25,9 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.ephemeral_key import new_id
 from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_prefix
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
-from quorate.runtime.changes import Changes, singly
+from quorate.runtime.concurrency.changes import Changes, singly
+from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.renamed import deprecated, renamed
 from quorate.store.arguments import checked
 
 Check: TypeAlias = Callable[[], Awaitable[bool]]

@@ -12,7 +12,7 @@ from google_crc32c import value as checksum
 from sortedcontainers import SortedDict
 
 from quorate.errors import TableDamaged
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.ports import EVERYTHING, Files, Gap, Table
 
 _SUM_BYTES: Final = 4

@@ -25,10 +25,10 @@ from quorate.hosting.groups.staging import ANY_GROUP, GIVEN_UP, OVERTAKEN
 from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
+from quorate.runtime.concurrency.loop_local import LoopLocal
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ReadAnswer
-from quorate.runtime.loop_local import LoopLocal
 from quorate.runtime.ports import Background, Ports
-from quorate.runtime.tasks import result_of
 from quorate.sql.client.router import Make, SqlRouter, StreamLink
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import CLIENT_CLOSED, LimitExceeded, Unavailable
-from quorate.runtime.loop_local import LoopLocal
+from quorate.runtime.concurrency.loop_local import LoopLocal
 from quorate.runtime.ports import Ports
 from quorate.store.port import Store
 from quorate.streams import topics

@@ -28,7 +28,7 @@ from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, PlannedCall, wake
 from quorate.ledger.redaction import described, is_url
 from quorate.protocol.commit import PartState, to_begin
-from quorate.runtime.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.store.port import Store
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination import results

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from quorate.runtime.tasks import current_owner
+from quorate.runtime.concurrency.tasks import current_owner
 
 
 class TimeLimit:

@@ -35,8 +35,8 @@ from quorate.ledger.redaction import described
 from quorate.protocol.commit import PartState, latest
 from quorate.recipes.counters import Counter
 from quorate.recipes.queues import Queue
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.arguments import checked
 from quorate.store.port import Store
 from quorate.store.types import Compare, Delete, Operation, Put

@@ -11,8 +11,8 @@ from quorate.ledger import history
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import PartKind
 from quorate.recipes.claim import ClaimContext
+from quorate.runtime.interpreter.renamed import renamed
 from quorate.runtime.ports import Randomness
-from quorate.runtime.renamed import renamed
 from quorate.sql.client.database import Database
 from quorate.sql.client.listing import DatabaseInfo
 from quorate.store.arguments import checked

@@ -14,9 +14,9 @@ from quorate.cli.map import run
 from quorate.dht.client import backup
 from quorate.errors import ConfigurationError, SnapshotDamaged
 from quorate.protocol.placement import Key
-from quorate.runtime.backup_file import BackupFile
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.snapshots import SnapshotMeta
+from quorate.runtime.disk.backup_file import BackupFile
+from quorate.runtime.disk.snapshots import SnapshotMeta
+from quorate.runtime.real.ports import real_ports
 
 pytestmark = pytest.mark.slow
 

@@ -56,9 +56,9 @@ from quorate.protocol.placement import (
     first_view,
     note_ready,
 )
+from quorate.runtime.disk.storage import LoggedStorage
 from quorate.runtime.host import Journal
-from quorate.runtime.named_functions import load_function
-from quorate.runtime.storage import LoggedStorage
+from quorate.runtime.interpreter.named_functions import load_function
 from quorate.runtime.wal import Wal
 from quorate.simulation.checkers.linearizability import check_linearizability
 from quorate.simulation.disk import VirtualFiles

@@ -19,8 +19,8 @@ from quorate.dht.server.hosted import Maps
 from quorate.hosting.service import Caller
 from quorate.node import Node, NodeConfig
 from quorate.protocol.placement import encode_key
-from quorate.runtime.real_ports import RealClock, real_ports
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
+from quorate.runtime.real.ports import RealClock, real_ports
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS

@@ -21,7 +21,7 @@ from quorate import (
     MapWrites,
 )
 from quorate.dht import functions
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 SERIAL = MapWrites.SERIAL
 never = threading.Event()

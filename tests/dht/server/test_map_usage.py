@@ -6,7 +6,7 @@ from quorate.dht.keys import PLAIN, SERIAL, encoded_key_of, map_prefix
 from quorate.dht.requests import GetKeys, PutKeys, ReadSerialKey
 from quorate.dht.server.map_usage import MAPS_MAX, MapUsage
 from quorate.protocol.leaderless import MapConsistency
-from quorate.runtime.prometheus import samples_of
+from quorate.runtime.monitoring.prometheus import samples_of
 
 
 def encoded_key(name: str, key: str, kind: bytes = PLAIN) -> bytes:

@@ -17,7 +17,7 @@ from quorate.dht.server.replica import COPIED_BYTES, Replica
 from quorate.protocol.leaderless import Entry, encode_record
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.placement.table import Placement, View
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 
 OWNERS = (1, 2, 3)
 NEW = 4

@@ -15,7 +15,7 @@ from quorate.dht.server.paced_votes import PacedVotes
 from quorate.dht.server.peer_requests import PeerRequests
 from quorate.dht.server.serial_replica import SerialReplica
 from quorate.protocol.paxos.messages import Look
-from quorate.runtime.pacer import PER_TURN
+from quorate.runtime.concurrency.pacer import PER_TURN
 
 
 def write_while_the_other_owners_are_frozen(count: int, seconds: float) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from quorate.gateways.etcd.callers import CALLERS_KEPT, Callers, Identity
 from quorate.gateways.grpc.methods import Peer
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 pytestmark = pytest.mark.slow
 

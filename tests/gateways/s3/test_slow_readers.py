@@ -19,7 +19,7 @@ from tests.gateways.s3.gateway import OneUser
 import quorate
 from quorate.files.client.files import FileReader
 from quorate.gateways.s3.server import serve
-from quorate.runtime import stalls
+from quorate.runtime.connections import stalls
 
 SIZE = 32 * 1024 * 1024
 

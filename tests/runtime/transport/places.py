@@ -13,7 +13,7 @@ import trustme
 import uvloop
 
 from quorate.errors import TransportError
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (

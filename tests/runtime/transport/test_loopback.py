@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorate.errors import ConnectionLost, HandshakeRefused
-from quorate.runtime.loopback import LoopbackNetwork
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.connections.loopback import LoopbackNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import ConnectionLimits

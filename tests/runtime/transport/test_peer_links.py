@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from quorate.errors import ConfigurationError
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Role
 from quorate.runtime.transport.link import LARGEST_DELAY, PEER_BOUND, LinkEvents

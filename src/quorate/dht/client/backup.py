@@ -15,9 +15,9 @@ from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.keys import KEY_BYTES_MAX, KINDS, key_of, map_prefix
 from quorate.dht.requests import Page
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError, UnsupportedByEngine
-from quorate.runtime.backup_file import BackupFile, chunks_of, verify_file
+from quorate.runtime.disk.backup_file import BackupFile, chunks_of, verify_file
+from quorate.runtime.disk.snapshots import SnapshotMeta
 from quorate.runtime.ports import Clock, Files
-from quorate.runtime.snapshots import SnapshotMeta
 
 GROUP: Final = 2
 """The group number in the file's header, which tells these files from snapshots of the store."""

@@ -36,8 +36,8 @@ from quorate.errors import (
     UnsupportedByEngine,
 )
 from quorate.protocol.leaderless import MapConsistency
-from quorate.runtime.setup_lock import SetupLock
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.setup_lock import SetupLock
+from quorate.runtime.concurrency.tasks import ended
 from quorate.store.owning_loop import OwningLoop
 
 STOPPED: Final = "the client is closed, and no longer watches any maps"

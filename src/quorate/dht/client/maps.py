@@ -19,8 +19,8 @@ from quorate.dht.requests import NEVER, Found, Version
 from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
-from quorate.runtime.changes import Changes
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 
 KeyT = TypeVar("KeyT", bound=Key)

@@ -16,8 +16,8 @@ from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskMembers, AskRing
 from quorate.protocol.placement import decode_view
+from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.ports import Randomness
-from quorate.runtime.tasks import TaskScope, result_of
 
 ROUTES_SECONDS: Final = 30.0
 """How often a client asks for the placement of the keys."""

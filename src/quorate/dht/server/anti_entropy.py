@@ -22,7 +22,7 @@ from quorate.dht.server.serial_coordinator import SerialCoordinator
 from quorate.kv.commands import Refusal
 from quorate.protocol.leaderless import MapConsistency, Stored
 from quorate.protocol.leaderless.messages import hybrid_time
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
 
 ALWAYS: Final = (1 << 63) - 1
 ROUND_SECONDS: Final = 600.0

@@ -9,7 +9,7 @@ from typing import Final
 from quorate.dht.server.drops import Drop, decode_drops, encode_drops
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, SetSystem
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
 
 REGISTER: Final = "dropped-maps"
 

@@ -15,8 +15,8 @@ import msgspec
 
 from quorate.dht.keys import map_of, past
 from quorate.dht.server.pieces import pairs_under
-from quorate.runtime.storage import LOCAL, PREFIX_BYTES, SLICE, Change, Storage
-from quorate.runtime.tasks import end_of
+from quorate.runtime.concurrency.tasks import end_of
+from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES, SLICE, Change, Storage
 
 APPLIED: Final = LOCAL + b"last-drop"
 """Key: the epoch of the last drop that this node has applied."""

@@ -61,7 +61,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import View
 from quorate.protocol.quorum import quorum_size
-from quorate.runtime.prometheus import Metric
+from quorate.runtime.monitoring.prometheus import Metric
 from quorate.store.types import Delete
 
 WHOLE_MAPS: Final = frozenset((AskMaps, ListMaps, DropMap))

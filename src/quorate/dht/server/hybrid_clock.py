@@ -18,8 +18,8 @@ import msgspec
 from quorate.dht.server.cluster_time import ClusterTime
 from quorate.protocol.leaderless.messages import hybrid_time
 from quorate.protocol.paxos.messages import Ballot, BallotSource
+from quorate.runtime.disk.storage import LOCAL, Storage
 from quorate.runtime.ports import Ports
-from quorate.runtime.storage import LOCAL, Storage
 
 RESERVED_KEY: Final = LOCAL + b"mark"
 RESERVED: Final = hybrid_time(5_000)

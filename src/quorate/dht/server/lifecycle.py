@@ -30,9 +30,9 @@ from quorate.hosting.status import ALL, ServiceStatus
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import View
+from quorate.runtime.concurrency.tasks import ended, outcome_of
+from quorate.runtime.disk.storage import LoggedStorage
 from quorate.runtime.ports import Table
-from quorate.runtime.storage import LoggedStorage
-from quorate.runtime.tasks import ended, outcome_of
 
 RETRY_SECONDS: Final = 5.0
 """The pause between attempts to start or to salvage the maps on a full disk."""

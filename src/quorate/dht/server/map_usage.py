@@ -16,7 +16,7 @@ from quorate.dht.requests import (
     ReadSerialKey,
     UpdateKey,
 )
-from quorate.runtime.prometheus import Metric
+from quorate.runtime.monitoring.prometheus import Metric
 
 MAPS_MAX: Final = 100
 """So many maps have a count of their own. The others share one, whose label is empty."""

@@ -30,9 +30,9 @@ from quorate.protocol.leaderless import (
 )
 from quorate.protocol.paxos import Ballot
 from quorate.protocol.placement.table import Owners
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.disk.storage import Storage
 from quorate.runtime.ports import Randomness
-from quorate.runtime.storage import Storage
-from quorate.runtime.tasks import TaskScope
 
 INCARNATION_BITS: Final = 62
 

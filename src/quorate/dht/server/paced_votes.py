@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from quorate.dht.messages import PaxosRequest
-from quorate.runtime.pacer import PER_TURN
+from quorate.runtime.concurrency.pacer import PER_TURN
 
 WAITING_MAX: Final = 50_000
 """Further requests are dropped. Their proposers send them again."""

@@ -23,8 +23,8 @@ from quorate.dht.server.replica import Replica
 from quorate.protocol.leaderless import OtherView
 from quorate.protocol.placement.table import View
 from quorate.protocol.quorum import quorum_size
-from quorate.runtime.storage import LOCAL, PREFIX_BYTES, Storage
-from quorate.runtime.tasks import end_of
+from quorate.runtime.concurrency.tasks import end_of
+from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES, Storage
 
 GAINED: Final = LOCAL + b"gain"
 """Key prefix: by partition, the epoch of the placement that began to move it to this node."""

@@ -15,8 +15,8 @@ from typing import Final, Protocol
 from quorate.dht.messages import Decision, Message, Reply, Request
 from quorate.dht.server.replica import Listed, Replica
 from quorate.protocol.placement.table import Owners
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import result_of
 
 SECOND: Final = 1_000_000_000
 SILENCE_NS: Final = SECOND

@@ -8,7 +8,7 @@ from itertools import accumulate
 from typing import Final, Generic, TypeVar
 
 from quorate.kv.commands import Refusal
-from quorate.runtime.storage import Storage
+from quorate.runtime.disk.storage import Storage
 
 PIECE_BYTES: Final = 1024 * 1024
 """A message between owners ends with the record that reaches this size."""

@@ -30,8 +30,8 @@ from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.protocol.leaderless import MapConsistency, decode_record, is_enough
 from quorate.protocol.placement.keys import encode_key
-from quorate.runtime.storage import PREFIX_BYTES, Change, Storage
-from quorate.runtime.tasks import TaskScope, result_of
+from quorate.runtime.concurrency.tasks import TaskScope, result_of
+from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
 
 BATCH: Final = 200
 """How many entries a function gets in one run, which may take a second."""

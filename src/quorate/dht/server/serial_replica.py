@@ -22,7 +22,7 @@ from quorate.dht.server.tombstones import PurgeHorizons
 from quorate.protocol import paxos
 from quorate.protocol.paxos import Ballot, Proposal, Register
 from quorate.protocol.paxos.messages import Propose
-from quorate.runtime.storage import Change, Storage
+from quorate.runtime.disk.storage import Change, Storage
 
 LATER_SECONDS: Final = 0.2
 """How long promises and decisions wait, so that many are written together."""

@@ -95,10 +95,10 @@ from quorate.protocol.paxos import Abandon, Keep, Write
 from quorate.protocol.paxos import Ending as SerialEnding
 from quorate.protocol.paxos import Result as SerialResult
 from quorate.protocol.placement.table import View
+from quorate.runtime.concurrency.tasks import TaskScope, end_of
+from quorate.runtime.disk.storage import RECENT_BYTES, Change, Storage
+from quorate.runtime.monitoring.prometheus import Metric, counter, gauge
 from quorate.runtime.ports import Ports
-from quorate.runtime.prometheus import Metric, counter, gauge
-from quorate.runtime.storage import RECENT_BYTES, Change, Storage
-from quorate.runtime.tasks import TaskScope, end_of
 
 TOUCH: Final = 4
 """A read of an entry with an idle time is recorded once 1/TOUCH of that time has passed."""

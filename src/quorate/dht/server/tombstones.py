@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.runtime.storage import PREFIX_BYTES, Change, Storage
+from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
 
 
 class PurgeHorizon(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -40,8 +40,8 @@ from quorate.files.client.tree import shown
 from quorate.files.entries import top_in
 from quorate.files.lock_ranges import LAST_BYTE, RangeLock, conflict, with_lock, without
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.real_ports import RealClock, RealRandomness
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.ports import RealClock, RealRandomness
 from quorate.store.port import Store
 
 RANGES_MAX: Final = 1_000

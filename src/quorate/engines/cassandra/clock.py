@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.engines.cassandra.session import Session
 from quorate.engines.maps.calls import Call
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 
 QUERY: Final = "SELECT toUnixTimestamp(now()) FROM system.local WHERE key = 'local'"
 NODES: Final = 3

@@ -41,7 +41,7 @@ from quorate.errors import (
     QuorateError,
     Unauthenticated,
 )
-from quorate.runtime.lasting_threads import LastingExecutor, in_thread, start_thread
+from quorate.runtime.concurrency.lasting_threads import LastingExecutor, in_thread, start_thread
 
 AT_ONCE: Final = 512
 """How many requests a client has on their way. The driver blocks if it has too many."""

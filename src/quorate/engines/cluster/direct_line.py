@@ -25,8 +25,8 @@ from quorate.engines.cluster.login import Login
 from quorate.errors import FrameInvalid, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed, encode
-from quorate.runtime.lasting_threads import start_thread
-from quorate.runtime.network import RealNetwork
+from quorate.runtime.concurrency.lasting_threads import start_thread
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import FrameReader, encode_frame
 from quorate.runtime.transport.dialer import Dialer

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskStatus, encode
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.connection import Connection, ignore_frames, ignore_loss
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello

@@ -29,8 +29,8 @@ from quorate.errors import (
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import error_of, refusal_of
 from quorate.kv.requests import Failed, Members, Response, WatchEvents, decode_response, encode
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Ports
-from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello, Role, Welcome

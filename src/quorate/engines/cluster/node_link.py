@@ -20,7 +20,7 @@ from quorate.errors import (
 )
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed, Members, encode
-from quorate.runtime.tasks import TaskScope, result_of
+from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Hello

@@ -31,8 +31,8 @@ from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Transpor
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Background, Ports, Randomness
-from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (
     ANY_NODE_LOGIN,

@@ -31,9 +31,9 @@ from quorate.kv.requests import (
     Status,
     Token,
 )
-from quorate.runtime.network import RealNetwork
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.network import RealNetwork
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (
     ANY_NODE_LOGIN,

@@ -9,7 +9,7 @@ from contextlib import suppress
 from quorate.engines.cluster.node_link import Make
 from quorate.engines.cluster.pool import NodePool, OneNode
 from quorate.errors import QuorateError
-from quorate.runtime.silences import SIGN_SECONDS
+from quorate.runtime.connections.silences import SIGN_SECONDS
 
 
 def show_life(pool: NodePool, address: str, make: Make) -> Callable[[], object]:

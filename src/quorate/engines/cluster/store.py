@@ -79,9 +79,9 @@ from quorate.kv.requests import (
 )
 from quorate.protocol.placement import View, decode_view
 from quorate.protocol.raft.membership import Change, encode_configuration
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock, Ports
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import FOR_OTHERS, ConnectionLimits
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig

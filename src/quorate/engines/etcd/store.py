@@ -37,7 +37,7 @@ from quorate.errors import (
     OutcomeUnknown,
     QuorateError,
 )
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities, Limits

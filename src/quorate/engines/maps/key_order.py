@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 from quorate.engines.maps.calls import Call
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 
 Result = TypeVar("Result")
 

@@ -28,7 +28,7 @@ from quorate.errors import (
     QuorateError,
     Unauthenticated,
 )
-from quorate.runtime.lasting_threads import in_thread
+from quorate.runtime.concurrency.lasting_threads import in_thread
 
 POOL_SIZE: Final = 100
 FIXED_OPTIONS: Final = {

@@ -9,7 +9,7 @@ from typing import Generic, TypeAlias, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
 from quorate.protocol.leaderless import MapConsistency
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")

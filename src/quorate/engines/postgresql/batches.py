@@ -32,7 +32,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 BATCH_CALLS: Final = 256
 BATCH_BYTES: Final = 1024 * 1024

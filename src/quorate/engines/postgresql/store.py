@@ -29,7 +29,7 @@ from quorate.engines.resumable_watch import ResumableWatch
 from quorate.engines.validation import check_request, retyped
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.kv.commands import Compact, Enqueue, GrantLease, RaiseRevision, RevokeLease
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities, Limits

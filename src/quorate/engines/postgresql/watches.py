@@ -21,7 +21,7 @@ from quorate.engines.validation import open_watch
 from quorate.errors import QuorateError, Unavailable
 from quorate.kv.key_ranges import RangeMap
 from quorate.kv.refusals import compacted, error_of
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.types import Event, WatchBatch, WatchDetail, WatchRequest, prefix_end
 
 POLL_SECONDS_MIN: Final = 0.002

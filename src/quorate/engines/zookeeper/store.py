@@ -31,9 +31,9 @@ from quorate.engines.zookeeper.tree import (
 )
 from quorate.engines.zookeeper.watches import Watches
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable, UnsupportedByEngine
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Ports
-from quorate.runtime.real_ports import real_ports
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities

@@ -31,7 +31,7 @@ from quorate.engines.zookeeper.tree import (
     parent_of,
 )
 from quorate.errors import Compacted, QuorateError, Unavailable
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.types import Event, EventKind, KeyValue, WatchBatch, WatchRequest
 
 RETRY_SECONDS: Final = 0.1

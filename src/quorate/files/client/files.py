@@ -56,10 +56,10 @@ from quorate.files.entries import (
 from quorate.files.quotas import UNLIMITED, Limits
 from quorate.kv.scopes.file_index import NONCE_BYTES, extent_id
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.changes import Changes
+from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
-from quorate.runtime.renamed import deprecated
-from quorate.runtime.tasks import TaskScope
 from quorate.store.arguments import checked
 from quorate.store.port import Store
 from quorate.store.types import Event, EventKind

@@ -17,7 +17,7 @@ from quorate.errors import QuorateError
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.entries import Extent
 from quorate.files.requests import ReadChunk
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 RENEW_SECONDS: Final = 15.0
 AT_ONCE: Final = 16

@@ -32,8 +32,8 @@ from quorate.files.entries import (
 from quorate.files.lock_ranges import RangeLock
 from quorate.recipes.changes import read_range, wait_for_change
 from quorate.recipes.leases import LeaseKeeper, SharedLease
+from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.ports import Randomness
-from quorate.runtime.setup_lock import SetupLock
 from quorate.store.port import Store
 from quorate.store.types import (
     Compare,

@@ -19,7 +19,7 @@ from quorate.files.client.late_nodes import Grace
 from quorate.files.client.replay_buffer import ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 WINDOW: Final = 4
 """How many pieces are on their way at a time."""

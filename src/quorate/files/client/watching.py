@@ -15,7 +15,7 @@ from quorate.errors import PathMissing, PathNotDirectory, PermissionDenied
 from quorate.files.client.tree import HIDDEN, Path, Tree, shown
 from quorate.files.entries import ROOT, content_of, key_of
 from quorate.recipes.changes import read_key, wait_for_change
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 from quorate.store.types import WatchBatch, WatchRequest
 
 DRAIN_SECONDS: Final = 0.1

@@ -16,9 +16,9 @@ from quorate.files.client.tree import Path, Publish, Stage, Tree
 from quorate.files.client.upload import Permit, Upload
 from quorate.files.entries import Entry, Extent, Kind, parse_path, permit_key, top_in
 from quorate.recipes.leases import LeaseKeeper, SharedLease
+from quorate.runtime.concurrency.setup_lock import SetupLock
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Randomness
-from quorate.runtime.setup_lock import SetupLock
-from quorate.runtime.tasks import TaskScope
 from quorate.store.port import Store
 from quorate.store.types import Delete, Operation, Put
 

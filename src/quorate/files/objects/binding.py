@@ -21,8 +21,8 @@ from quorate.errors import ConfigurationError, PermissionDenied, Unavailable
 from quorate.files.entries import BINDING, ENTRIES
 from quorate.files.objects.keys import PERMITS
 from quorate.recipes.changes import read_range
+from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.ports import Randomness
-from quorate.runtime.setup_lock import SetupLock
 from quorate.store.compare import mod_revision
 from quorate.store.optional import read_page
 from quorate.store.port import Store

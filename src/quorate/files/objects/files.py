@@ -26,8 +26,8 @@ from quorate.files.objects.router import ObjectRouter
 from quorate.files.objects.upload import Destination, ObjectUpload
 from quorate.recipes.claim import ClaimContext
 from quorate.recipes.election import Election
+from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.ports import Ports, Randomness
-from quorate.runtime.tasks import ended
 from quorate.store.arguments import checked
 from quorate.store.types import Put
 

@@ -14,7 +14,7 @@ from quorate.files.client.holds import Holds
 from quorate.files.objects.keys import EXTENT_BYTES, HOLDS
 from quorate.recipes.changes import read_range
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.port import Store
 from quorate.store.types import prefix_range
 

@@ -14,7 +14,7 @@ from quorate.files.objects.binding import Binding
 from quorate.files.objects.keys import upload_key
 from quorate.files.objects.layout import OBJECT_BYTES, encode, name_of
 from quorate.files.objects.router import NODE, ObjectRouter
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.port import Store
 
 WINDOW: Final = 4

@@ -24,8 +24,8 @@ from quorate.errors import DiskFull, StorageError, StorageFailed
 from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import PIECE_BYTES
-from quorate.runtime.disk_errors import disk_errors, raise_if_passing
-from quorate.runtime.free_space import chunk_headroom, is_getting_short
+from quorate.runtime.disk.disk_errors import disk_errors, raise_if_passing
+from quorate.runtime.disk.free_space import chunk_headroom, is_getting_short
 from quorate.runtime.ports import File, Files, Space, Table
 from quorate.store.types import prefix_end
 

@@ -15,8 +15,8 @@ from quorate.files.requests import PIECE_BYTES
 from quorate.files.server.chunk_store import Claim
 from quorate.files.server.service import FileService, Place
 from quorate.hosting.scrub import paced
-from quorate.runtime.disk_errors import lacks_resources
-from quorate.runtime.tasks import TaskScope, result_of
+from quorate.runtime.concurrency.tasks import TaskScope, result_of
+from quorate.runtime.disk.disk_errors import lacks_resources
 
 PIECE_SECONDS: Final = 3.0
 """How long another node may take to send a piece, before it is asked again."""

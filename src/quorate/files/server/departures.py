@@ -13,7 +13,7 @@ from typing import Final
 from quorate.files.entries import left_key
 from quorate.files.server.repair import Cluster
 from quorate.hosting.store_view import StoreState
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.types import Delete, Put
 
 POLL_SECONDS: Final = 1.0

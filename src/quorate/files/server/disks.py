@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.files.server.chunk_store import has_space
-from quorate.runtime.disk_errors import lacks_resources
+from quorate.runtime.disk.disk_errors import lacks_resources
 from quorate.runtime.ports import NO_SPACE, Background, Files, Ports, Space
 from quorate.store.health import FULL, DiskHealth
 

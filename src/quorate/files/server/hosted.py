@@ -54,10 +54,10 @@ from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode
-from quorate.runtime.disk_errors import OutOfResources
-from quorate.runtime.free_space import is_getting_short
+from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.disk.disk_errors import OutOfResources
+from quorate.runtime.disk.free_space import is_getting_short
 from quorate.runtime.ports import Ports, Space
-from quorate.runtime.tasks import ended
 from quorate.store.health import FULL, DiskHealth
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Put, prefix_end
 

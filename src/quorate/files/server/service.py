@@ -30,7 +30,7 @@ from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
-from quorate.runtime.disk_errors import lacks_resources
+from quorate.runtime.disk.disk_errors import lacks_resources
 from quorate.runtime.ports import Background
 
 DAMAGED: Final = Refusal(

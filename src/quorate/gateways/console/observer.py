@@ -16,7 +16,7 @@ from quorate.gateways.origins import reachable
 from quorate.kv.requests import GossipMember, Status
 from quorate.node.node import Node
 from quorate.protocol.raft import Member
-from quorate.runtime.prometheus import samples_of
+from quorate.runtime.monitoring.prometheus import samples_of
 
 SECONDS: Final = 1.0
 REVISION_SECONDS: Final = 0.25

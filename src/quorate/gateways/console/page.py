@@ -60,7 +60,7 @@ from quorate.kv.accounts import Rights
 from quorate.kv.key_ranges import KeyRanges
 from quorate.kv.requests import Alarms, AskAlarms
 from quorate.node.node import Node
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.credentials import Credentials
 
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -19,7 +19,7 @@ from quorate.gateways.etcd.errors import refuse
 from quorate.gateways.grpc.methods import Call
 from quorate.gateways.user_clients import UserPool
 from quorate.node.monitoring.http import Closeable
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.credentials import Credentials
 
 CALLERS_KEPT: Final = 1000

@@ -39,7 +39,7 @@ from quorate.protocol.raft.membership import (
     Remove,
     UpdateAddress,
 )
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.tls import TlsConfig
 

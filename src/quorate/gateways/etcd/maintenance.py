@@ -23,8 +23,8 @@ from quorate.gateways.etcd.translation import Headers
 from quorate.gateways.grpc.methods import Code, RpcError, StreamCall
 from quorate.hosting.host import STORE_GROUP
 from quorate.kv.commands import Alarm, AlarmKind
-from quorate.runtime.backup_file import padding
-from quorate.runtime.snapshots import SnapshotMeta, encode_chunk, encode_footer, encode_header
+from quorate.runtime.disk.backup_file import padding
+from quorate.runtime.disk.snapshots import SnapshotMeta, encode_chunk, encode_footer, encode_header
 
 ETCD_VERSION: Final = "3.5.17"
 """The version of etcd's API that is served; some clients choose their requests by it."""

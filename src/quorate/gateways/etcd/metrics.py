@@ -13,7 +13,7 @@ from typing import Final
 from quorate.codecs.etcd.services import RPCS
 from quorate.gateways.etcd.node_state import MemberState
 from quorate.gateways.grpc.methods import Code
-from quorate.runtime.prometheus import Labels, Metric, page_of
+from quorate.runtime.monitoring.prometheus import Labels, Metric, page_of
 
 WRITES: Final = tuple(
     f"/etcdserverpb.{name}"

@@ -31,8 +31,8 @@ from quorate.gateways.own_node import ports_of
 from quorate.gateways.user_clients import UserClients
 from quorate.node.config import NodeConfig
 from quorate.node.node import Node
-from quorate.runtime.network import OpenedNetwork
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
 
 WORKER: Final = (sys.executable, "-m", "quorate.cli.gateway_worker")

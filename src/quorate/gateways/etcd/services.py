@@ -40,8 +40,8 @@ from quorate.gateways.grpc.methods import (
     UnaryMethod,
 )
 from quorate.kv.requests import Status
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Ports
-from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 

@@ -29,8 +29,8 @@ from quorate.gateways.etcd.txn import PRESENT
 from quorate.gateways.etcd.watch_shares import WatchShares
 from quorate.gateways.etcd.watch_state import EventBatch, Watch, tell
 from quorate.gateways.grpc.methods import RpcError, StreamCall
-from quorate.runtime.pacer import Pacer
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.pacer import Pacer
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.types import Content, Event, EventKind, Range, WatchDetail, WatchRequest
 
 _WatchResponse: Final = MESSAGES["WatchResponse"]

@@ -31,7 +31,7 @@ from quorate.gateways.grpc.limits import SMALLEST_WINDOW, GrpcLimits
 from quorate.gateways.grpc.methods import Code, MethodTable, Peer
 from quorate.gateways.grpc.streams import FrameBudget, Streams
 from quorate.gateways.grpc.writer import ConnectionWriter
-from quorate.runtime.pacer import Pacer
+from quorate.runtime.concurrency.pacer import Pacer
 from quorate.runtime.transport.address import join_address
 
 CLOSE_SECONDS: Final = 1.0

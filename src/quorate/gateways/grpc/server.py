@@ -18,10 +18,10 @@ from quorate.gateways.grpc.connection import Connection
 from quorate.gateways.grpc.frames import PREFACE
 from quorate.gateways.grpc.limits import GrpcLimits
 from quorate.gateways.grpc.methods import MethodTable, StreamMethod, UnaryMethod
-from quorate.runtime.network import RealNetwork
-from quorate.runtime.pacer import Pacer
+from quorate.runtime.concurrency.pacer import Pacer
+from quorate.runtime.connections.stalls import StallWatch
 from quorate.runtime.ports import Listening, Network
-from quorate.runtime.stalls import StallWatch
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 
 HEAD_BYTES: Final = 64 * 1024

@@ -26,7 +26,7 @@ from quorate.gateways.grpc.methods import Code, MethodTable, Page, Peer, UnaryMe
 from quorate.gateways.grpc.pages import PageCall
 from quorate.gateways.grpc.request_headers import HeadReader, Refusal, RequestHead
 from quorate.gateways.grpc.writer import ConnectionWriter
-from quorate.runtime.pacer import Pacer
+from quorate.runtime.concurrency.pacer import Pacer
 
 
 class FrameBudget:

@@ -21,7 +21,7 @@ from quorate.gateways.kafka.callers import Caller, root_client
 from quorate.gateways.kafka.catalog import Catalog
 from quorate.gateways.user_clients import UserClients
 from quorate.protocol.raft import Member
-from quorate.runtime.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.transport.address import split_address
 from quorate.streams.client.cluster_broker import ClusterBroker
 from quorate.streams.coordinator.errors import RefusedError

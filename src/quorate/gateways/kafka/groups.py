@@ -26,7 +26,7 @@ from quorate.protocol.consumer_groups import (
     Reply,
     Tick,
 )
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store import mod_revision
 from quorate.store.types import (
     Compare,

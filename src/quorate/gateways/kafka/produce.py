@@ -29,7 +29,7 @@ from quorate.gateways.kafka.callers import Call, Caller, Right
 from quorate.gateways.kafka.catalog import Catalog, Topics
 from quorate.gateways.kafka.errors import data_error, partition_code
 from quorate.gateways.kafka.transactional_produce import ADDS_PARTITIONS_FROM, OpenPartitions
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.sender import SEQUENCES
 from quorate.streams.commands import Append, Begin, ClientCommand, Code, Written
 from quorate.streams.coordinator.errors import RefusedError

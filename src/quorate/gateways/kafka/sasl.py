@@ -23,7 +23,7 @@ from quorate.gateways.s3.access_keys import find_key
 from quorate.gateways.user_clients import UserClients
 from quorate.kv.passwords import SALT_BYTES, SCRAM_ITERATIONS, ScramKeys
 from quorate.node.clients.auth import Tokens
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.store.credentials import Credentials
 
 MECHANISMS: Final = ("PLAIN", "OAUTHBEARER", *scram.DIGESTS)

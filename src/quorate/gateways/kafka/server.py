@@ -31,9 +31,9 @@ from quorate.gateways.kafka.transaction_requests import TransactionApi
 from quorate.gateways.kafka.transactional_ids import TransactionalIds
 from quorate.gateways.kafka.transactional_produce import OpenPartitions
 from quorate.gateways.user_clients import UserClients
-from quorate.runtime.acceptor import Acceptor
-from quorate.runtime.tasks import TaskScope
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.connections.acceptor import Acceptor
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 
 CONNECTIONS_MAX: Final = 10_000
 BUFFER_BYTES: Final = 512 * 1024

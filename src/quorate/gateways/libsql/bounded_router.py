@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 from quorate.client.async_client import AsyncClient
 from quorate.errors import LimitExceeded
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.client.database import Database
 from quorate.sql.client.router import Make, SqlRouter
 from quorate.sql.requests import StatementsRan, decode_results

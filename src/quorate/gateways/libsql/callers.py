@@ -19,7 +19,7 @@ from quorate.gateways.s3.access_keys import find_key
 from quorate.gateways.user_clients import UserClients
 from quorate.node.clients.auth import Tokens
 from quorate.node.node import Node
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.sql.client.database import Database
 from quorate.store.accounts import ROOT
 

@@ -19,7 +19,7 @@ from quorate.gateways.libsql.results import Response, cursor_entries
 from quorate.gateways.libsql.statements import StoredTexts, may_commit, sources_of
 from quorate.gateways.libsql.stream import Stream, StreamState
 from quorate.node.node import Node
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 IDLE_SECONDS: Final = 300.0
 """How long a node holds a silent stream. If its transaction keeps writers waiting, the database

@@ -20,7 +20,7 @@ from quorate.gateways.libsql.errors import HranaError, ProtocolError, encode_err
 from quorate.gateways.libsql.results import Response, cursor_entries, encode
 from quorate.gateways.libsql.statements import StoredTexts
 from quorate.gateways.libsql.stream import Stream, StreamState
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 
 PROTOCOLS: Final = ("hrana3", "hrana2", "hrana1")
 HELLO_SECONDS: Final = 10.0

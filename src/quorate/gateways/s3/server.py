@@ -13,7 +13,7 @@ from quorate.gateways.s3.application import Application, Callers
 from quorate.gateways.s3.body import PIECE_BYTES
 from quorate.gateways.s3.hosts import Hosts
 from quorate.gateways.s3.lifecycle import DAY_MS, Calendar
-from quorate.runtime.http_site import HttpSite
+from quorate.runtime.connections.http_site import HttpSite
 
 FIELD_BYTES_MAX: Final = 16 * 1024
 """The limit of a header, and of an address: a signed one can be long."""

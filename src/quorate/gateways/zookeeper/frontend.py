@@ -20,7 +20,7 @@ from quorate.gateways.zookeeper.lease import Lease
 from quorate.gateways.zookeeper.pending import Pending
 from quorate.gateways.zookeeper.watches import Watcher, Watches
 from quorate.node.node import Node
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.tree.commands import Command, encode_batch
 from quorate.tree.data_tree import Event, Result
 from quorate.tree.server.hosted import Znodes

@@ -10,7 +10,7 @@ from functools import partial
 from quorate.gateways.user_clients import UserClients
 from quorate.gateways.zookeeper.connection import Connection
 from quorate.gateways.zookeeper.frontend import Frontend
-from quorate.runtime.acceptor import Acceptor
+from quorate.runtime.connections.acceptor import Acceptor
 
 
 class ZooKeeperGateway:

@@ -29,11 +29,11 @@ from quorate.protocol.raft.membership import (
 )
 from quorate.protocol.raft.messages import AppendRequest
 from quorate.protocol.raft.step import Campaign, TimerFired
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.disk.snapshots import SnapshotStore
 from quorate.runtime.host import Journal, RaftGroup
 from quorate.runtime.host.restart import raft_from
 from quorate.runtime.ports import ReplicatedMachine
-from quorate.runtime.snapshots import SnapshotStore
-from quorate.runtime.tasks import TaskScope
 
 SPACE_SECONDS: Final = 1.0
 CHANGE_SECONDS: Final = 0.2

@@ -13,9 +13,9 @@ from typing import Final
 
 from quorate.hosting.host import Host
 from quorate.hosting.log_care import LogCare, LogGoneError, open_log
+from quorate.runtime.disk.read_only_files import ReadOnlyFiles
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Background, Files
-from quorate.runtime.read_only_files import ReadOnlyFiles
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.runtime.wal.recovery import recover
 from quorate.runtime.wal.salvage import finish_replacing

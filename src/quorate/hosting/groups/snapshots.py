@@ -18,9 +18,9 @@ from quorate.hosting.groups.replica import Base, Replica
 from quorate.protocol.raft import SnapshotIdentity
 from quorate.protocol.raft.snapshots import sends_snapshot
 from quorate.protocol.raft.step import ChunkLoaded, LoadChunk, SnapshotTaken
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.host import RaftGroup
 from quorate.runtime.host.snapshots import DISK_FULL_RETRY_SECONDS, GroupSnapshots, identity_of
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
 
 NOT_MADE: Final = 0
 """The checksum of a snapshot that is a promise."""

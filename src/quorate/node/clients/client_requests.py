@@ -68,7 +68,7 @@ from quorate.protocol.raft import Configuration, Role
 from quorate.protocol.raft.membership import encode_configuration
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import ProposalFailed, RaftGroup, ReadAnswer
-from quorate.runtime.prometheus import Metric, samples_of
+from quorate.runtime.monitoring.prometheus import Metric, samples_of
 from quorate.runtime.transport.connection import Connection
 from quorate.store.types import Get, KeyValue, Range, RangeResult, ReadConsistency
 

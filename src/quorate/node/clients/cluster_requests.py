@@ -32,8 +32,8 @@ from quorate.node.monitoring.health import Health
 from quorate.protocol.raft import Role
 from quorate.protocol.raft.membership import Change, Remove
 from quorate.protocol.raft.step import RejectReason
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ProposalFailed
-from quorate.runtime.tasks import result_of
 
 RETRY_SECONDS: Final = 0.05
 BLOCKED_SECONDS: Final = 1.5

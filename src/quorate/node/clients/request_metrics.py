@@ -10,8 +10,8 @@ from typing import Final
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import KeepAlive, OpenWatch, ReadAll, Write
 from quorate.node.services import SERVICES
-from quorate.runtime.durations import Durations
-from quorate.runtime.prometheus import Metric
+from quorate.runtime.monitoring.durations import Durations
+from quorate.runtime.monitoring.prometheus import Metric
 
 NANOSECONDS: Final = 1e-9
 _OF_SERVICES: Final[dict[type, str]] = {

@@ -23,9 +23,9 @@ from quorate.node.disk.json_files import COPY, read_json, write_json
 from quorate.protocol.raft import Raft, RaftConfig, SnapshotIdentity
 from quorate.protocol.raft.membership import decode_configuration, encode_configuration
 from quorate.protocol.raft.messages import HardState
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.host.restart import raft_from
 from quorate.runtime.ports import Files, Randomness
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.wal import GroupWrite, RecoveredGroup, Wal
 
 WAL: Final = "wal"

@@ -14,7 +14,7 @@ import msgspec
 from google_crc32c import value as checksum
 
 from quorate.errors import ConfigurationError
-from quorate.runtime.disk_errors import lacks_resources
+from quorate.runtime.disk.disk_errors import lacks_resources
 from quorate.runtime.ports import Files
 
 COPY: Final = ".copy"

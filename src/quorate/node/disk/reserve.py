@@ -5,8 +5,8 @@ node whose disk fills up gives up a file that has only held space, and counts as
 that file again. While the full nodes leave no majority, all nodes refuse what adds data.
 Consumer groups may go on within a small allowance, as long as the log has room to spare.
 
-Long before that, space is getting short (`runtime/free_space.py`). The node then keeps its logs
-short, and tells its services to delete their dead data.
+Long before that, space is getting short (`runtime/disk/free_space.py`). The node then keeps its
+logs short, and tells its services to delete their dead data.
 
 A full node that the others can do without pauses its log before that takes the freed space, too.
 It needs this for the snapshot that notifies it of a deletion.
@@ -29,7 +29,7 @@ from quorate.kv.growth import Allowance
 from quorate.kv.versions import HOSTING
 from quorate.protocol.quorum import quorum_size
 from quorate.protocol.raft.step import SnapshotWanted
-from quorate.runtime.free_space import is_getting_short
+from quorate.runtime.disk.free_space import is_getting_short
 from quorate.runtime.ports import Space
 
 RESERVE: Final = "reserve"

@@ -9,8 +9,8 @@ from quorate.node.disk.identity import Identity
 from quorate.protocol.raft import EntryKind
 from quorate.protocol.raft.healing import after_loss
 from quorate.protocol.raft.membership import decode_configuration
+from quorate.runtime.disk.snapshots import SnapshotStore
 from quorate.runtime.ports import Files
-from quorate.runtime.snapshots import SnapshotStore
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.runtime.wal.recovery import WAY_OUT
 

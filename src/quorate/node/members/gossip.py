@@ -32,8 +32,8 @@ from quorate.protocol.gossip import (
     encode_datagram,
 )
 from quorate.protocol.gossip.messages import Ack, Alive, Ping
-from quorate.runtime.durations import Durations
 from quorate.runtime.host.gossip import GossipHost
+from quorate.runtime.monitoring.durations import Durations
 from quorate.runtime.ports import DatagramSocket, Ports
 from quorate.runtime.transport.address import join_address, split_address
 from quorate.runtime.transport.peer_links import PeerLinks

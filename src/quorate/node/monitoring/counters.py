@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from quorate.runtime.histogram import Histogram
+from quorate.runtime.monitoring.histogram import Histogram
 
 
 class NodeCounters(msgspec.Struct, frozen=True, array_like=True):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from quorate.kv.requests import Status
 from quorate.loading import LazyModule
 from quorate.node.config import NodeConfig
-from quorate.runtime.prometheus import Metric
+from quorate.runtime.monitoring.prometheus import Metric
 from quorate.runtime.transport.tls import ReloadingContext
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ import msgspec
 from aiohttp import web
 
 from quorate.kv.requests import Status
-from quorate.runtime.http_site import HttpSite
-from quorate.runtime.prometheus import Metric, page_of
+from quorate.runtime.connections.http_site import HttpSite
+from quorate.runtime.monitoring.prometheus import Metric, page_of
 
 PROMETHEUS: Final = "text/plain; version=0.0.4"
 

@@ -21,14 +21,14 @@ from quorate.node.members.peer_inbox import PeerInbox
 from quorate.node.members.peer_outbox import PeerOutbox
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import Journal, RaftGroup
+from quorate.runtime.monitoring.process import open_files, resident_bytes
+from quorate.runtime.monitoring.prometheus import Kind, Labels, Metric, counter, gauge
+from quorate.runtime.monitoring.watchdog import Watchdog
 from quorate.runtime.ports import Files
-from quorate.runtime.process import open_files, resident_bytes
-from quorate.runtime.prometheus import Kind, Labels, Metric, counter, gauge
 from quorate.runtime.transport.certificates import authorities, own_certificate
 from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import FileState, TlsConfig
 from quorate.runtime.wal import Wal
-from quorate.runtime.watchdog import Watchdog
 from quorate.store.health import ClusterHealth, DiskHealth
 from quorate.store.transaction_keys import OPEN as OPEN_TRANSACTIONS
 from quorate.store.transaction_keys import PARKED as PARKED_TRANSACTIONS

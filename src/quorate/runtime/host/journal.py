@@ -17,9 +17,9 @@ from typing import Any, Final
 from quorate.errors import DiskFull, StorageError
 from quorate.protocol.raft import Entry
 from quorate.protocol.raft.messages import HardState
-from quorate.runtime.durations import Durations
+from quorate.runtime.concurrency.tasks import outcome_of
+from quorate.runtime.monitoring.durations import Durations
 from quorate.runtime.ports import Background, Clock, Done
-from quorate.runtime.tasks import outcome_of
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.runtime.wal.batches import behind_snapshot, without_replaced
 

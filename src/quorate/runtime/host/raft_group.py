@@ -30,9 +30,9 @@ from quorate.protocol.raft.step import (
     TimerFired,
     Transfer,
 )
-from quorate.runtime.durations import Durations
 from quorate.runtime.host.catch_up import CatchUp
 from quorate.runtime.host.journal import Journal
+from quorate.runtime.monitoring.durations import Durations
 from quorate.runtime.ports import Clock, ReplicatedMachine
 from quorate.runtime.wal import GroupWrite
 

@@ -27,13 +27,13 @@ from quorate.protocol.raft.step import (
     SnapshotTaken,
     StoreChunk,
 )
-from quorate.runtime.disk_errors import OutOfResources, lacks_resources
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.disk.disk_errors import OutOfResources, lacks_resources
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
 from quorate.runtime.host.journal import Journal
 from quorate.runtime.host.raft_group import NANOSECONDS, RaftGroup
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import Background
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
-from quorate.runtime.tasks import TaskScope
-from quorate.runtime.throttled_log import ThrottledLog
 
 SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
 """A snapshot is taken when the log has grown by this much, or by the last snapshot's size if more.

@@ -20,8 +20,8 @@ from collections.abc import Callable
 from typing import Protocol, TypeAlias, cast
 
 from quorate.errors import ConnectionLost, FrameInvalid, LimitExceeded, TransportError
-from quorate.runtime.keepalive import is_gone, is_on_tcp
-from quorate.runtime.loopback import OWN_PROCESS
+from quorate.runtime.connections.keepalive import is_gone, is_on_tcp
+from quorate.runtime.connections.loopback import OWN_PROCESS
 from quorate.runtime.transport.address import join_address
 from quorate.runtime.transport.handshake import ConnectionLimits
 from quorate.runtime.transport.large_frame import LARGE_BYTES, LargeFrame

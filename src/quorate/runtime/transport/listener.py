@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.errors import ConnectionLost, FrameInvalid, TransportError
-from quorate.runtime.connection_budget import is_guest, welcome_peer
+from quorate.runtime.connections.connection_budget import is_guest, welcome_peer
 from quorate.runtime.ports import Listening, Network
 from quorate.runtime.transport.connection import (
     HEADER_SIZE,

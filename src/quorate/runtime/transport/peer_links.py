@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from quorate.errors import LimitExceeded
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Randomness
-from quorate.runtime.tasks import TaskScope
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import logger
 from quorate.runtime.transport.dialer import Dialer

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from quorate.errors import DiskFull, LogDamaged, StorageFailed
 from quorate.protocol.raft.messages import Entry
-from quorate.runtime.disk_errors import OutOfResources, disk_errors, raise_if_passing
+from quorate.runtime.disk.disk_errors import OutOfResources, disk_errors, raise_if_passing
 from quorate.runtime.ports import NO_SPACE, File, Files
 from quorate.runtime.wal import batches, records
 from quorate.runtime.wal.batches import GroupWrite

@@ -19,7 +19,7 @@ import msgspec
 from quorate.errors import LogDamaged
 from quorate.protocol.raft.healing import after_loss
 from quorate.protocol.raft.messages import Entry
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.ports import Files
 from quorate.runtime.wal import batches, records
 from quorate.runtime.wal.batches import GroupMark, GroupWrite

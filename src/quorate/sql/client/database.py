@@ -24,9 +24,9 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.kv.refusals import error_of
-from quorate.runtime.changes import Changes
+from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Randomness
-from quorate.runtime.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck, check_copies
 from quorate.sql.client.listing import DatabaseInfo, ask_about, can_load, list_databases
 from quorate.sql.client.loading import (

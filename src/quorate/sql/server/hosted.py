@@ -24,7 +24,7 @@ from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
-from quorate.runtime.prometheus import Metric, gauge
+from quorate.runtime.monitoring.prometheus import Metric, gauge
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     CHECKS,

@@ -17,9 +17,9 @@ from quorate.hosting.groups.replica import Base
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
+from quorate.runtime.concurrency.tasks import end_of
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.ports import Background, Ports
-from quorate.runtime.tasks import end_of
 from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Check, Digest
 from quorate.sql.plain_file import find_damage

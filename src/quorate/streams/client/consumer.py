@@ -17,7 +17,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.destination import Destination
 from quorate.streams.client.fetcher import Fetcher
 from quorate.streams.client.membership import RETRY_SECONDS, Membership, committed_offsets

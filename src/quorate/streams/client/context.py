@@ -9,8 +9,8 @@ from weakref import WeakValueDictionary
 
 from quorate.errors import OutcomeUnknown, Unavailable
 from quorate.recipes.leases import LeaseKeeper
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.tasks import TaskScope
 from quorate.store.port import Store
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.sender import Sender

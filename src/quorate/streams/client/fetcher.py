@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorate.codecs.kafka import batches
 from quorate.errors import Compacted, FileDamaged, InvalidRequest, QuorateError, Unavailable
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.message import Assignment, Message
 from quorate.streams.client.outcomes import error_of

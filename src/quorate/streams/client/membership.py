@@ -24,7 +24,7 @@ from quorate.errors import (
 )
 from quorate.recipes.changes import read_range, wait_for_change
 from quorate.recipes.leases import SECOND, SharedLease
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.compare import create_revision, mod_revision, version
 from quorate.store.types import Commit, Delete, KeyValue, Operation, Put, prefix_end, prefix_range
 from quorate.streams import offsets

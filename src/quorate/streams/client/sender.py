@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from quorate.codecs.kafka.batches import HEADER_BYTES, BatchBuilder, Headers, records_of
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
-from quorate.runtime.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.outcomes import error_of
 from quorate.streams.client.partitioner import partition_of

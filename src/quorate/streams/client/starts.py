@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.errors import Unavailable
-from quorate.runtime.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.fetcher import RETRY_SECONDS, logger
 from quorate.streams.client.positions import Start, check_reached, offsets_at

@@ -15,8 +15,8 @@ from quorate.codecs.kafka import compression as compressions
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
-from quorate.runtime.changes import Changes
-from quorate.runtime.renamed import deprecated
+from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
 from quorate.streams.client import in_hand

@@ -18,8 +18,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.errors import OutcomeUnknown, Unavailable
-from quorate.runtime.tasks import TaskScope
-from quorate.runtime.user_code import exits_as_errors
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.streams.client.consumer import Consumer
 from quorate.streams.client.message import Assignment, Message
 

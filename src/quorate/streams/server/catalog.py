@@ -29,7 +29,7 @@ from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.protocol.quorum import quorum_size
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.store.types import Delete, DeleteRange, Operation, Put, prefix_end
 from quorate.streams import offsets
 from quorate.streams.requests import (

@@ -24,8 +24,8 @@ from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.kv.versions import HOSTING, RECOVERY_VERSION
 from quorate.protocol.raft.messages import AppendRequest
-from quorate.runtime.prometheus import Metric, counter, gauge
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.monitoring.prometheus import Metric, counter, gauge
 from quorate.store.types import prefix_end
 from quorate.streams.commands import Append
 from quorate.streams.coordinator.keys import ROOT as KAFKA_KEYS

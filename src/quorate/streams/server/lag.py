@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from quorate.runtime.prometheus import Metric, gauge
+from quorate.runtime.monitoring.prometheus import Metric, gauge
 from quorate.store.types import KeyValue
 from quorate.streams import offsets
 from quorate.streams.server.catalog import Catalog

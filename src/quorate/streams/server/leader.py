@@ -17,8 +17,8 @@ from quorate.hosting.groups.batcher import BUSY, QUEUED_BYTES_MAX
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ReadAnswer
-from quorate.runtime.tasks import result_of
 from quorate.streams.commands import Append, ClientCommand, Code, Load, Written, size_of
 from quorate.streams.requests import (
     WAIT_SECONDS_MAX,

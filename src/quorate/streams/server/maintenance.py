@@ -13,7 +13,7 @@ from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged, StorageFailed
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
 from quorate.kv.commands import Refusal
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.store.backup_keys import RUNNING
 from quorate.store.types import prefix_end
 from quorate.streams.commands import Command, Drop, Forget, Trim, Written

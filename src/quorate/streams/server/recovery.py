@@ -17,7 +17,7 @@ from quorate.hosting.groups.recovery.offline import Copy, CopyFiles, EntriesAfte
 from quorate.hosting.groups.replica import Base
 from quorate.hosting.recovery import StoppedNode, Survivors
 from quorate.kv.history import History
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.ports import Files, Ports
 from quorate.store.types import Put, prefix_end
 from quorate.streams import offsets

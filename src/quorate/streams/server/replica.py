@@ -11,7 +11,7 @@ from quorate.hosting.groups.batcher import Batcher
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.commands import (
     Command,
     Entry,

@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.codecs.kafka.batches import HEADER_BYTES, MAGIC, header_of, is_intact, place_of, split
 from quorate.errors import FileDamaged
-from quorate.runtime.disk_errors import disk_errors, raise_if_passing
+from quorate.runtime.disk.disk_errors import disk_errors, raise_if_passing
 from quorate.runtime.ports import Files
 
 BLOCK_BYTES: Final = 64 * 1024

@@ -16,7 +16,7 @@ from typing import Final
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol.quorum import quorum_size
-from quorate.runtime.free_space import message_headroom
+from quorate.runtime.disk.free_space import message_headroom
 from quorate.streams.requests import SERVICE
 from quorate.streams.server.messages import SpaceLeft
 

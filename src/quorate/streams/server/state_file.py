@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.errors import ConfigurationError, SnapshotDamaged
 from quorate.hosting.groups.replica import Base
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.ports import Files
 from quorate.streams.server.partition_log import Stored
 from quorate.streams.topics import Partition

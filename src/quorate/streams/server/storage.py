@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.errors import FileDamaged, SnapshotDamaged, StorageError, StorageFailed
 from quorate.hosting.groups.replica import Base
-from quorate.runtime.disk_errors import OutOfResources, disk_errors
+from quorate.runtime.disk.disk_errors import OutOfResources, disk_errors
 from quorate.runtime.ports import Ports
 from quorate.streams.server.partition_log import PartitionLog
 from quorate.streams.server.segments import Segment, SegmentFiles

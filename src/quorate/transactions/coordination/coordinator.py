@@ -43,8 +43,8 @@ from quorate.ledger.records import (
 )
 from quorate.ledger.redaction import described, redacted
 from quorate.protocol.commit import Duty, PartState, Phase
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Clock, Randomness
-from quorate.runtime.tasks import TaskScope, ended
 from quorate.store.compare import version
 from quorate.store.port import Store
 from quorate.store.transaction_keys import OWNERS

@@ -10,8 +10,8 @@ from weakref import WeakValueDictionary
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import TaskScope
 from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database
 from quorate.transactions.call import Call, Operation

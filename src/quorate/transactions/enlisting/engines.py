@@ -24,8 +24,8 @@ from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
 from quorate.ledger.history import read_outcome
 from quorate.ledger.records import decode_transaction, transaction_key
 from quorate.protocol.commit import Phase
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Randomness
-from quorate.runtime.tasks import TaskScope, ended
 from quorate.sql.client.database import Database
 from quorate.store.compare import version
 from quorate.store.port import Store

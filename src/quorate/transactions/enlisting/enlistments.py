@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.errors import InvalidRequest
-from quorate.runtime.tasks import TaskScope, current_owner
+from quorate.runtime.concurrency.tasks import TaskScope, current_owner
 from quorate.sql.client.database import Database
 from quorate.transactions.enlisting.engines import Engines, django_support
 from quorate.transactions.steps.caller import find_call

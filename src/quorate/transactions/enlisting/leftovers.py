@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import TaskScope
 
 SWEEP_NANOSECONDS: Final = 3600 * 10**9
 """How often a client that is no worker looks for old rows, in the databases that it uses."""

@@ -14,8 +14,8 @@ from quorate.errors import InvalidRequest
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock
-from quorate.runtime.tasks import TaskScope
 from quorate.sql.client.database import Database
 from quorate.transactions.call import Call
 from quorate.transactions.coordination.coordinator import MILLISECOND, Coordinator

@@ -16,7 +16,7 @@ from typing import Final
 from quorate.errors import PermissionDenied, QuorateError
 from quorate.ledger.records import lane_prefix, transaction_in_lane, transaction_key
 from quorate.recipes.changes import read_key, read_range, wait_for_change
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.port import Store
 from quorate.store.types import Content, Range, prefix_end
 

@@ -13,7 +13,7 @@ from quorate.ledger.records import TOPIC, Part, PartKind, is_batch, lane_key, pa
 from quorate.protocol.commit import PartState
 from quorate.recipes.claim import LocalTurns
 from quorate.recipes.queues import Queue
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.compare import version
 from quorate.store.optional import read_page
 from quorate.store.port import Store

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, UnsupportedByEngine
 from quorate.ledger.records import KAFKA_TOPIC, Part, part_key, partition_in
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.destination import Destination
 from quorate.streams.client.outcomes import error_of
 from quorate.streams.client.sender import REQUEST_BYTES

@@ -15,9 +15,9 @@ from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavai
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
+from quorate.runtime.interpreter.renamed import renamed
+from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.runtime.ports import Randomness
-from quorate.runtime.renamed import renamed
-from quorate.runtime.user_code import exits_as_errors
 from quorate.store.credentials import without_password
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.steps import threads

@@ -32,7 +32,7 @@ from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import Part, decode_transaction, parked_key, transaction_key
 from quorate.protocol.commit import Phase
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 from quorate.store.types import Delete
 from quorate.transactions.coordination.coordinator import CLOSE_SECONDS, STORE_PAUSE_SECONDS
 from quorate.transactions.current import enter

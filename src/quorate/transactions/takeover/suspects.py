@@ -19,7 +19,7 @@ from quorate.ledger.duties import left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Suspicion
 from quorate.protocol.commit import PartState, Phase, to_begin
-from quorate.runtime.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS
 from quorate.transactions.takeover.fit import ACTION, CONFIRM, UNDO, is_function
 

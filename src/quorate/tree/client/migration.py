@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.engines.zookeeper.session import Servers
 from quorate.errors import InvalidRequest, PermissionDenied
-from quorate.runtime.real_ports import real_ports
+from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.tree.acl import is_supported
 from quorate.tree.client.znodes import Znodes, check_path, first_in_use

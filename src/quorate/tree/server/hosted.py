@@ -20,9 +20,9 @@ from quorate.kv.accounts import Rights
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import invalid, limit_exceeded
 from quorate.kv.requests import Failed
+from quorate.runtime.connections.silences import SILENCE_SECONDS, Silences
 from quorate.runtime.host import ReadAnswer
-from quorate.runtime.prometheus import Metric, gauge
-from quorate.runtime.silences import SILENCE_SECONDS, Silences
+from quorate.runtime.monitoring.prometheus import Metric, gauge
 from quorate.tree.commands import Administer, encode_batch
 from quorate.tree.data_tree import DataTree, new_znodes
 from quorate.tree.machine import Outcome

@@ -9,7 +9,7 @@ from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
-from quorate.runtime.disk_errors import OutOfResources
+from quorate.runtime.disk.disk_errors import OutOfResources
 from quorate.tree.commands import decode_entry
 from quorate.tree.listener import Listener
 from quorate.tree.machine import Outcome, TreeMachine

@@ -7,8 +7,8 @@ from typing import Final
 
 from quorate.errors import SnapshotDamaged
 from quorate.hosting.groups.replica import Base
+from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.ports import Files
-from quorate.runtime.snapshots import SnapshotMeta, SnapshotStore
 from quorate.tree.state import TreeState, decode_state, encode_state
 
 STATE: Final = "state"

@@ -27,7 +27,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed, GroupRecovered, RecoverGroup
 from quorate.kv.versions import HOSTING, RECOVERY_VERSION
-from quorate.runtime.tasks import result_of
+from quorate.runtime.concurrency.tasks import result_of
 
 ELECTION_SECONDS: Final = 3.0
 """How long the copies get to find a leader, at most, before the majority counts as lost."""

@@ -10,8 +10,8 @@ from typing import Any, Final
 from quorate.hosting.groups.hosted_group import HostedGroup
 from quorate.hosting.groups.messages import AskCopy, CopyState
 from quorate.hosting.host import Host
+from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ReadAnswer
-from quorate.runtime.tasks import result_of
 
 RETRY_SECONDS: Final = 0.1
 ANSWER_SECONDS: Final = 1.0

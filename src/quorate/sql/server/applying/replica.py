@@ -22,9 +22,9 @@ from quorate.errors import ConfigurationError, DiskFull, OutcomeUnknown, Quorate
 from quorate.hosting.groups.replica import Base
 from quorate.kv.session_record import SessionRecord
 from quorate.kv.sessions import Session, SessionTable
-from quorate.runtime.disk_errors import OutOfResources, lacks_resources
+from quorate.runtime.disk.disk_errors import OutOfResources, lacks_resources
+from quorate.runtime.disk.private_files import make_private_directory, private_file
 from quorate.runtime.ports import NO_SPACE
-from quorate.runtime.private_files import make_private_directory, private_file
 from quorate.sql.entry import (
     Check,
     Chunk,

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import IO, Final
 from zlib import crc32
 
-from quorate.runtime.disk_errors import lacks_resources
-from quorate.runtime.private_files import private_file
+from quorate.runtime.disk.disk_errors import lacks_resources
+from quorate.runtime.disk.private_files import private_file
 
 SPOOL: Final = "-spool"
 """The end of its name."""

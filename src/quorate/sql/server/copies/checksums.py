@@ -28,8 +28,8 @@ from typing import Any, Final, NoReturn
 import apsw
 from google_crc32c import extend
 
+from quorate.runtime.disk.private_files import private_file
 from quorate.runtime.ports import NO_SPACE
-from quorate.runtime.private_files import private_file
 from quorate.sql.server.applying.spool import UNFINISHED
 from quorate.sql.server.copies.page_budget import PAGES
 

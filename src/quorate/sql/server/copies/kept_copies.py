@@ -9,7 +9,7 @@ from typing import Final
 
 import apsw
 
-from quorate.runtime.private_files import make_private_directory
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.sql.server.applying.replica import Sync, copy_to, explained, remove
 from quorate.sql.server.applying.spool import UNFINISHED
 from quorate.sql.server.reading.streams import drop_state

@@ -15,7 +15,7 @@ from quorate.errors import SnapshotDamaged
 from quorate.hosting.groups.recovery.offline import Copy, CopyFiles, EntriesAfter, Found, Taken
 from quorate.hosting.host import Host
 from quorate.hosting.recovery import StoppedNode, Survivors
-from quorate.runtime.private_files import make_private_directory
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.sql.plain_file import check_file, find_damage
 from quorate.sql.server.applying.replica import (
     BASE,

@@ -15,8 +15,8 @@ import apsw
 from quorate.errors import InvalidRequest, Unavailable
 from quorate.kv.commands import Refusal
 from quorate.kv.requests import Failed
+from quorate.runtime.disk.private_files import make_private_directory, private_file
 from quorate.runtime.ports import Ports
-from quorate.runtime.private_files import make_private_directory, private_file
 from quorate.sql.plain_file import check_file
 from quorate.sql.requests import FinishUpload, Uploaded, WriteUpload
 from quorate.sql.server.applying.replica import Replica, Sync, explained, remove

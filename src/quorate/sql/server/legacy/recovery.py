@@ -20,7 +20,7 @@ from quorate.hosting.groups.recovery.survey import state_of
 from quorate.hosting.host import Host
 from quorate.hosting.service import Caller
 from quorate.kv.requests import Failed, RecoverGroup
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.sql.requests import CopyInspected, ExportCopy, InspectCopy
 from quorate.sql.server.copies.group_replica import DatabaseReplica
 from quorate.sql.server.copies.recovery import write_whole

@@ -18,9 +18,9 @@ import apsw
 
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
+from quorate.runtime.connections.silences import SILENCE_SECONDS, Silences
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.runtime.ports import Background
-from quorate.runtime.private_files import make_private_directory
-from quorate.runtime.silences import SILENCE_SECONDS, Silences
 from quorate.sql.requests import PinState, ReadStream, SavePinned, StatementsRan, UnpinState
 from quorate.sql.server.applying.replica import copy_from
 from quorate.sql.server.copies.checked_copy import CopyDamaged

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import apsw
 
-from quorate.runtime.named_functions import load_function
+from quorate.runtime.interpreter.named_functions import load_function
 
 Function: TypeAlias = Callable[..., Any]
 

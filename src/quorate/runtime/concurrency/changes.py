@@ -9,7 +9,7 @@ from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
-from quorate.runtime.tasks import ended
+from quorate.runtime.concurrency.tasks import ended
 
 Item = TypeVar("Item")
 

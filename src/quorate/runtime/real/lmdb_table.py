@@ -34,10 +34,10 @@ from google_crc32c import value as checksum
 from lmdb.verify import VerifyError, verify
 
 from quorate.errors import DiskFull, StorageFailed, TableDamaged
-from quorate.runtime.disk_errors import disk_errors, lacks_resources
+from quorate.runtime.disk.disk_errors import disk_errors, lacks_resources
+from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import EVERYTHING, Gap, Table
-from quorate.runtime.private_files import DIRECTORY_MODE, FILE_MODE
-from quorate.runtime.real_files import RealFile, RealFiles
+from quorate.runtime.real.files import RealFile, RealFiles
 
 MAP_BYTES: Final = 1 << 30
 """How much address space a table takes at first; it doubles when the table needs more.

@@ -14,9 +14,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from quorate.runtime.connection_budget import PortBudget
+from quorate.runtime.connections.connection_budget import PortBudget
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import NO_RESOURCES
-from quorate.runtime.throttled_log import ThrottledLog
 
 HANDSHAKE_SECONDS: Final = 30.0
 AT_ONCE: Final = 16

@@ -19,17 +19,17 @@ from typing import Final, Self
 from google_crc32c import extend
 
 from quorate.errors import ConfigurationError
-from quorate.runtime import snapshots
-from quorate.runtime.disk_errors import disk_errors
-from quorate.runtime.ports import Files
-from quorate.runtime.real_files import RealFile
-from quorate.runtime.snapshots import (
+from quorate.runtime.disk import snapshots
+from quorate.runtime.disk.disk_errors import disk_errors
+from quorate.runtime.disk.snapshots import (
     END_MAGIC,
     FOOTER_BYTES,
     Readable,
     SnapshotMeta,
     damaged,
 )
+from quorate.runtime.ports import Files
+from quorate.runtime.real.files import RealFile
 
 BLOCK_BYTES: Final = 512
 SEAL_BYTES: Final = 32

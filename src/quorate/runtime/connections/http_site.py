@@ -7,8 +7,8 @@ import ssl
 
 from aiohttp import web
 
-from quorate.runtime.acceptor import Acceptor
-from quorate.runtime.stalls import StallWatch
+from quorate.runtime.connections.acceptor import Acceptor
+from quorate.runtime.connections.stalls import StallWatch
 
 
 class HttpSite(web.BaseSite):

@@ -11,7 +11,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from quorate.runtime.histogram import BOUNDS, Histogram
+from quorate.runtime.monitoring.histogram import BOUNDS, Histogram
 
 Kind: TypeAlias = Literal["counter", "gauge", "histogram"]
 Labels: TypeAlias = Mapping[str, str]

@@ -14,11 +14,11 @@ from random import Random
 from threading import Thread
 from typing import NamedTuple
 
-from quorate.runtime.kernel_sync import KernelSync
-from quorate.runtime.lmdb_table import LmdbTable
-from quorate.runtime.network import RealDatagrams, RealNetwork
 from quorate.runtime.ports import Background, Done, File, Ports
-from quorate.runtime.real_files import ReadingFiles, RealFile, RealFiles, RealLocalFiles
+from quorate.runtime.real.files import ReadingFiles, RealFile, RealFiles, RealLocalFiles
+from quorate.runtime.real.kernel_sync import KernelSync
+from quorate.runtime.real.lmdb_table import LmdbTable
+from quorate.runtime.real.network import RealDatagrams, RealNetwork
 
 
 class RealClock:

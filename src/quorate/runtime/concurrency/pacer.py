@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from quorate.runtime.tasks import end_of
+from quorate.runtime.concurrency.tasks import end_of
 
 PER_TURN: Final = 500
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.runtime.throttled_log import ThrottledLog
+from quorate.runtime.monitoring.throttled_log import ThrottledLog
 
 STALL_SECONDS: Final = 0.5
 """Not much longer, and the other nodes elect new leaders."""

@@ -30,7 +30,7 @@ from quorate.errors import (
     StorageError,
     StorageFailed,
 )
-from quorate.runtime.disk_errors import disk_errors
+from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.ports import File, Files
 
 __all__ = ["SnapshotMeta", "SnapshotReceiver", "SnapshotStore", "SnapshotWriter"]

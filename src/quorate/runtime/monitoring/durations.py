@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from quorate.runtime.histogram import BOUNDS, Histogram
+from quorate.runtime.monitoring.histogram import BOUNDS, Histogram
 
 
 class Durations:

@@ -20,9 +20,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from quorate.runtime.acceptor import Acceptor
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.connections.acceptor import Acceptor
 from quorate.runtime.ports import DatagramSocket, Listening, Received
-from quorate.runtime.tasks import TaskScope
 
 BACKLOG = 1024
 TLS_HANDSHAKE_SECONDS = 5.0

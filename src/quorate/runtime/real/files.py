@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import File, Space
-from quorate.runtime.private_files import DIRECTORY_MODE, FILE_MODE
 
 LARGE_BYTES = 256 * 1024
 

@@ -1,0 +1,1 @@
+"""Helpers for tasks, threads and event loops."""

@@ -1,0 +1,1 @@
+"""Accepts connections within a budget, and drops those whose other side is gone or stuck."""

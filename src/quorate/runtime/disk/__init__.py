@@ -1,0 +1,1 @@
+"""What a node keeps on disk beside its log, and the rules for errors and free space."""

@@ -1,0 +1,1 @@
+"""Helpers for Python itself: its garbage collector, and the functions of users."""

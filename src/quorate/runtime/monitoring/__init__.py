@@ -1,0 +1,1 @@
+"""Measures and logs what a process does."""

@@ -1,0 +1,1 @@
+"""The ports on the real machine. `simulation` has the virtual ones."""
