@@ -13,23 +13,22 @@ import dataclasses
 import logging
 import os
 import ssl
+import stat
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
-
-import uvloop
 
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import ConfigurationError, HandshakeRefused, QuorateError
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
+from quorate.platforms import loops, processes, unix_sockets
 from quorate.protocol.raft import RaftConfig
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import Ports
-from quorate.runtime.real.network import UnixNetwork, is_served
 from quorate.runtime.real.ports import real_ports
+from quorate.runtime.real.unix_network import SOCKET, UnixNetwork
 from quorate.store.port import Capabilities
 
 NAME: Final = "embedded"
@@ -47,8 +46,8 @@ TUNING: Final = Tuning(
 )
 
 
-_locks: Final[set[Path]] = set()
-"""The locks of the directories for which this process may run a node."""
+_directories: Final[set[Path]] = set()
+"""The directories for which this process may run a node."""
 
 
 def _let_go_in_child() -> None:
@@ -56,23 +55,30 @@ def _let_go_in_child() -> None:
 
     Otherwise the directory stays locked, and clients wait for answers, until the child ends.
     """
-    if not _locks:
+    if not _directories:
         return
-    nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    for link in list(Path("/proc/self/fd").iterdir()):
-        descriptor = int(link.name)
-        with suppress(OSError):
-            target = link.readlink()
-            is_socket = target.name.startswith("socket:")
-            if target in _locks or (is_socket and is_served(descriptor)):
-                # Not closed, since the objects that the child inherited would close the number
-                # again, which may be another file's by then.
-                os.dup2(nothing, descriptor, inheritable=False)
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for descriptor in processes.descriptors():
+        if any(_belongs_to_node(descriptor, each) for each in _directories):
+            # Not closed, since the objects that the child inherited would close the number
+            # again, which may be another file's by then.
+            os.dup2(nothing, descriptor, inheritable=False)
     os.close(nothing)
-    _locks.clear()
+    _directories.clear()
 
 
-os.register_at_fork(after_in_child=_let_go_in_child)
+def _belongs_to_node(descriptor: int, directory: Path) -> bool:
+    """Return whether a descriptor is the directory's lock, or the node's end of a connection."""
+    try:
+        found = os.fstat(descriptor)
+        if stat.S_ISSOCK(found.st_mode):
+            return unix_sockets.is_served(descriptor, directory / SOCKET)
+        return os.path.samestat(found, (directory / "lock").stat())
+    except OSError:
+        return False
+
+
+processes.after_fork(_let_go_in_child)
 
 logger: logging.Logger = logging.getLogger("quorate.embedded")
 
@@ -137,10 +143,10 @@ class NodeThread:
 
     def __init__(self, directory: str, ports: Ports, network: DirectoryNetwork) -> None:
         self._directory = directory
-        _locks.add((Path(directory) / "lock").resolve())
+        _directories.add(Path(directory))
         self._ports = ports
         self._network = network
-        self._loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
+        self._loop: asyncio.AbstractEventLoop = loops.new_event_loop()
         self._closing = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="quorate-embedded", daemon=True)
         self._thread.start()

@@ -21,9 +21,9 @@ from tests.system.small_disks import fill, mount, mountable, unmount
 from tests.waiting import until
 
 from quorate.cli.local_cluster import LocalCluster, free_ports
-from quorate.doctor import limits
 from quorate.doctor.examination import examine_cluster
 from quorate.node import Node, NodeConfig
+from quorate.platforms import machine
 from quorate.runtime.real.ports import RealClock, real_ports
 
 from .commands import here
@@ -255,7 +255,7 @@ def test_the_limits_of_a_control_group_count(
     groups.mkdir()
     (groups / "memory.max").write_text("100000000\n")
     (groups / "cpu.max").write_text("50000 100000\n")
-    monkeypatch.setattr(limits, "GROUPS", groups)
+    monkeypatch.setattr(machine, "GROUPS", groups)
     assert problems(capsys, *node) == [
         "the node has only 100 MB of memory, and may be killed at any time"
     ]

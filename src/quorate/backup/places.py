@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, TypeAlias
 
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, StorageFailed
+from quorate.platforms import syncs
 from quorate.runtime.ports import NO_SPACE
 from quorate.store.credentials import without_password
 
@@ -98,11 +99,11 @@ class Directory(Place):
                 _hand_over(unfinished)
                 file.writelines(parts)
                 file.flush()
-                os.fsync(file.fileno())
+                syncs.sync(file.fileno())
             unfinished.replace(directory / name)
         finally:
             unfinished.unlink(missing_ok=True)
-        _sync(directory)
+        syncs.sync_path(directory)
 
     def _read(self, folder: str, name: str, start: int, end: int | None) -> bytes:
         with (self._path / folder / name).open("rb") as file:
@@ -200,7 +201,7 @@ def _make_directory(path: Path) -> None:
         _make_directory(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
         _hand_over(path)
-        _sync(path.parent)
+        syncs.sync_path(path.parent)
 
 
 def _hand_over(path: Path) -> None:
@@ -209,11 +210,3 @@ def _hand_over(path: Path) -> None:
         owner = path.parent.stat()
         with suppress(OSError):  # some file systems have no owners
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

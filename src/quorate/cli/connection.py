@@ -11,13 +11,12 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-import uvloop
-
 from quorate.cli.existing_store import READING, need_store
 from quorate.cli.options import tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
+from quorate.platforms import loops
 from quorate.store.credentials import Credentials
 
 Result = TypeVar("Result")
@@ -81,7 +80,7 @@ def run_until_signal(body: Callable[[], Awaitable[Result]]) -> Result:
         received.append(number)
         task.cancel()
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=loops.new_event_loop) as runner:
         try:
             return runner.run(call())
         except asyncio.CancelledError:

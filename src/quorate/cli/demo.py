@@ -17,11 +17,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import uvloop
-
 from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.cli.options import new_parser
 from quorate.client.async_client import AsyncClient
+from quorate.platforms import loops
 
 WORKERS: Final = 4
 ROUNDS: Final = 40
@@ -39,7 +38,7 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Run the demo; return 0 if the count is exact."""
     parsed = build_parser().parse_args(arguments)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=loops.new_event_loop) as runner:
         if parsed.worker:
             return runner.run(_work(parsed.worker))
         with tempfile.TemporaryDirectory(prefix="quorate-demo-") as directory:

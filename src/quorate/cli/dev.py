@@ -11,18 +11,15 @@ import argparse
 import asyncio
 import contextlib
 import json
-import os
 import signal
 import socket
 import sys
 import webbrowser
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, Literal
 
 import msgspec
-import uvloop
 from rich.live import Live
 from rich.markup import escape
 from rich.table import Table
@@ -34,8 +31,8 @@ from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Una
 from quorate.gateways.table import GATEWAYS
 from quorate.kv.requests import Status
 from quorate.node.start_errors import directory_error
+from quorate.platforms import loops, unix_sockets
 from quorate.runtime.real.files import RealFiles
-from quorate.runtime.real.network import KEEP_SOCKET
 
 # `quorate dev start`, `stop` and `kill` talk to the running `quorate dev` through a Unix socket in
 # its directory, with one line of JSON in each direction. Only the owner can open it. A lock file
@@ -97,9 +94,7 @@ def ask(directory: Path, question: Ask) -> str:
     does not answer.
     """
     try:
-        with _reachable(directory) as path, socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(ANSWER_SECONDS)
-            connection.connect(path)
+        with unix_sockets.connect(directory / SOCKET, ANSWER_SECONDS) as connection:
             connection.sendall(_encode(question) + b"\n")
             line = connection.makefile("rb").readline(LINE_BYTES)
     except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError) as error:
@@ -140,15 +135,10 @@ class Control:
 
     async def open(self) -> None:
         """Listen. The caller has taken the directory."""
-        listening = socket.socket(socket.AF_UNIX)
+        listening = unix_sockets.listen(self._directory / SOCKET, socket.SOMAXCONN)
         try:
-            # Before `bind`, so that other users can never connect.
-            os.fchmod(listening.fileno(), 0o600)
-            (self._directory / SOCKET).unlink(missing_ok=True)
-            with _reachable(self._directory) as path:
-                listening.bind(path)
             self._server = await asyncio.start_unix_server(
-                self._serve, sock=listening, limit=LINE_BYTES, **KEEP_SOCKET
+                self._serve, sock=listening, limit=LINE_BYTES, **unix_sockets.KEEP_SOCKET
             )
         except BaseException:
             listening.close()
@@ -225,16 +215,6 @@ class Control:
             raise InvalidRequest(f"{node.name} is not running")
         await asyncio.to_thread(node.kill)
         return f"{node.name} was killed"
-
-
-@contextmanager
-def _reachable(directory: Path) -> Iterator[str]:
-    """Give a short path to the socket: its own may be too long for an address (unix(7))."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET}"
-    finally:
-        os.close(descriptor)
 
 
 DIRECTORY: Final = ".quorate"
@@ -316,8 +296,7 @@ def run(arguments: list[str]) -> int:
             node.options = ("--console", "open", "--dev", str(directory.resolve()))
         for note in notes(cluster, directory, parsed.nodes, parsed.port):
             print(f"quorate: {note}", file=sys.stderr)
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(_run(cluster, directory, parsed))
+        return loops.run(_run(cluster, directory, parsed))
     finally:
         unlock()
 

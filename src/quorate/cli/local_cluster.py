@@ -10,7 +10,6 @@ import itertools
 import os
 import secrets
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -23,6 +22,7 @@ from quorate.errors import ConfigurationError, QuorateError, Unavailable
 from quorate.gateways.table import GATEWAYS, Gateway
 from quorate.kv.requests import Status
 from quorate.node.disk.identity import load_identity
+from quorate.platforms.sockets import is_port_free, outgoing_ports
 from quorate.runtime.real.files import RealFiles
 
 HTTP_OFFSET: Final = 100
@@ -213,7 +213,10 @@ class LocalCluster:
                 self._ports[place] = Ports.of(each.node, each.http, *kept)
         self._ports = [_with_spare_ports(each) for each in self._ports]
         taken = [
-            port for each in self._ports for port in each.gateways.values() if not is_free(port)
+            port
+            for each in self._ports
+            for port in each.gateways.values()
+            if not is_port_free(port)
         ]
         self.taken_by_others = [f"127.0.0.1:{port}" for port in taken]
         """The addresses of gateways that the nodes have to do without."""
@@ -250,7 +253,7 @@ class LocalCluster:
 
     def _taken(self) -> int | None:
         needed = (port for each in self._ports for port in (each.node, each.http))
-        return next((port for port in needed if not is_free(port)), None)
+        return next((port for port in needed if not is_port_free(port)), None)
 
     def start(self) -> None:
         """Start every node."""
@@ -312,7 +315,7 @@ def _write_record(record: Path, ports: list[Ports]) -> None:
 def _with_spare_ports(ports: Ports) -> Ports:
     """Return the ports for this start: gateways that may take any port leave one that is taken."""
     usable = (
-        free_ports(1)[0] if gateway.has_any_dev_port and not is_free(port) else port
+        free_ports(1)[0] if gateway.has_any_dev_port and not is_port_free(port) else port
         for gateway, port in ports.gateways.items()
     )
     return Ports.of(ports.node, ports.http, *usable)
@@ -344,24 +347,13 @@ def _choose_ports(nodes: int, base_port: int, first: Mapping[str, int | None]) -
     return ports
 
 
-def is_free(port: int) -> bool:
-    """Return whether a port of 127.0.0.1 is free at the moment."""
-    with socket.socket() as one:
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            one.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
 def free_ports(count: int) -> list[int]:
     """Return ports of 127.0.0.1 that are free at the moment.
 
     They are below the range of outgoing connections, which could take a port before the server that
     it is for. Each process starts its search at a random port, so that two rarely choose the same.
     """
-    return list(itertools.islice(filter(is_free, _candidates()), count))
+    return list(itertools.islice(filter(is_port_free, _candidates()), count))
 
 
 @functools.cache
@@ -373,8 +365,5 @@ def _candidates() -> Iterator[int]:
 
 
 def _first_outgoing_port() -> int:
-    try:
-        first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    except (OSError, ValueError):
-        first = 0
+    first = outgoing_ports().start
     return first if first >= 2 * FIRST_PORT else LAST_PORT

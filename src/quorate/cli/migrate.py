@@ -31,7 +31,6 @@ from functools import partial
 from typing import Final
 
 import msgspec
-import uvloop
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
@@ -57,6 +56,7 @@ from quorate.errors import InvalidRequest, QuorateError, UnsupportedByEngine
 from quorate.files.client.migration import FILE_KEYS, FileMigration, FilesReport
 from quorate.files.entries import BINDING, ENTRIES
 from quorate.migration import Migration, Report
+from quorate.platforms import loops
 from quorate.store.credentials import without_password
 from quorate.store.optional import read_page
 from quorate.store.types import Range, prefix_end
@@ -166,7 +166,7 @@ def run(arguments: list[str]) -> int:
         if moves or parsed.source_maps != NODES or (parsed.unlock_maps and parsed.adopt_maps):
             parser.error(f"{option} moves nothing: give only the store that the maps belong to")
         need_store(parsed.source)
-        uvloop.run(_change_record(parsed))
+        loops.run(_change_record(parsed))
         return 0
     if parsed.target is None and (parsed.target_maps is None or parsed.target_files is not None):
         parser.error("the following arguments are required: target")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import getpass
 import json
 import sys
@@ -11,7 +10,6 @@ from collections.abc import Sequence
 from typing import Final
 
 import msgspec
-import uvloop
 from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
@@ -19,6 +17,7 @@ from quorate.cli.options import client_tls_of, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.engines.urls import ZOOKEEPER_PORT, parse_addresses, split_login
 from quorate.errors import InvalidRequest
+from quorate.platforms import loops
 from quorate.tree.client.migration import ZnodesCopied, copy_znodes
 
 SCHEME: Final = "zookeeper://"
@@ -30,8 +29,7 @@ def run(arguments: argparse.Namespace) -> int:
     if not arguments.source.startswith(SCHEME):
         raise InvalidRequest(f"with --znodes, the source must be {SCHEME}HOST:PORT,...[/PATH]")
     logins = [_login(each) for each in arguments.source_user]
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        report = runner.run(_copy(arguments, logins))
+    report = loops.run(_copy(arguments, logins))
     if arguments.json:
         print(json.dumps({**msgspec.structs.asdict(report), "one_moment": not report.changing}))
     else:

@@ -28,6 +28,7 @@ from quorate.drivers.mount.write_back import DELAY_SECONDS
 from quorate.errors import ConfigurationError, PathNotDirectory
 from quorate.files.client.files import PathKind
 from quorate.files.objects.files import ObjectFiles
+from quorate.platforms import fuse
 from quorate.store.credentials import Credentials
 
 Result = TypeVar("Result")
@@ -89,8 +90,8 @@ def run(arguments: list[str]) -> int:
     directory = directory.resolve()
     if not directory.is_dir():
         raise ConfigurationError(f"{directory} is not a directory: create it first")
-    if not Path("/dev/fuse").exists():
-        raise ConfigurationError("this system has no /dev/fuse: load the fuse kernel module")
+    if not Path(fuse.DEVICE).exists():
+        raise ConfigurationError(f"this system has no {fuse.DEVICE}: load the fuse kernel module")
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s", stream=sys.stderr)
     credentials = credentials_of(parsed)
     thread = LoopThread()

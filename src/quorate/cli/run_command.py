@@ -19,11 +19,11 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Final
 
-from quorate.cli import supervisor
 from quorate.cli.connection import with_client
 from quorate.cli.options import DEADLINE_SECONDS, add_cluster, new_parser
 from quorate.client.async_client import AsyncClient
 from quorate.errors import LockTimeout
+from quorate.platforms import clocks, supervisor
 from quorate.recipes import Claim, HeldLock
 from quorate.recipes.leases import MARGIN, Hold
 
@@ -89,6 +89,7 @@ class SupervisedCommand:
             return supervisor.exit_code(code)
 
     async def _supervise(self, orders: int, given: bytes | None) -> int:
+        assert clocks.WITH_SLEEP is not None
         # Only the terminal's foreground group may read from it, and gets Ctrl-C and Ctrl-Z.
         group = os.getpgrp() if given is None and os.isatty(0) else 0
         os.set_inheritable(orders, True)  # noqa: FBT003  it takes no keyword
@@ -98,8 +99,7 @@ class SupervisedCommand:
                 stack.callback(_feed(sink, given or b""))
             try:
                 process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, "-I", "-S", supervisor.__file__, str(orders), str(group)),
-                    *self._command,
+                    *supervisor.command_line(orders, group, clocks.WITH_SLEEP, self._command),
                     env=self._environment,
                     stdin=source,
                     close_fds=False,
@@ -130,7 +130,7 @@ class SupervisedCommand:
 
     def _order(self, number: int, seconds: float) -> None:
         with suppress(BlockingIOError):  # the supervisor is suspended, and the pipe is full
-            os.write(self._orders, b"%d %f\n" % (number, supervisor.now() + seconds))
+            os.write(self._orders, b"%d %f\n" % (number, clocks.with_sleep_ns() / 1e9 + seconds))
 
 
 def _feed(descriptor: int, data: bytes) -> Callable[[], None]:

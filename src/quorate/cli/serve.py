@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import ctypes
 import logging
 import os
-import resource
 import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-
-import uvloop
 
 from quorate.cli.node_signals import CONNECT, CUT
 from quorate.cli.options import add_tls, configure_logs, new_parser, tls_of
@@ -35,6 +31,7 @@ from quorate.node.config import NodeConfig, load_config
 from quorate.node.monitoring.http import LazyPages
 from quorate.node.node import Node
 from quorate.node.start_errors import address_error
+from quorate.platforms import loops, processes
 from quorate.runtime.interpreter.collector import Collector
 from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
@@ -43,7 +40,6 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.gateways.console.application
     import quorate.gateways.libsql.application  # noqa: F401  for the import rules
 
-PR_SET_PDEATHSIG: Final = 1
 LIBSQL: Final = LazyModule("quorate.gateways.libsql.application")
 CONSOLE: Final = LazyModule("quorate.gateways.console.application")
 STOPS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -128,17 +124,18 @@ def run(arguments: list[str]) -> int:
     config = config_of(parsed)
     refuse_root(config.data_dir)
     configure_logs()
-    _allow_open_files()
+    # As other servers do: shells allow 1,024 or 256, and each client takes one.
+    processes.raise_open_files_limit(OPEN_FILES)
     sys.setswitchinterval(SWITCH_SECONDS)
     if parsed.parent:
-        _die_with(parsed.parent)
+        processes.end_with_parent(parsed.parent, signal.SIGTERM)
     # Until the node runs, a signal ends the process at once, also while a large store is read.
     # The kernel lets the first process of a container live, unless it has a handler.
     for number in STOPS:
         signal.signal(number, _end_at_once if os.getpid() == 1 else signal.SIG_DFL)
     with (
         closing(Notifier()) as systemd,
-        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
+        asyncio.Runner(loop_factory=loops.new_event_loop) as runner,
     ):
         try:
             return runner.run(_serve(config, parsed.dev, systemd))
@@ -265,15 +262,6 @@ async def _serve(config: NodeConfig, dev: str, systemd: Notifier) -> int:
     return 0
 
 
-def _allow_open_files() -> None:
-    """Raise the soft limit, as other servers do. Shells set 1,024, and each client takes one."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
-    if 0 < soft < wanted:
-        with suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-
-
 def _status_of(node: Node) -> str:
     status = node.status(0)
     role = (
@@ -350,10 +338,3 @@ def _end_by_force_after(seconds: float, code: int) -> None:
     timer = threading.Timer(seconds, end)
     timer.daemon = True
     timer.start()
-
-
-def _die_with(parent: int) -> None:
-    """Ask the kernel to end this process when its parent dies (Linux, prctl(2))."""
-    ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
-    if os.getppid() != parent:
-        sys.exit(0)

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
-from typing import Final
 
 import msgspec
 
 from quorate.cli.options import configure_logs
 from quorate.client import Client
+from quorate.platforms.processes import become_expendable
 from quorate.sorting.cluster.executor import ExecutorJob, SortExecutor
-
-EXPENDABLE: Final = "500"
-"""If memory runs out, Linux kills this process before the node (oom_score_adj)."""
 
 
 def main() -> None:
     """Read the job from the first line of standard input, and work until the node closes it."""
     configure_logs()
-    Path("/proc/self/oom_score_adj").write_text(EXPENDABLE)
+    become_expendable()  # the node is worth more
     employment = msgspec.json.decode(sys.stdin.buffer.readline(), type=ExecutorJob)
     member = SortExecutor(employment, Client(f"quorate://{employment.address}", tls=employment.tls))
     member.start()

@@ -15,6 +15,8 @@ import time
 from queue import Empty, SimpleQueue
 from typing import Final
 
+from quorate.platforms.clocks import thread_clock
+
 EXTEND_EVERY_SECONDS: Final = 1.0
 EXTEND_BY_SECONDS: Final = 90
 FLUSH_SECONDS: Final = 1.0
@@ -34,7 +36,7 @@ class Notifier:
         self._messages: SimpleQueue[str | None] = SimpleQueue()
         self._status = ""
         self._is_reading = self._has_warned = False
-        self._work_clock = time.pthread_getcpuclockid(threading.get_ident())
+        self._work_clock = thread_clock() or time.process_time_ns
         self._sender = threading.Thread(target=self._run, name="quorate-systemd", daemon=True)
         if self._address:
             self._sender.start()
@@ -84,7 +86,7 @@ class Notifier:
             try:
                 message = self._messages.get(timeout=EXTEND_EVERY_SECONDS)
             except Empty:
-                before, worked = worked, time.clock_gettime_ns(self._work_clock)
+                before, worked = worked, self._work_clock()
                 if self._is_reading and worked > before:
                     self._send(f"EXTEND_TIMEOUT_USEC={EXTEND_BY_SECONDS * 1_000_000}")
                 continue

@@ -22,9 +22,9 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 
-import uvloop
-
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
+from quorate.platforms.loops import new_event_loop
+from quorate.platforms.processes import after_fork
 from quorate.runtime.concurrency.changes import Changes
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor
 from quorate.runtime.concurrency.tasks import current_owner, ended, in_the_name_of
@@ -64,7 +64,7 @@ def _unlock_in_child() -> None:
         _sharing.release()
 
 
-os.register_at_fork(after_in_child=_unlock_in_child)
+after_fork(_unlock_in_child)
 
 
 def _shared_thread() -> LoopThread:
@@ -332,7 +332,7 @@ async def _quietly(work: Coroutine[Any, Any, object]) -> None:
 
 
 def _run_loop(ready: Future[asyncio.AbstractEventLoop]) -> None:
-    loop = uvloop.new_event_loop()
+    loop = new_event_loop()
     asyncio.set_event_loop(loop)
     # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
     loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))

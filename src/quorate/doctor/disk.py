@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import shutil
 import stat
 import statistics
 import tempfile
@@ -17,6 +18,8 @@ from quorate.doctor.finding import Finding, fine, problem, readable, warning
 from quorate.hosting.host import STORE_GROUP
 from quorate.node.disk.data_directory import SNAPSHOTS
 from quorate.node.start_errors import directory_error
+from quorate.platforms.machine import file_system_of
+from quorate.platforms.syncs import sync_data
 
 ABOUT: Final = "disk"
 IN_MEMORY: Final = frozenset({"tmpfs", "ramfs"})
@@ -107,27 +110,8 @@ def _check_kind(directory: str, place: Path) -> Finding:
     return fine(ABOUT, f"{directory} is on a local file system ({kind or 'unknown'})")
 
 
-def file_system_of(path: Path) -> str:
-    """Return the type of the file system that has a path, "" if it is not known."""
-    resolved = path.resolve()
-    found, depth = "", -1
-    try:
-        lines = Path("/proc/self/mountinfo").read_text().splitlines()
-    except OSError:
-        return ""
-    for line in lines:
-        before, _, after = line.partition(" - ")
-        # A space in the path is written as \040.
-        mounted = Path(before.split()[4].encode().decode("unicode_escape"))
-        # Of two at the same place, the later one hides the other.
-        if resolved.is_relative_to(mounted) and len(mounted.parts) >= depth:
-            found, depth = after.split()[0], len(mounted.parts)
-    return found
-
-
 def _check_space(directory: str, place: Path) -> Finding:
-    found = os.statvfs(place)
-    free = found.f_bavail * found.f_frsize
+    free = shutil.disk_usage(place).free
     snapshot = max((path.stat().st_size for path in _snapshots_in(place)), default=0)
     advice = "free some space, or move it to a larger disk"
     if free < FREE_MIN_BYTES:
@@ -147,7 +131,7 @@ def _check_speed(place: Path) -> Finding:
             while len(taken) < SYNCS_MAX and sum(taken) < SYNCS_SECONDS:
                 start = time.perf_counter()
                 os.write(file.fileno(), bytes(4096))
-                os.fdatasync(file.fileno())
+                sync_data(file.fileno())
                 taken.append(time.perf_counter() - start)
     except OSError as error:
         refused = str(directory_error(str(place), error).strerror)

@@ -8,7 +8,7 @@ from quorate.doctor.certificates import examine_certificates
 from quorate.doctor.clock import examine_clock
 from quorate.doctor.disk import examine_disk
 from quorate.doctor.finding import Finding, State
-from quorate.doctor.limits import examine_limits, node_on
+from quorate.doctor.limits import examine_limits
 from quorate.doctor.nodes import examine_nodes
 from quorate.doctor.ports import examine_ports
 from quorate.doctor.settings import examine_program, examine_settings
@@ -16,6 +16,7 @@ from quorate.errors import ConfigurationError
 from quorate.node.config import NodeConfig
 from quorate.node.disk.data_directory import WAL
 from quorate.node.disk.identity import load_identity
+from quorate.platforms.file_locks import holder_of
 from quorate.runtime.real.files import RealFiles
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
@@ -28,23 +29,24 @@ async def examine_node(config: NodeConfig) -> list[Finding]:
     """
     known = {member.name: member.address for member in config.members}
     address = known.get(config.name, config.address)
-    process = node_on(config.data_dir)
+    process = holder_of(f"{config.data_dir}/lock")
+    runs = process is not None
     findings = [*examine_program(), *examine_settings(config), *examine_disk(config.data_dir)]
     for directory in config.file_disks:
         findings += examine_disk(directory)
-    findings += [*examine_clock(), *examine_limits(process, config.quota_bytes)]
+    findings += [*examine_clock(), *examine_limits(process or 0, config.quota_bytes)]
     certificates = examine_certificates(config.tls, config.name, address) if config.tls else []
     findings += certificates
-    findings += await examine_ports(config, runs=process != 0)
+    findings += await examine_ports(config, runs=runs)
     known.update({contact: contact for contact in config.join})
-    if process:
+    if runs:
         known[config.name] = address
     # With a bad certificate, each of them would only complain about that.
     is_known = all(each.state is not State.PROBLEM for each in certificates)
-    if is_known and (process or known.keys() - {config.name}):
-        empty_id = None if process else _id_without_data(config)
+    if is_known and (runs or known.keys() - {config.name}):
+        empty_id = None if runs else _id_without_data(config)
         findings += await examine_nodes(
-            known, config.tls, own=config.name, runs=process != 0, empty_id=empty_id
+            known, config.tls, own=config.name, runs=runs, empty_id=empty_id
         )
     return findings
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
-import re
-from pathlib import Path
+import sys
 from typing import Final
 
 from quorate.doctor.finding import Finding, fine, problem, readable, warning
+from quorate.platforms import machine
+from quorate.platforms.memory import machine_memory
+from quorate.platforms.processes import open_files_limit
 
 ABOUT: Final = "limits"
 OPEN_FILES_MIN: Final = 256
@@ -17,20 +19,6 @@ MEMORY_MIN_BYTES: Final = 256_000_000
 COPIES: Final = 3
 """How many times its store a node may have in memory, while it takes a snapshot."""
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024**3
-GROUPS: Final = Path("/sys/fs/cgroup")
-UNLIMITED: Final = 1 << 60
-
-
-def node_on(directory: str) -> int:
-    """Return the process that has locked a data directory, or 0 if there is none."""
-    try:
-        lock = (Path(directory) / "lock").stat()
-        lines = Path("/proc/locks").read_text().splitlines()
-    except OSError:
-        return 0
-    # Not the device: on Btrfs, a file tells another one.
-    found = re.search(rf"FLOCK\s+\S+\s+WRITE\s+(\d+)\s+\S+:{lock.st_ino}\s", "\n".join(lines))
-    return int(found[1]) if found else 0
 
 
 def examine_limits(process: int, quota_bytes: int) -> list[Finding]:
@@ -38,12 +26,14 @@ def examine_limits(process: int, quota_bytes: int) -> list[Finding]:
 
     `quota_bytes` is the largest size of the store in the settings; 0: the default.
     """
-    # Some systems hide the processes of other users.
-    who = str(process) if Path(f"/proc/{process}/limits").exists() else "self"
-    findings = [_check_open_files(who)]
-    memory = min(machine_memory(), group_limit(who, "memory", "memory.max"))
+    allowed = machine.open_files_of(process) if process else None
+    if allowed is None:  # some systems hide the processes of other users
+        # A node raises its soft limit to the hard one.
+        process, allowed = os.getpid(), open_files_limit(hard=True)
+    findings = [_check_open_files(allowed, runs=process != os.getpid())]
+    memory = min(machine_memory().total, machine.group_memory(process))
     findings.append(_check_memory(memory, quota_bytes or DEFAULT_QUOTA_BYTES))
-    cores = group_cores(who)
+    cores = machine.group_cores(process)
     if cores < 1:
         findings.append(
             warning(
@@ -56,15 +46,10 @@ def examine_limits(process: int, quota_bytes: int) -> list[Finding]:
     return findings
 
 
-def _check_open_files(who: str) -> Finding:
-    text = Path(f"/proc/{who}/limits").read_text()
-    # A node raises its soft limit to the hard one.
-    skipped = r"\S+\s+" if who == "self" else ""
-    found = re.search(rf"^Max open files\s+{skipped}(\d+|unlimited)", text, re.MULTILINE)
-    if found is None or not found[1].isdigit():
+def _check_open_files(allowed: int, *, runs: bool) -> Finding:
+    if allowed == sys.maxsize:
         return fine(ABOUT, "the number of open files has no limit")
-    allowed = int(found[1])
-    whose = "a node that is started from here" if who == "self" else "the node"
+    whose = "the node" if runs else "a node that is started from here"
     advice = "LimitNOFILE=65536 in its systemd unit, or ulimit -n 65536"
     if allowed < OPEN_FILES_MIN:
         meaning = f"{whose} may open only {allowed} files, and will soon refuse clients"
@@ -87,42 +72,3 @@ def _check_memory(memory: int, quota: int) -> Finding:
             f"give it more, or set quota_bytes to {memory // COPIES}",
         )
     return fine(ABOUT, f"{readable(memory)} of memory is enough for the store")
-
-
-def machine_memory() -> int:
-    """Return the memory of this machine in bytes."""
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-
-
-def group_limit(who: str, controller: str, file: str) -> int:
-    """Return the lowest limit of a process's control groups in bytes, or a large number."""
-    values = [text.strip() for text in _read_groups(who, controller, file)]
-    return min((int(value) for value in values if value.isdigit()), default=UNLIMITED)
-
-
-def group_cores(who: str) -> float:
-    """Return how many cores the control groups allow a process to use, or a large number."""
-    limits = [text.split() for text in _read_groups(who, "cpu", "cpu.max")]
-    return min(
-        (int(most) / int(period) for most, period in limits if most != "max"), default=UNLIMITED
-    )
-
-
-def _read_groups(who: str, controller: str, file: str) -> list[str]:
-    """Return a file of a process's control group, and of all above it."""
-    paths = {}
-    for line in Path(f"/proc/{who}/cgroup").read_text().splitlines():
-        _, controllers, path = line.split(":", 2)
-        paths[controllers] = path.lstrip("/")
-    found = []
-    # Version 1 has a tree for each controller, and version 2 one for all.
-    older = {"memory.max": "memory.limit_in_bytes"}.get(file, file)
-    trees = [(GROUPS / controller, controller, older), (GROUPS, "", file)]
-    for root, name, wanted in trees:
-        if name not in paths:
-            continue
-        place = root / paths[name]
-        # Within a container, the path may be that outside of it.
-        above = [each for each in (place, *place.parents) if each.is_relative_to(root)]
-        found += [(each / wanted).read_text() for each in above if (each / wanted).is_file()]
-    return found

@@ -7,7 +7,6 @@ after a crash in between, lower tokens are refused and the old file is unchanged
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +14,8 @@ from pathlib import Path
 
 from quorate.errors import ConfigurationError, StaleToken
 from quorate.fencing.fence import check_names
+from quorate.platforms import syncs
+from quorate.platforms.file_locks import open_locked
 
 
 def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
@@ -40,9 +41,8 @@ def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
 @contextmanager
 def _alone(target: Path) -> Iterator[None]:
     """Lock the file, so that only one writer is active. The lock ends with its process."""
-    descriptor = os.open(_beside(target, ".fence.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
+    descriptor = open_locked(_beside(target, ".fence.lock"), os.O_RDWR | os.O_CREAT, wait=True)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
         os.close(descriptor)
@@ -68,16 +68,12 @@ def _replace(target: Path, fresh: Path, data: bytes) -> None:
     """
     with fresh.open("wb") as file:
         if target.exists():
-            os.fchmod(file.fileno(), target.stat().st_mode & 0o7777)
+            fresh.chmod(target.stat().st_mode & 0o7777)
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        syncs.sync(file.fileno())
     fresh.replace(target)
-    directory = os.open(target.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    syncs.sync_path(target.parent)
 
 
 def _beside(target: Path, ending: str) -> Path:

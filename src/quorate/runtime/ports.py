@@ -39,7 +39,7 @@ class File(Protocol):
         """Cut or extend (with zeros) to `size` bytes."""
 
     def sync(self) -> None:
-        """Make all written data durable (fdatasync). Raises OSError."""
+        """Make all written data durable. Raises OSError."""
 
     def close(self) -> None:
         """Close the file without a sync."""
@@ -227,7 +227,7 @@ class Clock(Protocol):
     """Two clocks, in nanoseconds."""
 
     def monotonic(self) -> int:
-        """Return a time that never goes back, and that includes sleep (CLOCK_BOOTTIME)."""
+        """Return a time that never goes back, and that includes sleep."""
 
     def wall(self) -> int:
         """Return the Unix time. It is for information only: no deadline depends on it."""

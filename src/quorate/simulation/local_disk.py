@@ -12,9 +12,9 @@ from typing import Final
 
 import apsw
 
+from quorate.platforms.files import memory_directory
 from quorate.sql.server.copies.checksums import open_file
 
-FAST: Final = "/dev/shm"  # noqa: S108  a directory in memory
 LOG: Final = "-wal"
 SHARED: Final = "-shm"
 INDEX_HEADER: Final = struct.Struct("=14xH80xI")
@@ -90,7 +90,7 @@ class LocalDisk:
             _close_below(self._root)
 
     def _new_root(self) -> str:
-        root = mkdtemp(prefix="quorate-simulation-", dir=FAST if Path(FAST).is_dir() else None)
+        root = mkdtemp(prefix="quorate-simulation-", dir=memory_directory())
         weakref.finalize(self, shutil.rmtree, root, ignore_errors=True)
         return root
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib.util
-import os
 import re
 import socket
 from collections.abc import Callable, Iterable
@@ -74,11 +73,6 @@ def parse_engine(engine: Engine) -> Engine:
         f"unknown engine {without_password(engine)!r}: use {LOCAL}, {CLUSTER}HOST:PORT, "
         "dask://HOST:PORT, ray or spark"
     )
-
-
-def cpu_count() -> int:
-    """Return how many CPUs this process may use."""
-    return len(os.sched_getaffinity(0))
 
 
 def require_libraries() -> None:

@@ -12,6 +12,7 @@ from typing import Final, cast
 import msgspec
 
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, QuorateError
+from quorate.platforms.processes import cpu_count
 from quorate.sorting.driver import SortDriver
 from quorate.sorting.engine import (
     LOCAL,
@@ -19,7 +20,6 @@ from quorate.sorting.engine import (
     Engine,
     Work,
     Workers,
-    cpu_count,
     parse_engine,
     require_libraries,
 )

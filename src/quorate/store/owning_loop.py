@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 
 from quorate.errors import InvalidRequest
+from quorate.platforms.processes import after_fork
 
 _process = 0
 """Counts the forks that led to this process. Asking the system for its number takes longer."""
@@ -17,8 +17,7 @@ def _forked() -> None:
     _process += 1
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
+after_fork(_forked)
 
 
 class OwningLoop:

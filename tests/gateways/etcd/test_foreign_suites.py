@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.local_cluster import LocalNode, Ports, free_ports, is_free
+from quorate.cli.local_cluster import LocalNode, Ports, free_ports
+from quorate.platforms.sockets import is_port_free
 
 from .callers import GrpcCaller
 from .suites import SUITES, fetch, judge
@@ -28,7 +29,7 @@ def address(tmp_path: Path) -> Iterator[str]:
     The first node leads. The suites write to it, stop the others for a moment, and read what they
     wrote: a follower may be 100 ms behind.
     """
-    if not is_free(PORT):
+    if not is_port_free(PORT):
         pytest.skip(f"some tests go to port {PORT} whatever they are told, and it is taken")
     places = [Ports(*free_ports(3)) for _ in NAMES]
     places[0] = places[0]._replace(etcd=PORT)

@@ -13,6 +13,7 @@ from quorate.client.async_client import AsyncClient, resolve_url
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi.urls import DatabaseUrl
+from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.store.credentials import Credentials
@@ -97,7 +98,7 @@ def _unlock_in_child() -> None:
     _locking.clear()
 
 
-os.register_at_fork(after_in_child=_unlock_in_child)
+after_fork(_unlock_in_child)
 
 
 @contextmanager

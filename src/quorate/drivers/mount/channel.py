@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 
 from quorate.errors import ConfigurationError
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms import fuse
 
 REQUEST: Final = Struct("=IIQQIII4x")
 REPLY: Final = Struct("=IiQ")
@@ -155,13 +156,7 @@ class Channel:
 
     def read_far_ahead(self) -> None:
         """Let the kernel ask for as much as possible at a time. Only root may do this."""
-        lines = pathlib.Path("/proc/self/mountinfo").read_bytes().splitlines()
-        # A line has the numbers of the mount and its parent, the device, the root, the directory.
-        fields = [line.split() for line in lines]
-        devices = [each[2] for each in fields if each[4] == os.fsencode(self._directory)]
-        with suppress(OSError, IndexError):
-            setting = pathlib.Path(f"/sys/class/bdi/{os.fsdecode(devices[-1])}/read_ahead_kb")
-            setting.write_text(str(PIECE_BYTES // 1024))
+        fuse.set_read_ahead(self._directory, PIECE_BYTES)
 
     async def disconnect(self, unanswered: Iterable[int]) -> None:
         """Let these requests and all further calls of programs fail.

@@ -24,6 +24,7 @@ from quorate.files.entries import (
     identity_of,
     written_ms,
 )
+from quorate.platforms import fuse
 
 XATTR_BYTES: Final = 4096
 """How much the names and values of a file's extended attributes may have: they are in memory."""
@@ -215,9 +216,9 @@ def with_xattr(name: str, value: bytes | None, flags: int = 0) -> Change:
 
     def change(entry: Entry) -> Entry:
         before = entry.attributes
-        if (value is None or flags & os.XATTR_REPLACE) and name not in before:
+        if (value is None or flags & fuse.ATTRIBUTE_REPLACE) and name not in before:
             raise error(errno.ENODATA)
-        if flags & os.XATTR_CREATE and name in before:
+        if flags & fuse.ATTRIBUTE_CREATE and name in before:
             raise error(errno.EEXIST)
         after = {each: noted for each, noted in before.items() if each != name}
         if value is not None:

@@ -40,6 +40,7 @@ from quorate.files.client.tree import Path, Tree
 from quorate.files.entries import NAME_BYTES_MAX, TARGET, Entry, Kind, encode_name
 from quorate.files.lock_ranges import RangeLock
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms import fuse
 
 SPACE_SECONDS: Final = 5.0
 """How long the result of `statfs` is cached: the nodes have to count their files for it."""
@@ -350,7 +351,7 @@ class Operations:
         self._written.add(file)
         size_before = file.editor.size
         await self._files.write(handle, data, offset, appends=appends, is_mapped=is_mapped)
-        is_direct = bool(flags & os.O_DIRECT or handle in self._uncached) and not is_mapped
+        is_direct = bool(flags & fuse.DIRECT or handle in self._uncached) and not is_mapped
         if handle in self._uncached and not is_mapped:
             await self._files.drop_old_end(file.inode)  # the reply raises the kernel's size
         elif not is_direct and not is_mapped and not (appends and offset != size_before):

@@ -12,7 +12,6 @@ import asyncio
 import errno
 import logging
 import os
-import pathlib
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -23,6 +22,7 @@ from quorate.drivers.mount.metadata import error
 from quorate.errors import OutcomeUnknown, Unavailable
 from quorate.files.client.in_doubt import HistoryGone
 from quorate.files.client.upload import PermitEnded
+from quorate.platforms import fuse
 
 Result = TypeVar("Result")
 
@@ -32,12 +32,6 @@ PAUSE_SECONDS: Final = 0.25
 """The time between two tries, and between two looks at the signals of a program."""
 STOPPING: Final = (signal.SIGKILL, signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 """The signals that end a wait. Linux adds SIGKILL to any other one that ends the process."""
-STATE: Final = 0
-FLAGS: Final = 6
-EXIT_STATUS: Final = 49
-"""The places of three fields in `/proc/PID/stat`, after the name."""
-EXITING: Final = 4
-"""The flag of a thread that has begun to end."""
 
 logger: logging.Logger = logging.getLogger("quorate.mount")
 
@@ -68,7 +62,9 @@ class Patience:
     def _look(self) -> None:
         self._next_look = None
         try:
-            is_stopped = _is_stopping(self._thread) or _has_died(self._thread)
+            is_stopped = fuse.has_pending_signal(self._thread, STOPPING) or fuse.has_died(
+                self._thread
+            )
         except OSError:  # it may only be hidden, and then any signal has to count
             is_stopped = self._is_signalled or _is_gone(self._thread)
         if is_stopped:
@@ -128,21 +124,6 @@ async def once(change: Awaitable[Result]) -> Result:
     except OutcomeUnknown as trouble:
         logger.warning("%s", trouble)
         raise error(errno.EIO) from trouble
-
-
-def _is_stopping(thread: int) -> bool:
-    """Return whether a thread has a signal of `STOPPING` to handle. Raises OSError."""
-    lines = pathlib.Path(f"/proc/{thread}/status").read_bytes().splitlines()
-    fields = dict(line.partition(b":")[::2] for line in lines)
-    own, shared, blocked = (int(fields[name], 16) for name in (b"SigPnd", b"ShdPnd", b"SigBlk"))
-    return any((own | shared) & ~blocked & 1 << number - 1 for number in STOPPING)
-
-
-def _has_died(thread: int) -> bool:
-    """Return whether a thread has ended, or a signal is ending it. Raises OSError."""
-    fields = pathlib.Path(f"/proc/{thread}/stat").read_bytes().rpartition(b")")[2].split()
-    is_exiting = bool(int(fields[FLAGS]) & EXITING)
-    return fields[STATE] == b"Z" or (is_exiting and os.WIFSIGNALED(int(fields[EXIT_STATUS])))
 
 
 def _is_gone(thread: int) -> bool:

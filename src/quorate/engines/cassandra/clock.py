@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from typing import Any, Final, NamedTuple
 
 from quorate.engines.cassandra.session import Session
 from quorate.engines.maps.calls import Call
+from quorate.platforms import clocks
 from quorate.runtime.concurrency.tasks import ended
 
 QUERY: Final = "SELECT toUnixTimestamp(now()) FROM system.local WHERE key = 'local'"
@@ -38,22 +38,12 @@ LONGEST_WAIT_US: Final = 2_500_000
 """More than slow samples can explain: a clock must have been set."""
 SLEEP_US: Final = 200
 """A smaller difference between two clocks may come from reading one after the other."""
-_STEADY: Final = getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC)
-"""A clock that nobody sets or slews. To correct the time, chrony slews the others by up to 8 %."""
-_WITH_SLEEP: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 def _steady_us() -> int:
-    return time.clock_gettime_ns(_STEADY) // 1_000
-
-
-def _slept_us() -> int:
-    """Return how long the machine has been suspended, which Linux's steady clock leaves out."""
-    return (
-        time.clock_gettime_ns(_WITH_SLEEP) - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
-    ) // 1_000
+    return clocks.steady_ns() // 1_000
 
 
 class Offset(NamedTuple):
@@ -97,7 +87,7 @@ class NodeClock:
         self._offsets: dict[Any, Offset] = {}
         self._median = Offset(0, 0, NEVER)
         self._measured_at = NEVER
-        self._slept = _slept_us()
+        self._slept = clocks.missed_sleep_ns() // 1_000
         self._measuring: asyncio.Task[None] | None = None
         self._last = 0
         self._disagree = False
@@ -105,7 +95,7 @@ class NodeClock:
 
     async def check(self, call: Call) -> None:
         """Return once the time is known well enough. Raises Unavailable."""
-        if abs((slept := _slept_us()) - self._slept) > SLEEP_US:
+        if abs((slept := clocks.missed_sleep_ns() // 1_000) - self._slept) > SLEEP_US:
             self._slept, self._offsets, self._measured_at = slept, {}, NEVER
         while (age := _steady_us() - self._measured_at) > FRESH_US:
             measuring = self._begin_measuring()

@@ -9,7 +9,6 @@ Invariant: an exception of a signal handler, at any point, costs no more than th
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 import ssl
 import time
@@ -25,6 +24,7 @@ from quorate.engines.cluster.login import Login
 from quorate.errors import FrameInvalid, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed, encode
+from quorate.platforms.sockets import readable_within
 from quorate.runtime.concurrency.lasting_threads import start_thread
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.address import split_address
@@ -141,8 +141,7 @@ class OpenLine:
         put_back: Callable[[OpenLine], None],
     ) -> None:
         self._socket = connected
-        self._poll = select.poll()
-        self._poll.register(connected, select.POLLIN)
+        self._is_readable = readable_within(connected.fileno())
         self._frames = FrameReader(dialer.limits.frame_bytes)
         self._greeting_seconds = dialer.limits.handshake_seconds
         self._decode = decode
@@ -208,7 +207,7 @@ class OpenLine:
             if self._socket.send(data) < len(data):
                 return None
             while True:
-                if self._poll.poll((until - now) * 1000):
+                if self._is_readable((until - now) * 1000):
                     frames = self._receive()
                     if frames and (found := find(frames)) is not None:
                         return found

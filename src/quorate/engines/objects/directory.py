@@ -20,6 +20,8 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
+from quorate.platforms import syncs
+from quorate.platforms.files import open_descriptor
 
 TRIES: Final = 10
 """How often a directory is made again that the collector has removed just then."""
@@ -94,17 +96,17 @@ class DirectoryObjects(ObjectStore):
         flags = os.O_WRONLY | os.O_CREAT
         for _ in range(TRIES):
             with suppress(FileNotFoundError):
-                descriptor = os.open(path, flags, 0o666)
+                descriptor = open_descriptor(path, flags)
                 break
             with suppress(FileNotFoundError):
                 self._make(path.parent)
         else:
-            descriptor = os.open(path, flags, 0o666)
+            descriptor = open_descriptor(path, flags)
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(descriptor)
-        _sync(path.parent)
+            syncs.sync(descriptor)
+        syncs.sync_path(path.parent)
 
     def _make(self, directory: Path) -> None:
         if directory == self._root:
@@ -113,7 +115,7 @@ class DirectoryObjects(ObjectStore):
         if not directory.parent.is_dir():
             self._make(directory.parent)
         directory.mkdir(exist_ok=True)
-        _sync(directory.parent)
+        syncs.sync_path(directory.parent)
 
     def _walk(self, directory: str) -> Iterator[str]:
         self._need_root()
@@ -138,11 +140,3 @@ class DirectoryObjects(ObjectStore):
         if number in (errno.EACCES, errno.EPERM, errno.EROFS):
             return PermissionDenied(reason)
         return Unavailable(reason)
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import selectors
 from collections.abc import Callable
 from typing import Any, Final
 
 import psycopg
 from psycopg import pq
 from psycopg.pq.abc import PGresult
+
+from quorate.platforms.sockets import readable_within
 
 CONNECT_SECONDS_MIN: Final = 2
 """The shortest `connect_timeout` that libpq takes."""
@@ -166,7 +167,7 @@ class Connection:
     def _check_silence(self, patience: float) -> None:
         # If this process was frozen itself, the answer may be waiting. And after a reset, uvloop
         # calls a reader only once, which may get no further than the server's last message.
-        if self.is_open and _is_readable(self._socket):
+        if self.is_open and readable_within(self._socket)(0):
             self._read()
         left = self._heard_at + patience - self._loop.time()
         if left > 0.001:
@@ -204,12 +205,6 @@ async def _asks_over_tls(error: psycopg.Error, parameters: dict[str, Any]) -> bo
         return _was_asked_for_password(again)
     await opened.close()
     return False
-
-
-def _is_readable(socket: int) -> bool:
-    with selectors.PollSelector() as selector:
-        selector.register(socket, selectors.EVENT_READ)
-        return bool(selector.select(0))
 
 
 def _message_of(result: PGresult) -> str:

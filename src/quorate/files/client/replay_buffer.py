@@ -14,6 +14,7 @@ from typing import Final
 
 from quorate.errors import Unavailable
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms.files import read_at, write_at
 
 MEMORY_PIECES: Final = 4
 
@@ -43,7 +44,7 @@ class ReplayBuffer:
                 with tempfile.TemporaryFile(prefix="quorate-upload-") as file:
                     self._descriptor = os.dup(file.fileno())
                 self._close = weakref.finalize(self, os.close, self._descriptor)
-            self.is_whole = os.pwrite(self._descriptor, piece, offset) == len(piece)
+            write_at(self._descriptor, piece, offset)
         except OSError:
             self.is_whole = False
         if not self.is_whole:
@@ -58,7 +59,7 @@ class ReplayBuffer:
                 yield offset, self._pieces[number]
                 continue
             try:
-                piece = os.pread(self._descriptor, PIECE_BYTES, offset)
+                piece = read_at(self._descriptor, PIECE_BYTES, offset)
             except OSError as error:
                 raise Unavailable(f"the upload's temporary file can't be read: {error}") from error
             yield offset, piece

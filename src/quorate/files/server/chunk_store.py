@@ -10,7 +10,6 @@ without a row stay: the table may be a new one, after a restore.
 from __future__ import annotations
 
 import abc
-import os
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,6 +23,7 @@ from quorate.errors import DiskFull, StorageError, StorageFailed
 from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms.memory import machine_memory
 from quorate.runtime.disk.disk_errors import disk_errors, raise_if_passing
 from quorate.runtime.disk.free_space import chunk_headroom, is_getting_short
 from quorate.runtime.ports import File, Files, Space, Table
@@ -599,8 +599,7 @@ class MemoryChunks(ChunkStore):
 
     def space(self) -> Space:
         """Return how much memory this machine has."""
-        pages = os.sysconf("SC_PHYS_PAGES"), os.sysconf("SC_AVPHYS_PAGES")
-        return Space(*(each * os.sysconf("SC_PAGE_SIZE") for each in pages))
+        return Space(*machine_memory())
 
     def _read(self, file: bytes, chunk: int, offset: int, size: int) -> bytes:
         return bytes(memoryview(self._chunks[file, chunk])[offset : offset + size])

@@ -23,9 +23,9 @@ from quorate.kv.requests import Status
 from quorate.node.config import NodeConfig
 from quorate.node.monitoring.counters import NodeCounters
 from quorate.node.node import Node
+from quorate.platforms.memory import resident_bytes
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.host.raft_group import ReadAnswer
-from quorate.runtime.monitoring.process import resident_bytes
 from quorate.runtime.transport.connection import HEADER, HEADER_SIZE, encode_frame
 from quorate.store.types import KeyValue, Range, RangeResult
 

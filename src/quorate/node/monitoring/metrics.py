@@ -19,9 +19,10 @@ from quorate.kv.requests import Status
 from quorate.node.members.gossip import NodeGossip
 from quorate.node.members.peer_inbox import PeerInbox
 from quorate.node.members.peer_outbox import PeerOutbox
+from quorate.platforms.memory import resident_bytes
+from quorate.platforms.processes import count_open_files
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import Journal, RaftGroup
-from quorate.runtime.monitoring.process import open_files, resident_bytes
 from quorate.runtime.monitoring.prometheus import Kind, Labels, Metric, counter, gauge
 from quorate.runtime.monitoring.watchdog import Watchdog
 from quorate.runtime.ports import Files
@@ -277,7 +278,9 @@ def of_process(cpu_nanoseconds: int) -> Iterator[Metric]:
         "process_cpu_seconds_total", "CPU time that the process has used.", cpu_nanoseconds / 1e9
     )
     yield gauge("process_resident_memory_bytes", "Memory that the process uses.", resident_bytes())
-    yield gauge("process_open_fds", "Files and sockets that the process has open.", open_files())
+    yield gauge(
+        "process_open_fds", "Files and sockets that the process has open.", count_open_files()
+    )
 
 
 @lru_cache(maxsize=1)

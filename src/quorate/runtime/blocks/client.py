@@ -19,6 +19,7 @@ from typing import Final, NoReturn, cast
 
 import msgspec
 
+from quorate.platforms import files, syncs
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.tls import TlsConfig, clear_tls_errors
 
@@ -170,16 +171,13 @@ def read_into(path: str, offset: int, buffer: memoryview) -> int:
     if path.startswith(SCHEME):
         return _read_from_peer(path, offset, buffer)[0]
     filled = 0
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with files.opened(path, os.O_RDONLY) as descriptor:
         while filled < len(buffer):
             part = buffer[filled : filled + READ_BYTES_MAX]
-            count = os.preadv(descriptor, [part], offset + filled)
+            count = files.read_into(descriptor, part, offset + filled)
             if not count:
                 break
             filled += count
-    finally:
-        os.close(descriptor)
     return filled
 
 
@@ -291,7 +289,7 @@ def write_all(file: io.RawIOBase, data: memoryview) -> None:
 def begin_sync(file: io.RawIOBase, begin: int) -> None:
     """Start writing the new data to the disk, so that a later sync is short."""
     if isinstance(file, io.FileIO):
-        os.posix_fadvise(file.fileno(), begin, file.tell() - begin, os.POSIX_FADV_DONTNEED)
+        syncs.begin_writeback(file.fileno(), begin, file.tell() - begin)
 
 
 def join_parts(parts: Sequence[str], target: str, heading: bytes) -> Iterator[int]:
@@ -301,13 +299,7 @@ def join_parts(parts: Sequence[str], target: str, heading: bytes) -> Iterator[in
         for part in parts:
             begin = out.tell()
             with Path(part).open("rb") as file:
-                copy_range(file.fileno(), out.fileno(), 0, file.seek(0, os.SEEK_END))
+                files.copy_range(file.fileno(), out.fileno(), 0, file.seek(0, os.SEEK_END))
             end = out.seek(0, os.SEEK_END)
             begin_sync(out, begin)
             yield end
-
-
-def copy_range(source: int, target: int, begin: int, end: int) -> None:
-    """Copy a range of a file to the current position of another, without reading it into Python."""
-    while begin < end:
-        begin += os.sendfile(target, source, begin, end - begin)

@@ -8,10 +8,10 @@ TLS handshake. No connection is ever closed to make room for another.
 
 from __future__ import annotations
 
-import resource
 import socket
-import sys
 from typing import Any, Final
+
+from quorate.platforms.processes import open_files_limit
 
 CLIENTS_SHARE: Final = 3 / 4
 PORT_SHARE: Final = 2 / 3
@@ -56,7 +56,8 @@ class PortBudget:
 
     def admit(self, accepted: socket.socket) -> socket.socket | None:
         """Take over a new connection. Return it as one that counts, or close it and return None."""
-        limit, descriptor = _open_files_limit(), accepted.fileno()
+        # Read each time, since an operator can change it while the process runs.
+        limit, descriptor = open_files_limit(), accepted.fileno()
         left = limit * CLIENTS_SHARE - (len(_clients) - len(self._own))
         # A new descriptor has the lowest free number, so all below it are in use.
         if len(self._own) + 1 <= left * PORT_SHARE and descriptor < limit * CROWDED_SHARE:
@@ -82,9 +83,3 @@ def welcome_peer(opened: Any) -> None:
     """Let a guest that has turned out to be a peer make room for the next one."""
     if opened is not None:
         _guests.discard(opened.fileno())
-
-
-def _open_files_limit() -> int:
-    # Read each time, since an operator can change it while the process runs.
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return sys.maxsize if limit == resource.RLIM_INFINITY else limit

@@ -1,6 +1,6 @@
 """Drops an HTTP client that takes nothing of what waits for it, since its response holds memory.
 
-The kernel counts what the client's machine has taken. A deadline for each write could not tell a
+Linux counts what the client's machine has taken. A deadline for each write could not tell a
 slow client from a frozen one: a write waits until megabytes of buffers have room again.
 """
 
@@ -12,12 +12,12 @@ import struct
 from contextlib import suppress
 from typing import Final
 
+from quorate.platforms import sockets
+
 STALL_SECONDS: Final = 60.0
 CHECKS: Final = 6
 """The time is counted in checks, so that a pause of this process is not blamed on the client."""
 
-# tcpi_unacked, tcpi_bytes_acked and tcpi_notsent_bytes of Linux's `struct tcp_info`.
-_INFO: Final = struct.Struct("=24xI92xQ16xI")
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
@@ -35,19 +35,13 @@ class StallWatch:
         """End the connection if bytes have waited in vain at the last `CHECKS` checks."""
         if self._socket.fileno() < 0:
             return
-        # Another object for the same socket, because uvloop's lacks some methods.
-        one = socket.socket(self._socket.family, socket.SOCK_STREAM, 0, self._socket.fileno())
-        try:
-            with suppress(OSError, struct.error):  # it has just ended, or the kernel counts nothing
-                self._check(one)
-        finally:
-            one.detach()
+        with sockets.borrowed(self._socket) as one, suppress(OSError):  # it has just ended
+            if (progress := sockets.progress_of(one)) is not None:
+                self._check(one, progress)
 
-    def _check(self, one: socket.socket) -> None:
-        told = one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
-        unacknowledged, taken, unsent = _INFO.unpack(told)
-        is_stalled = (unacknowledged or unsent) and taken == self._taken
-        self._taken, self._stalled = taken, self._stalled + 1 if is_stalled else 0
+    def _check(self, one: socket.socket, progress: sockets.Progress) -> None:
+        is_stalled = progress.is_waiting and progress.taken == self._taken
+        self._taken, self._stalled = progress.taken, self._stalled + 1 if is_stalled else 0
         if self._stalled < CHECKS:
             self._check_later()
         else:

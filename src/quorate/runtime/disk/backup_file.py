@@ -19,6 +19,7 @@ from typing import Final, Self
 from google_crc32c import extend
 
 from quorate.errors import ConfigurationError
+from quorate.platforms.files import open_descriptor
 from quorate.runtime.disk import snapshots
 from quorate.runtime.disk.disk_errors import disk_errors
 from quorate.runtime.disk.snapshots import (
@@ -111,7 +112,7 @@ def chunks_of(path: str) -> Iterator[bytes]:
 @contextmanager
 def _opened(path: str) -> Iterator[RealFile]:
     try:
-        file = RealFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        file = RealFile(open_descriptor(path, os.O_RDONLY))
     except OSError as error:
         raise ConfigurationError(f"{path} can't be opened: {error.strerror}") from error
     try:

@@ -21,7 +21,7 @@ def private_file(path: str) -> str:
     """
     # An existing file is never opened: closing it would drop SQLite's locks on it.
     with suppress(OSError):
-        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE))
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE))
     return path
 
 

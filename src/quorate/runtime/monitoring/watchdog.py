@@ -12,10 +12,12 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate.platforms.clocks import thread_clock
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 
 STALL_SECONDS: Final = 0.5
@@ -47,9 +49,8 @@ class Watchdog:
         """Watch the running loop, until `close`."""
         self._beat_at = time.thread_time()
         self._beat()
-        if hasattr(time, "pthread_getcpuclockid"):  # without it, stalls have no stack
-            loop = threading.get_ident()
-            arguments = loop, time.pthread_getcpuclockid(loop)
+        if (clock := thread_clock()) is not None:  # without it, stalls have no stack
+            arguments = threading.get_ident(), clock
             threading.Thread(None, self._watch, "quorate-watchdog", arguments, daemon=True).start()
 
     def close(self) -> None:
@@ -71,10 +72,10 @@ class Watchdog:
             with suppress(OSError), Path(path).open("a", encoding="utf-8") as file:
                 file.write(f"process {os.getpid()} held its loop for {seconds:.2f} s{where}\n")
 
-    def _watch(self, thread: int, clock: int) -> None:
+    def _watch(self, thread: int, clock: Callable[[], int]) -> None:
         while not self._closed.wait(BEAT_SECONDS):
             beat = self._beat_at
-            is_held = time.clock_gettime(clock) - beat >= self._stall_seconds / 2
+            is_held = clock() / 1e9 - beat >= self._stall_seconds / 2
             if is_held and self._stack[0] != beat:
                 frame = sys._current_frames().get(thread)  # noqa: SLF001  documented in spite of its name
                 self._stack = beat, "".join(traceback.format_stack(frame, FRAMES)).rstrip()

@@ -6,14 +6,14 @@ caller can tell a full disk from a broken one.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from quorate.platforms import files, syncs
+from quorate.platforms.file_locks import open_locked
 from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import File, Space
 
@@ -30,24 +30,20 @@ class RealFile:
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write all of `data` at `offset`. Raises OSError."""
-        written = os.pwrite(self._descriptor, data, offset)
-        while written < len(data):
-            # A short write is possible near a limit. The next write then raises the reason.
-            rest = memoryview(data)[written:]
-            written += os.pwrite(self._descriptor, rest, offset + written)
-        if written >= LARGE_BYTES and sys.platform == "linux":
+        files.write_at(self._descriptor, data, offset)
+        if len(data) >= LARGE_BYTES:
             # The disk begins to write now. Otherwise the next sync would wait for all of it, even
             # if that is the sync of another file, such as the log.
-            os.posix_fadvise(self._descriptor, offset, written, os.POSIX_FADV_DONTNEED)
+            syncs.begin_writeback(self._descriptor, offset, len(data))
 
     def read(self, offset: int, size: int) -> bytes:
         """Read up to `size` bytes at `offset`. Returns fewer only at the end of the file."""
-        data = os.pread(self._descriptor, size, offset)
+        data = files.read_at(self._descriptor, size, offset)
         if len(data) == size or not data:
             return data
         pieces = [data]
         held = len(data)
-        while held < size and (data := os.pread(self._descriptor, size - held, offset + held)):
+        while held < size and (data := files.read_at(self._descriptor, size - held, offset + held)):
             pieces.append(data)
             held += len(data)
         return b"".join(pieces)
@@ -61,8 +57,8 @@ class RealFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        """Make all written data durable (fdatasync). Raises OSError."""
-        os.fdatasync(self._descriptor)
+        """Make all written data durable. Raises OSError."""
+        syncs.sync_data(self._descriptor)
 
     def fileno(self) -> int:
         """Return the file descriptor."""
@@ -80,12 +76,12 @@ class RealFiles:
 
     def open(self, path: str) -> File:
         """Open a file for reading and writing. Raises FileNotFoundError."""
-        return RealFile(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+        return RealFile(files.open_descriptor(path, os.O_RDWR))
 
     def create(self, path: str) -> File:
         """Create or empty a file (mode 0600) and open it."""
-        flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        return RealFile(os.open(path, flags, FILE_MODE))
+        flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
+        return RealFile(files.open_descriptor(path, flags, FILE_MODE))
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory exists."""
@@ -126,28 +122,21 @@ class RealFiles:
 
     def sync_directory(self, path: str) -> None:
         """Make new, renamed and removed files of a directory durable."""
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        syncs.sync_path(path)
 
     def space(self, path: str) -> Space:
         """Return how much space the disk of a file or directory has."""
-        found = os.statvfs(path)
-        return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
+        found = shutil.disk_usage(path)
+        return Space(found.total, found.free)
 
     def allocate(self, path: str, size: int) -> None:
         """Let a file take so much disk space, without content. After an OSError it takes none."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
-        try:
-            if size:
-                os.posix_fallocate(descriptor, 0, size)
-        except OSError:
-            os.ftruncate(descriptor, 0)
-            raise
-        finally:
-            os.close(descriptor)
+        with files.opened(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, FILE_MODE) as descriptor:
+            try:
+                files.allocate(descriptor, size)
+            except OSError:
+                os.ftruncate(descriptor, 0)
+                raise
 
     def mount_point(self, path: str) -> str:
         """Return where the file system of a directory is mounted."""
@@ -159,8 +148,8 @@ class RealFiles:
 
         Raises BlockingIOError if another process has locked it. The lock ends with the process.
         """
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
-        return _lock(descriptor, fcntl.LOCK_EX)
+        # Closing the descriptor unlocks the file. A RealFile may be closed twice.
+        return RealFile(open_locked(path, os.O_RDWR | os.O_CREAT, FILE_MODE)).close
 
 
 class ReadingFiles(RealFiles):
@@ -168,21 +157,11 @@ class ReadingFiles(RealFiles):
 
     def open(self, path: str) -> File:
         """Open a file for reading only."""
-        return RealFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        return RealFile(files.open_descriptor(path, os.O_RDONLY))
 
     def lock(self, path: str) -> Callable[[], None]:
         """Lock a file against writers. Raises BlockingIOError if one has locked it."""
-        return _lock(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
-
-
-def _lock(descriptor: int, kind: int) -> Callable[[], None]:
-    try:
-        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
-    except OSError:
-        os.close(descriptor)
-        raise
-    # Closing the descriptor unlocks the file. A RealFile may be closed twice.
-    return RealFile(descriptor).close
+        return RealFile(open_locked(path, os.O_RDONLY, shared=True)).close
 
 
 class RealLocalFiles:
@@ -195,8 +174,4 @@ class RealLocalFiles:
     def sync(self, path: str) -> None:
         """Make a file or directory durable. Does nothing if it does not exist. Raises OSError."""
         with suppress(FileNotFoundError):
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            syncs.sync_path(path)

@@ -34,6 +34,7 @@ from google_crc32c import value as checksum
 from lmdb.verify import VerifyError, verify
 
 from quorate.errors import DiskFull, StorageFailed, TableDamaged
+from quorate.platforms.syncs import needs_full_sync
 from quorate.runtime.disk.disk_errors import disk_errors, lacks_resources
 from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import EVERYTHING, Gap, Table
@@ -273,6 +274,9 @@ class LmdbTable(Table):
             for key, value in last:
                 if value is None:
                     transaction.delete(key)
+        if needs_full_sync():
+            # LMDB flushes the drive's cache before it writes the page that commits, but not after.
+            environment.sync(True)  # noqa: FBT003  it takes no keyword
 
     def _current_state(self, writes: int) -> _State:
         """Return the stored state. Raises TableDamaged if it is older than so many writes."""
@@ -492,7 +496,7 @@ class LmdbTable(Table):
         counts = _COUNTS.pack(writes, crashes)
         with suppress(OSError):
             if self._head is None:
-                flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+                flags = os.O_WRONLY | os.O_CREAT
                 self._head = RealFile(os.open(f"{self._path}/{_HEAD}", flags, FILE_MODE))
             self._head.write(0, _covering_value(b"", counts))
 

@@ -1,4 +1,4 @@
-"""Real network connections: TCP, UDP, and Unix sockets.
+"""Real network connections: TCP and UDP.
 
 Invariants: this module retries nothing, and does not interpret the data. An `OSError`
 (`ssl.SSLError` is one) goes to the caller unchanged, who can say what to do about it. Sending a
@@ -11,20 +11,16 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import os
 import socket
 import ssl
-import sys
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from quorate.platforms import sockets
 from quorate.runtime.concurrency.tasks import TaskScope
-from quorate.runtime.connections.acceptor import Acceptor
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 
-BACKLOG = 1024
 TLS_HANDSHAKE_SECONDS = 5.0
 ABANDONED_SECONDS = 5.0
 """How long a cancelled connection attempt may still run."""
@@ -35,23 +31,6 @@ KEEPALIVE_SECONDS = 5
 This matters for clients that only listen, such as watches: they have no unacknowledged data."""
 KEEPALIVE_TRIES = 2
 """After so many checks without an answer, the kernel closes the connection."""
-
-
-class RealListening:
-    """A listening Unix socket."""
-
-    def __init__(self, server: asyncio.Server, port: int) -> None:
-        self._server = server
-        self._port = port
-
-    @property
-    def port(self) -> int:
-        """The bound port, also if port 0 was requested."""
-        return self._port
-
-    def close(self) -> None:
-        """Accept no more connections. The accepted ones stay open."""
-        self._server.close()
 
 
 class RealNetwork:
@@ -90,11 +69,10 @@ class RealNetwork:
             loop.call_later(ABANDONED_SECONDS, connecting.cancel)
             raise
         opened = transport.get_extra_info("socket")
-        if opened is None:
+        if opened is None or opened.fileno() < 0:
             # The connection is lost already, and the protocol was notified.
             return
-        # A new socket object for the same descriptor, because uvloop's object can't be configured.
-        with socket.socket(fileno=socket.dup(opened.fileno())) as own:
+        with sockets.borrowed(opened) as own:
             _configure(own)
 
     async def listen(
@@ -109,10 +87,7 @@ class RealNetwork:
         If the host name has several addresses, only the first is used, so that there is one port.
         It is a port for peers too: see `Acceptor`.
         """
-        listener = await open_listener(host, port)
-        return Acceptor(
-            listener, factory, tls, handshake_seconds=TLS_HANDSHAKE_SECONDS, takes_peers=True
-        )
+        return _accept(await open_listener(host, port), factory, tls, takes_peers=True)
 
 
 class OpenedNetwork(RealNetwork):
@@ -132,7 +107,21 @@ class OpenedNetwork(RealNetwork):
         tls: ssl.SSLContext | None,
     ) -> Listening:
         """Accept connections, each with a new protocol from the factory. Raises OSError."""
-        return Acceptor(self._listener, factory, tls, handshake_seconds=TLS_HANDSHAKE_SECONDS)
+        return _accept(self._listener, factory, tls, takes_peers=False)
+
+
+def _accept(
+    listener: socket.socket,
+    factory: Callable[[], asyncio.Protocol],
+    tls: ssl.SSLContext | None,
+    *,
+    takes_peers: bool,
+) -> Listening:
+    from quorate.runtime.connections.acceptor import Acceptor  # clients accept nothing
+
+    return Acceptor(
+        listener, factory, tls, handshake_seconds=TLS_HANDSHAKE_SECONDS, takes_peers=takes_peers
+    )
 
 
 async def open_listener(host: str, port: int) -> socket.socket:
@@ -142,7 +131,7 @@ async def open_listener(host: str, port: int) -> socket.socket:
     family, kind, protocol, _, address = found[0]
     listener = socket.socket(family, kind, protocol)
     try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sockets.allow_rebinding(listener)
         # Accepted sockets inherit these.
         _configure(listener)
         listener.bind(address)
@@ -153,11 +142,7 @@ async def open_listener(host: str, port: int) -> socket.socket:
 
 
 def _configure(one: socket.socket) -> None:
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_TRIES)
+    sockets.configure(one, KEEPALIVE_SECONDS, KEEPALIVE_TRIES)
 
 
 def _give_up(
@@ -276,88 +261,3 @@ class _DatagramReceiver(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
         self._received(data, addr[0], addr[1])
-
-
-# Unix sockets.
-
-SOCKET: Final = "socket"
-SOCKET_MODE: Final = 0o600
-
-
-class UnixNetwork:
-    """A network with one address: the Unix socket in `directory`, for processes of one machine.
-
-    Host and port are ignored. The name of a socket can have at most 107 bytes, so the directory is
-    given by a file descriptor.
-    """
-
-    def __init__(self, directory: str) -> None:
-        self._directory = directory
-
-    async def connect(
-        self,
-        factory: Callable[[], asyncio.Protocol],
-        host: str,  # noqa: ARG002  there is one place
-        port: int,  # noqa: ARG002  there is one place
-        tls: ssl.SSLContext | None,
-    ) -> None:
-        """Connect a protocol that the factory creates. Raises OSError."""
-        assert tls is None, "within one machine the file system says who may connect"
-        one = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            one.connect(_name(descriptor))
-        except BaseException:
-            one.close()
-            raise
-        finally:
-            os.close(descriptor)
-        await asyncio.get_running_loop().create_unix_connection(factory, sock=one)
-
-    async def listen(
-        self,
-        factory: Callable[[], asyncio.Protocol],
-        host: str,  # noqa: ARG002  there is one place
-        port: int,
-        tls: ssl.SSLContext | None,
-    ) -> Listening:
-        """Accept connections, and replace an older socket in the directory. Raises OSError."""
-        assert tls is None, "within one machine the file system says who may connect"
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            with suppress(FileNotFoundError):
-                os.unlink(SOCKET, dir_fd=descriptor)
-            listener.bind(_name(descriptor))
-            os.chmod(SOCKET, SOCKET_MODE, dir_fd=descriptor)
-            listener.listen(BACKLOG)
-            loop = asyncio.get_running_loop()
-            server = await loop.create_unix_server(
-                factory, sock=listener, backlog=BACKLOG, **KEEP_SOCKET
-            )
-        except BaseException:
-            listener.close()
-            raise
-        finally:
-            os.close(descriptor)
-        return RealListening(server, port)
-
-
-def is_served(descriptor: int) -> bool:
-    """Return whether a socket is a server's side of a `UnixNetwork`. Raises OSError."""
-    one = socket.socket(fileno=descriptor)
-    try:
-        return str(one.getsockname()).startswith(_PREFIX)
-    finally:
-        one.detach()
-
-
-_PREFIX: Final = "/proc/self/fd/"
-KEEP_SOCKET: Final[dict[str, Any]] = (
-    {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
-)
-"""Python 3.13 would delete a socket by the name that it was bound to, whose descriptor is gone."""
-
-
-def _name(directory: int) -> str:
-    return f"{_PREFIX}{directory}/{SOCKET}"

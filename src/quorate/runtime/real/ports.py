@@ -14,10 +14,10 @@ from random import Random
 from threading import Thread
 from typing import NamedTuple
 
-from quorate.runtime.ports import Background, Done, File, Ports
+from quorate.platforms.clocks import with_sleep_ns
+from quorate.platforms.kernel_sync import KernelSync
+from quorate.runtime.ports import Background, Done, File, Ports, Table
 from quorate.runtime.real.files import ReadingFiles, RealFile, RealFiles, RealLocalFiles
-from quorate.runtime.real.kernel_sync import KernelSync
-from quorate.runtime.real.lmdb_table import LmdbTable
 from quorate.runtime.real.network import RealDatagrams, RealNetwork
 
 
@@ -25,8 +25,8 @@ class RealClock:
     """The machine's clocks, in nanoseconds."""
 
     def monotonic(self) -> int:
-        """Return a time that never goes back, and that includes sleep (CLOCK_BOOTTIME)."""
-        return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        """Return a time that never goes back, and that includes sleep."""
+        return with_sleep_ns()
 
     def wall(self) -> int:
         """Return the Unix time. It is for information only: no deadline depends on it."""
@@ -131,6 +131,12 @@ def _perform(work: _Work) -> None:
         work.loop.call_soon_threadsafe(work.done, result, error)
 
 
+def _open_table(path: str, *, writes: bool = True) -> Table:
+    from quorate.runtime.real.lmdb_table import LmdbTable  # clients need no LMDB
+
+    return LmdbTable(path, writes=writes)
+
+
 def real_ports() -> Ports:
     """Return the ports to this machine's files, network and clocks."""
     return Ports(
@@ -140,7 +146,7 @@ def real_ports() -> Ports:
         clock=RealClock(),
         randomness=RealRandomness(),
         background=ThreadBackground,
-        tables=LmdbTable,
+        tables=_open_table,
         processor=time.process_time_ns,
         local=RealLocalFiles(),
     )
@@ -150,4 +156,4 @@ def for_reading(ports: Ports) -> Ports:
     """Return ports that need no right to write, and whose tables change no file when they open."""
     if not isinstance(ports.files, RealFiles):
         return ports
-    return replace(ports, files=ReadingFiles(), tables=partial(LmdbTable, writes=False))
+    return replace(ports, files=ReadingFiles(), tables=partial(_open_table, writes=False))

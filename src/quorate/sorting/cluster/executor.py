@@ -19,6 +19,8 @@ import msgspec
 
 from quorate.client import Client
 from quorate.errors import InvalidRequest, QuorateError
+from quorate.platforms.memory import machine_memory
+from quorate.platforms.processes import cpu_count
 from quorate.runtime.blocks.client import (
     ACCESS_VARIABLE,
     SCHEME,
@@ -37,7 +39,6 @@ from quorate.sorting.cluster.messages import (
     queue_name,
     task_name,
 )
-from quorate.sorting.engine import cpu_count
 from quorate.sorting.files.cluster_files import BucketFiles, ClusterFiles
 from quorate.sorting.files.open_files import REMOTE
 from quorate.sorting.plan import MIB
@@ -187,8 +188,8 @@ class SortExecutor:
 
 def _process_count(job: Job) -> int:
     """Return how many tasks this machine does at once, with at most half of its memory."""
-    pages = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min(job.workers, cpu_count(), pages // 2 // max(job.memory, job.budget))
+    half = machine_memory().total // 2
+    return min(job.workers, cpu_count(), half // max(job.memory, job.budget))
 
 
 def check_task(task: Served) -> Served:

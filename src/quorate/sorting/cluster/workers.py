@@ -25,6 +25,7 @@ import msgspec
 
 from quorate.client import Client
 from quorate.errors import ConfigurationError, LeaseNotFound, QuorateError, SortFailed
+from quorate.platforms import files
 from quorate.runtime.blocks.client import SCHEME, BlockAccess
 from quorate.runtime.blocks.server import BlockServer
 from quorate.runtime.transport.address import split_address
@@ -202,16 +203,8 @@ class ClusterWorkers:
         ):
             return False
         try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
-            target = os.open(pending.task.output_path, flags, 0o666)
-            try:
-                place = (pending.task.output_offset or 0) + offset
-                while data:
-                    count = os.pwrite(target, data, place)
-                    place += count
-                    data = data[count:]
-            finally:
-                os.close(target)
+            with files.opened(pending.task.output_path, os.O_WRONLY | os.O_CREAT) as target:
+                files.write_at(target, data, (pending.task.output_offset or 0) + offset)
         except OSError as error:
             self._inbox.put(storage_error(error))
             return False

@@ -15,7 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import ipc, parquet
 
-from quorate.runtime.blocks.client import SCHEME, begin_sync, copy_range, write_all
+from quorate.platforms.files import copy_range
+from quorate.platforms.memory import release_pages
+from quorate.runtime.blocks.client import SCHEME, begin_sync, write_all
 from quorate.sorting.columns.spill import create_arrow_file, open_arrow_file
 from quorate.sorting.columns.string_views import VIEWS
 from quorate.sorting.formats import Columns, Parquet
@@ -372,7 +374,7 @@ def _parts(batch: pa.RecordBatch, mapped: mmap.mmap | None) -> Iterator[pa.Recor
     for begin in range(0, len(batch), step):
         yield batch[begin : begin + step]
         if mapped is not None:
-            mapped.madvise(mmap.MADV_DONTNEED)
+            release_pages(mapped)
 
 
 class _ArrowWriter:

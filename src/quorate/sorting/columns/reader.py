@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from pathlib import Path
-from resource import getpagesize
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from quorate.platforms.memory import resident_bytes
 from quorate.sorting.columns.files import files_of
 from quorate.sorting.columns.string_views import VIEWS, lengths_of, short
 from quorate.sorting.formats import Columns, FileFault, Format
@@ -164,10 +163,5 @@ def release_memory(kind: Format, budget: int, size: int) -> None:
     There may be no gap of this size between used memory, however much is unused. Returning memory
     and getting it again takes time, so it is done only if needed.
     """
-    if _resident_bytes() + size > worker_bytes(kind, budget):
+    if resident_bytes() + size > worker_bytes(kind, budget):
         pa.default_memory_pool().release_unused()
-
-
-def _resident_bytes() -> int:
-    pages = Path("/proc/self/statm").read_text().split()[1]
-    return int(pages) * getpagesize()

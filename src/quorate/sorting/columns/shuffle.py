@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import ipc
 
+from quorate.platforms.memory import peak_bytes
 from quorate.sorting.columns.files import files_of
 from quorate.sorting.columns.packed_rows import LayoutMismatchError, Packer, Tallied, joined
 from quorate.sorting.columns.reader import (
@@ -31,7 +32,6 @@ from quorate.sorting.columns.tables import ColumnKeys, gather, row_sizes, size_o
 from quorate.sorting.formats import Columns, Key
 from quorate.sorting.plan import KEY_BYTES_MAX, cost
 from quorate.sorting.rows.row_order import Places, coarse_order, stable_order
-from quorate.sorting.rows.tables import peak_memory
 from quorate.sorting.splits import SortedRun
 from quorate.sorting.workers.tasks import (
     BoundsChosen,
@@ -131,7 +131,7 @@ def _shuffle_groups(
             del rows
         if target is None:
             stack.enter_context(FrameWriter(path, schema))
-    return RunSorted(task.number, tally, tuple(done), peak_memory())
+    return RunSorted(task.number, tally, tuple(done), peak_bytes())
 
 
 def _write_run(

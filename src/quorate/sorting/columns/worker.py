@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from quorate.platforms.memory import peak_bytes
 from quorate.sorting.columns.files import Writer, files_of
 from quorate.sorting.columns.hashes import hashes_of_rows
 from quorate.sorting.columns.legacy import conform
@@ -33,7 +34,6 @@ from quorate.sorting.rows.tables import (
     Deduplicator,
     OutputCheck,
     bucket_sorted,
-    peak_memory,
     position_of,
 )
 from quorate.sorting.rows.text_columns import SCHEMA, TextWriter
@@ -200,7 +200,7 @@ def sort_rows(kind: Keyed, task: SortRun, schema: pa.Schema, runs: Iterator[Tall
             tables = sorted_tables(kind, batches, FRAME_BYTES * 7 // 8)
             tables = distinct.filter(tables) if task.unique else tables
             done.append(_write_run(target, tables, task))
-    return RunSorted(task.number, tally, tuple(done), peak_memory(), distinct.left_out)
+    return RunSorted(task.number, tally, tuple(done), peak_bytes(), distinct.left_out)
 
 
 def _write_run(target: FrameWriter, tables: Iterator[ColumnTable], task: SortRun) -> SortedRun:

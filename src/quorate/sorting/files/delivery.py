@@ -6,7 +6,6 @@ writes to an address, and a finished output is kept until it has arrived.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import shutil
@@ -20,6 +19,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
+from quorate.platforms.file_locks import open_locked
 from quorate.sorting.files.file_systems import remove, upload
 from quorate.sorting.files.open_files import is_open_file, is_standard_output, open_file
 from quorate.sorting.files.workspace import MANIFEST, manifest_of
@@ -155,14 +155,14 @@ def _scratch_directory(address: str) -> Iterator[Path]:
         raise ConfigurationError(
             f"{directory} belongs to another user: set TMPDIR to another directory"
         )
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield directory
+        descriptor = open_locked(directory, os.O_RDONLY)
     except BlockingIOError:
         raise ConfigurationError(
             f"another sort is writing {without_password(address)}: wait for it, or choose another "
             "output"
         ) from None
+    try:
+        yield directory
     finally:
         os.close(descriptor)

@@ -5,46 +5,26 @@ Linux can't open a socket by its name, and some programs start others with socke
 
 from __future__ import annotations
 
-import fcntl
 import io
 import os
-import re
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Protocol
 
+from quorate.platforms.named_descriptors import appends, open_file_named
+
 STANDARD: Final = {"/dev/stdin": 0, "/dev/stdout": 1, "/dev/stderr": 2}
-DESCRIPTOR: Final = re.compile(r"/proc/(\d+)(?:/task/\d+)?/fd/(\d+)")
-LINKS_MAX: Final = 40
-"""As in Linux."""
-
-
-def _open_file_named(name: str) -> tuple[int, int] | None:
-    """Return the process and the descriptor that a name such as /dev/stdout leads to.
-
-    The last link is not followed: it leads to a file, but the name stands for where it is written.
-    """
-    path = Path(name)
-    for _ in range(LINKS_MAX):
-        path = Path(os.path.realpath(path.parent), path.name)
-        if found := DESCRIPTOR.fullmatch(str(path)):
-            return int(found[1]), int(found[2])
-        try:
-            path = path.parent / path.readlink()
-        except OSError:
-            break
-    return None
 
 
 def is_open_file(name: str) -> bool:
     """Return whether a name stands for an open file of some process."""
-    return _open_file_named(name) is not None
+    return open_file_named(name) is not None
 
 
 def descriptor_of(name: str) -> int | None:
     """Return the open file of this process that a name stands for, also through links."""
     if name in STANDARD:
         return STANDARD[name]
-    found = _open_file_named(name)
+    found = open_file_named(name)
     return found[1] if found is not None and found[0] == os.getpid() else None
 
 
@@ -53,8 +33,7 @@ def is_standard_output(name: str) -> bool:
     if descriptor_of(name) == 1:
         return True
     try:
-        appends = fcntl.fcntl(1, fcntl.F_GETFL) & os.O_APPEND
-        return bool(appends) and os.path.samestat(os.fstat(1), Path(name).stat())
+        return appends(1) and os.path.samestat(os.fstat(1), Path(name).stat())
     except OSError:
         return False
 
@@ -62,7 +41,7 @@ def is_standard_output(name: str) -> bool:
 def open_file(name: str, flags: int) -> int:
     """Return a new descriptor for a file. The `flags` only count if it is not open already."""
     descriptor = descriptor_of(name)
-    return os.open(name, flags | os.O_CLOEXEC) if descriptor is None else os.dup(descriptor)
+    return os.open(name, flags) if descriptor is None else os.dup(descriptor)
 
 
 REMOTE: Final = "files://"

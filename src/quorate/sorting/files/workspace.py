@@ -6,9 +6,7 @@ lock on the directory may delete files in it.
 
 from __future__ import annotations
 
-import ctypes
 import errno
-import fcntl
 import hashlib
 import os
 import shutil
@@ -22,6 +20,10 @@ from typing import Final, Protocol
 import msgspec
 
 from quorate.errors import ConfigurationError, DiskFull, SortFailed
+from quorate.platforms.file_locks import open_locked
+from quorate.platforms.files import allocate, opened, punch_hole
+from quorate.platforms.machine import boot_id
+from quorate.platforms.syncs import sync_path
 from quorate.sorting.formats import (
     Arrow,
     Csv,
@@ -51,9 +53,6 @@ SUFFIXES: Final[dict[type[Format], str]] = {
 UNPACKED: Final = "unpacked-"
 MANIFEST: Final = ".manifest.json"
 """The suffix that a manifest's name adds to the name of its output."""
-KEEP_SIZE: Final = 1
-PUNCH_HOLE: Final = 2
-"""Flags of Linux's fallocate(2)."""
 
 
 class _StoredPlan(msgspec.Struct, frozen=True):
@@ -110,15 +109,12 @@ class Workspace:
             self._directory.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise ConfigurationError(f"no output can be written there: {error}") from error
-        descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return open_locked(self._directory, os.O_RDONLY)
         except BlockingIOError:
-            os.close(descriptor)
             raise ConfigurationError(
                 f"another sort is writing {self.output}: wait for it, or choose another output"
             ) from None
-        return descriptor
 
     def clear(self) -> None:
         """Delete the files of an earlier sort."""
@@ -168,7 +164,7 @@ class Workspace:
         try:
             begun = msgspec.json.decode(self._plan_path.read_bytes(), type=_StoredPlan)
             # A sort that was interrupted by the end of `publish` has already deleted its runs.
-            if begun != _StoredPlan(plan, _boot_id()) or not Path(self.runs_path).exists():
+            if begun != _StoredPlan(plan, boot_id()) or not Path(self.runs_path).exists():
                 return []
             return list(self._journal())
         except (FileNotFoundError, msgspec.DecodeError):
@@ -201,7 +197,7 @@ class Workspace:
                 file.write(plan.heading)
         elif plan.files > 1:
             Path(self.output_path).mkdir()
-        self._plan_path.write_bytes(msgspec.json.encode(_StoredPlan(plan, _boot_id())))
+        self._plan_path.write_bytes(msgspec.json.encode(_StoredPlan(plan, boot_id())))
 
     def note(self, entry: Entry) -> None:
         """Add a finished task to the journal."""
@@ -214,16 +210,10 @@ class Workspace:
         Data that has not reached the disk is then never written: on a busy disk, this saves a
         third.
         """
-        # Python has no function for this: os.posix_fallocate only reserves space.
-        fallocate = ctypes.CDLL(None).fallocate
-        fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-        descriptor = os.open(self.runs_path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
+        with opened(self.runs_path, os.O_WRONLY) as descriptor:
             for segment in segments:
                 # On file systems without this feature, the file keeps its size until the end.
-                fallocate(descriptor, KEEP_SIZE | PUNCH_HOLE, segment.offset, segment.size)
-        finally:
-            os.close(descriptor)
+                punch_hole(descriptor, segment.offset, segment.size)
 
     def forget_runs(self) -> None:
         """Delete the sorted runs that have their own files."""
@@ -243,7 +233,7 @@ class Workspace:
         written = self._directory / "manifest"
         written.write_bytes(manifest)
         for path in (*self._output_files(), Path(self.output_path), written):
-            _sync(path)
+            sync_path(path)
         if self.output.is_file():
             replaced = self.output.stat()
             _inherit_access(Path(self.output_path), replaced, 0o777)
@@ -254,7 +244,7 @@ class Workspace:
         # This fails if another program has made a directory with this name and put files in it.
         Path(self.output_path).replace(self.output)
         written.replace(manifest_path)
-        _sync(self.output.parent)
+        sync_path(self.output.parent)
 
     def delete(self) -> None:
         """Delete all files that were not published."""
@@ -302,23 +292,10 @@ def _inherit_access(path: Path, replaced: os.stat_result, bits: int) -> None:
 
 
 def _reserve(path: str, size: int) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)
     try:
-        if size:
-            os.posix_fallocate(descriptor, 0, size)
+        allocate(descriptor, size)
     except OSError as error:
         raise storage_error(error) from error
     finally:
         os.close(descriptor)
-
-
-def _sync(path: Path | str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

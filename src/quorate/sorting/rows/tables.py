@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
 
 import numpy as np
 
+from quorate.platforms.memory import peak_bytes
 from quorate.sorting.formats import Format, Lines, Records
 from quorate.sorting.plan import KEY_BYTES_MAX, ROW_BYTES, cost
 from quorate.sorting.rows.row_hashes import Bytes
@@ -161,11 +160,4 @@ class OutputCheck:
 def bucket_sorted(number: int, check: OutputCheck, left_out: Tally) -> BucketSorted:
     """Return the answer for a finished bucket."""
     first, last = check.first[:KEY_BYTES_MAX], check.last[:KEY_BYTES_MAX]
-    return BucketSorted(number, check.tally, first, last, peak_memory(), left_out)
-
-
-def peak_memory() -> int:
-    """Return the most memory that this process has used (its largest resident set), in bytes."""
-    status = Path("/proc/self/status").read_text()
-    found = re.search(r"VmHWM:\s+(\d+) kB", status)
-    return int(found[1]) * 1024 if found else 0
+    return BucketSorted(number, check.tally, first, last, peak_bytes(), left_out)

@@ -5,18 +5,17 @@ It has one buffer for its whole life, so its memory stays within the plan.
 
 from __future__ import annotations
 
-import ctypes
 import mmap
-import os
 import signal
 import sys
 from collections.abc import Callable, Iterable
 from multiprocessing.connection import Connection
-from typing import Final
 
 import msgspec
 import numpy as np
 
+from quorate.platforms.memory import new_buffer, peak_bytes, release_pages
+from quorate.platforms.processes import end_with_parent
 from quorate.runtime.blocks.client import (
     BlockLost,
     begin_sync,
@@ -36,7 +35,6 @@ from quorate.sorting.rows.tables import (
     OutputCheck,
     Sampler,
     bucket_sorted,
-    peak_memory,
     position_of,
     tables_of,
 )
@@ -63,9 +61,6 @@ from quorate.sorting.workers.tasks import (
     Unpack,
 )
 
-PARENT_DEATH_SIGNAL: Final = 1
-"""An option of Linux's prctl(2)."""
-
 
 class FileEndedError(Exception):
     """A file is shorter than it was when the sort began. The message is its name."""
@@ -76,8 +71,7 @@ class Worker:
 
     def __init__(self, budget: int) -> None:
         self.budget = budget
-        self._memory = mmap.mmap(-1, budget + BLOCK_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-        self._memory.madvise(mmap.MADV_HUGEPAGE)
+        self._memory = new_buffer(budget + BLOCK_BYTES)
         self._buffer: Bytes = np.frombuffer(self._memory, np.uint8)
 
     def do(self, task: Task) -> Answer:
@@ -153,7 +147,7 @@ class Worker:
                     write_all(target, part.data.data)
                 runs.append(SortedRun(offset, sampler.size, sampler.rows, tuple(sampler.samples)))
                 offset += sampler.size
-        return RunSorted(task.number, tally, tuple(runs), peak_memory(), distinct.left_out)
+        return RunSorted(task.number, tally, tuple(runs), peak_bytes(), distinct.left_out)
 
     def _search_run(self, task: SearchRun) -> RunSearched:
         offsets = []
@@ -197,7 +191,7 @@ class Worker:
         # Free the rest of the buffer: old data of an earlier task would count as used memory.
         unused = -(-(filled + BLOCK_BYTES) // mmap.PAGESIZE) * mmap.PAGESIZE
         if unused < len(self._memory):
-            self._memory.madvise(mmap.MADV_DONTNEED, unused)
+            release_pages(self._memory, unused)
         return filled
 
 
@@ -237,23 +231,14 @@ class InlineWorkers:
             on_answer(task, answer)
 
 
-def _end_with_parent(parent: int) -> None:
-    """Let the system kill this process when its parent ends, for whatever reason.
-
-    Another sort may continue the work at once, and an old worker must not write to the same files.
-    """
-    ctypes.CDLL(None).prctl(PARENT_DEATH_SIGNAL, signal.SIGKILL)
-    if os.getppid() != parent:
-        sys.exit(1)
-
-
 def main() -> None:
     """Do tasks until the parent closes the connection.
 
     Arguments: the connection's file descriptor, the parent's process ID, the directories of two
     packages, and whether it will sort columns.
     """
-    _end_with_parent(int(sys.argv[2]))
+    # Another sort may continue the work at once, and an old worker must not write to its files.
+    end_with_parent(int(sys.argv[2]), signal.SIGKILL)
     connection = Connection(int(sys.argv[1]))
     if sys.argv[5]:
         import quorate.sorting.columns.worker  # noqa: F401  so that the first task need not wait

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from quorate.errors import DiskFull, InvalidRequest, StatementFailed, StorageFailed
+from quorate.platforms import syncs
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.requests import CORRUPT, StreamPart
@@ -105,13 +105,10 @@ class _NewFile:
         """Give the file its name, once it is on disk."""
         with self._explaining():
             self._file.flush()
-            os.fsync(self._file.fileno())
+            syncs.sync(self._file.fileno())
+            self._file.close()  # Windows renames no open file
             self._unfinished.replace(self._path)
-            directory = os.open(Path(self._path).parent, os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            syncs.sync_path(Path(self._path).parent)
 
     def close(self) -> None:
         """Close the file, and delete it if it is not complete."""

@@ -5,7 +5,6 @@ As objects they take five to twenty times as much memory.
 
 from __future__ import annotations
 
-import os
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -15,6 +14,7 @@ from typing import IO, Any, Final
 
 import msgspec
 
+from quorate.platforms.files import read_at
 from quorate.sql.entry import Row
 from quorate.sql.requests import Rows, encode_rows
 
@@ -70,7 +70,7 @@ class SpooledRows:
     def _rows_of(self, piece: bytes | tuple[int, int]) -> list[Row]:
         if not isinstance(piece, bytes):
             assert self._file is not None
-            piece = os.pread(self._file.fileno(), *piece)
+            piece = read_at(self._file.fileno(), *piece)
         return _decode_piece(piece)
 
 

@@ -20,7 +20,6 @@ from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple, is_typeddict
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 import msgspec
 
@@ -189,7 +188,7 @@ def _member(cls: Any, state: Any) -> Any:
 
 def _clock_state(value: datetime | time) -> list[Any]:
     zone: tzinfo | None = value.tzinfo
-    if zone is not None and type(zone) not in {timezone, ZoneInfo}:
+    if zone is not None and type(zone) is not timezone and not _is_named_zone(type(zone)):
         # The parsers of pydantic and of drivers have their own classes for fixed offsets.
         offset = zone.utcoffset(None)
         zone = zone if offset is None else timezone(offset)
@@ -200,10 +199,15 @@ def _clock(cls: Any, state: list[Any]) -> Any:
     return cls.fromisoformat(state[0]).replace(tzinfo=state[1], fold=state[2])
 
 
-def _zone_key(zone: ZoneInfo) -> str:
+def _is_named_zone(cls: type) -> bool:
+    # By its name, since importing `zoneinfo` loads Python's build settings too.
+    return (cls.__module__, cls.__qualname__) == ("zoneinfo", "ZoneInfo")
+
+
+def _zone_key(zone: Any) -> str:
     if not zone.key:
         raise TypeError("it has a time zone without a key")
-    return zone.key
+    return str(zone.key)
 
 
 def _field_names(cls: Any) -> list[str]:
@@ -337,7 +341,7 @@ _KINDS: Final = (
         lambda cls, state: cls(*state),
     ),
     _Kind(_one_of(timezone), lambda value: value.utcoffset(None)),
-    _Kind(_one_of(ZoneInfo), _zone_key),
+    _Kind(_is_named_zone, _zone_key),
     _Kind(
         lambda cls: issubclass(cls, tuple) and hasattr(cls, "_fields"),
         lambda value: value._asdict(),

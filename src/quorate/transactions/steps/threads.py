@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -10,6 +9,8 @@ from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, TypeAlias, TypeVar
+
+from quorate.platforms.processes import after_fork
 
 IDLE_SECONDS: Final = 30.0
 """How long a thread waits for another call. Programs keep connections for each thread."""
@@ -20,7 +21,7 @@ Job: TypeAlias = Callable[[], Callable[[], None]]
 
 _idle: Final[dict[SimpleQueue[Job], bool]] = {}
 """The inboxes of idle threads. Taking one out, which is atomic, reserves its thread."""
-os.register_at_fork(after_in_child=_idle.clear)
+after_fork(_idle.clear)
 
 
 def start(job: Job) -> None:

@@ -19,7 +19,7 @@ import struct
 import sys
 from array import array
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import RLock
@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 import apsw
 from google_crc32c import extend
 
+from quorate.platforms import files, syncs
 from quorate.runtime.disk.private_files import private_file
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.server.applying.spool import UNFINISHED
@@ -64,7 +65,7 @@ class _Checked:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self.descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        self.descriptor = files.open_descriptor(path, os.O_RDWR)
         self.sums = array("I")
         self.users = 0
         self.lock = RLock()
@@ -113,7 +114,7 @@ class CheckedFile(_Checked):
                     or Path(self.path + SUMS).read_bytes() == content
                 ):
                     return False
-            _write_sums(self.path, content, _sync)
+            _write_sums(self.path, content, syncs.sync_path)
             return True
 
     def read(self, amount: int, offset: int) -> bytes:
@@ -153,14 +154,14 @@ class CheckedFile(_Checked):
     def sync(self) -> None:
         """Make the pages and their checksums durable."""
         if not Path(self.path + SUMS).exists():
-            _write_sums(self.path, _encoded(self.page_bytes, self.sums), _sync)
-        with self.lock, _opened(self.path + SUMS) as descriptor:
+            _write_sums(self.path, _encoded(self.page_bytes, self.sums), syncs.sync_path)
+        with self.lock, files.opened(self.path + SUMS, os.O_WRONLY) as descriptor:
             for block in sorted(self._unsaved):
                 content = _little_endian(self.sums[block << 10 : (block + 1) << 10]).tobytes()
                 _write_all(descriptor, content, _HEADER.size + (block << 10) * _SUM_BYTES)
             os.ftruncate(descriptor, _HEADER.size + len(self.sums) * _SUM_BYTES)
-            os.fsync(descriptor)
-            os.fsync(self.descriptor)
+            syncs.sync(descriptor)
+            syncs.sync(self.descriptor)
             self._unsaved, self.is_behind = set(), False
 
     def fetch(self, descriptor: int, amount: int, offset: int) -> bytes:
@@ -265,10 +266,10 @@ class _CheckedLog(_Checked):
             os.ftruncate(self.descriptor, size)
 
     def sync(self) -> None:
-        os.fsync(self.descriptor)
+        syncs.sync(self.descriptor)
         self.synced_bytes = _LOG_HEADER_BYTES + len(self.sums) * self._frame_bytes
         if not self._is_listed:
-            _sync(str(Path(self.path).parent))
+            syncs.sync_path(str(Path(self.path).parent))
             self._is_listed = True
 
     def verify(self, number: int) -> None:
@@ -414,15 +415,6 @@ def open_file(path: str) -> CheckedFile | None:
     return None
 
 
-@contextmanager
-def _opened(path: str, flags: int = os.O_WRONLY) -> Iterator[int]:
-    descriptor = os.open(path, flags | os.O_CLOEXEC)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
-
-
 def share(path: str) -> CheckedFile:
     """Open a file that has checksums, until its `release`. Raises PageDamaged and OSError."""
     return _share(os.path.realpath(path))
@@ -479,11 +471,6 @@ def _encoded(page_bytes: int, sums: array[int]) -> bytes:
     return _HEADER.pack(_MAGIC, page_bytes) + _little_endian(sums[:]).tobytes()
 
 
-def _sync(path: str) -> None:
-    with _opened(path, os.O_RDONLY) as descriptor:
-        os.fsync(descriptor)
-
-
 def seal(path: str, sync: Callable[[str], None]) -> None:
     """Let checksums count in the directory of a file. Raises OSError."""
     mark = Path(path).with_name(SEAL)
@@ -505,8 +492,7 @@ def _little_endian(sums: array[int]) -> array[int]:
 
 def _write_all(descriptor: int, content: bytes, offset: int) -> None:
     try:
-        while (written := os.pwrite(descriptor, content, offset)) < len(content):
-            content, offset = content[written:], offset + written
+        files.write_at(descriptor, content, offset)
     except OSError as error:
         raise _for_sqlite(error) from error
 

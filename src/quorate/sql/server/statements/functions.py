@@ -16,7 +16,6 @@ from datetime import date, datetime, time, timedelta
 from functools import partial
 from typing import Any, Final
 from uuid import uuid4
-from zoneinfo import ZoneInfo
 
 import apsw
 
@@ -75,6 +74,8 @@ def _moment(text: Any, zone: str | None = None, stored: str | None = None) -> da
     if match := _OFFSET.fullmatch(name):
         offset = timedelta(hours=int(match[3]), minutes=int(match[4] or 0))
         name, offset = match[1] or stored, offset if match[2] == "+" else -offset
+    from zoneinfo import ZoneInfo  # few statements need it, and it loads Python's build settings
+
     moment = (moment + offset).replace(tzinfo=ZoneInfo(stored))
     return moment.astimezone(ZoneInfo(name)).replace(tzinfo=None)
 

@@ -6,11 +6,12 @@ that it reads. A lower priority does not help, since such a thread holds that lo
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable
 from threading import Event, Lock
 from typing import Final
+
+from quorate.platforms.processes import cpu_count
 
 STUCK_SECONDS: Final = 0.1
 """A longer turn holds nobody up: one step of SQLite may count a table, or call a function."""
@@ -54,5 +55,5 @@ class Turns:
             self._waiting.pop(who).set()
 
 
-TURNS: Final = Turns(max(len(os.sched_getaffinity(0)) - 1, 1))
+TURNS: Final = Turns(max(cpu_count() - 1, 1))
 """It belongs to the process, as the cores do."""

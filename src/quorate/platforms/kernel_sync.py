@@ -7,22 +7,30 @@ io_submit(2), `IOCB_CMD_FDSYNC`.
 from __future__ import annotations
 
 import asyncio
+import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from os import strerror
-from typing import Final
+from typing import Any, Final
 
-from quorate.runtime.ports import Done
+from quorate.platforms.syncs import needs_full_sync
 
 REQUESTS_MAX: Final = 8
 """The maximum number of syncs at a time."""
+
+
+def _is_offered() -> bool:
+    return sys.platform == "linux" and not needs_full_sync()
 
 
 class KernelSync:
     """Syncs file descriptors. Raises OSError if the kernel does not support it."""
 
     def __init__(self) -> None:
+        if not _is_offered():
+            raise OSError("only Linux has asynchronous syncs")
         try:
             # Only nodes need it, and it takes a while to load.
             aio = import_module("caio.linux_aio")
@@ -34,7 +42,7 @@ class KernelSync:
         self._loop.add_reader(self._context.fileno, self._ready)
         self._running = 0
 
-    def start(self, done: Done, descriptor: int) -> None:
+    def start(self, done: Callable[[Any, BaseException | None], None], descriptor: int) -> None:
         """Start a sync (fdatasync), and later call `done(None, error)`.
 
         Raises OSError if it can't start.
@@ -59,6 +67,6 @@ class KernelSync:
             self._context.poll()
         self._context.process_events()
 
-    def _ended(self, done: Done, result: int) -> None:
+    def _ended(self, done: Callable[[Any, BaseException | None], None], result: int) -> None:
         self._running -= 1
         done(None, OSError(-result, strerror(-result)) if result < 0 else None)

@@ -1,13 +1,15 @@
 """The process between `quorate lock` and its command. It ends all processes of the command.
 
-It is a subreaper, so every descendant stays below it, also one that daemonizes or starts a session.
+On Linux it is a subreaper, so every descendant stays below it, also one that daemonizes or starts a
+session. macOS has no subreapers: there it remembers the descendants that `ps` shows each second.
 It has a process group of its own, so it survives when `quorate` is killed or suspended.
 
-    python -I -S supervisor.py DESCRIPTOR GROUP COMMAND...
+    python -I -S supervisor.py DESCRIPTOR GROUP CLOCK ADOPTS COMMAND...
 
 GROUP is the process group of the command, or 0 for a new one. DESCRIPTOR is a pipe with a line
-`SIGNAL TIME` for each order: send the signal now, and SIGKILL at that time of CLOCK_BOOTTIME. With
+`SIGNAL TIME` for each order: send the signal now, and SIGKILL at that time of the clock CLOCK. With
 the signal 0, the time is when the lock expires. At the end of the pipe, everything is killed.
+ADOPTS is 1 if it can be a subreaper.
 
 It exits with the command's code when no descendant is left. It imports only the standard library,
 since it starts for each command.
@@ -25,6 +27,7 @@ import sys
 import time
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn
 
 EXIT_NOT_FOUND: Final = 127
@@ -36,34 +39,95 @@ IDLE_SECONDS: Final = 1.0
 """The longest wait: the timeout of `select` does not count the time that the machine sleeps."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_CHILD_SUBREAPER: Final = 36
-_prctl: Final = ctypes.CDLL(None).prctl
+PS: Final = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=")
+_prctl: Final = getattr(ctypes.CDLL(None), "prctl", None)
 
 
-def now() -> float:
-    """Return the time that orders refer to, in seconds."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+def command_line(orders: int, group: int, clock: int, command: list[str]) -> list[str]:
+    """Return what starts a supervisor for a command."""
+    numbers = orders, group, clock, int(can_adopt())
+    return [sys.executable, "-I", "-S", __file__, *map(str, numbers), *command]
+
+
+def can_adopt() -> bool:
+    """Return whether this system has subreapers, and shows their descendants."""
+    return _prctl is not None and sys.platform == "linux" and os.access("/proc/self/stat", os.R_OK)
 
 
 def adopt_orphans(*, enabled: bool) -> None:
     """Set whether this process becomes the parent of descendants whose parent has ended."""
-    _prctl(PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)
+    if _prctl is not None:
+        _prctl(PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)
 
 
 def descendants(*, without: Collection[int] = ()) -> dict[int, bool]:
-    """Return the processes below this one, parents first, and whether each is a zombie."""
+    """Return the processes below this one, parents first, and whether each is a zombie.
+
+    Empty unless `can_adopt`.
+    """
     children: dict[int, dict[int, bool]] = {}
-    for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208  pathlib loads slowly
+    names = os.listdir("/proc") if can_adopt() else ()  # noqa: PTH208  pathlib loads slowly
+    for name in filter(str.isdigit, names):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:  # noqa: PTH123
             state, parent, *_ = file.read().rpartition(b")")[2].split()
             if int(name) not in without:
                 children.setdefault(int(parent), {})[int(name)] = state == b"Z"
+    return _below([os.getpid()], children)
+
+
+def _below(parents: list[int], children: dict[int, dict[int, bool]]) -> dict[int, bool]:
     found: dict[int, bool] = {}
-    parents = [os.getpid()]
     while parents:
         below = children.pop(parents.pop(), {})
         found.update(below)
         parents += below
     return found
+
+
+class _Family:
+    """The processes of a command where orphans get another parent, and so must be remembered."""
+
+    def __init__(self, command: int) -> None:
+        self._command = command
+        self._members = [command]
+        self.listed_at = time.monotonic()
+
+    def members(self) -> list[int]:
+        """Return those that still run: the known ones, their children, and the command's group."""
+        import subprocess
+
+        # The end of `ps` wakes the supervisor, which may ask again.
+        time.sleep(max(self.listed_at + POLL_SECONDS - time.monotonic(), 0))
+        try:
+            table = subprocess.run(PS, capture_output=True, check=True).stdout  # noqa: S603
+        except (OSError, subprocess.CalledProcessError):
+            return self._without_ps()
+        finally:
+            self.listed_at = time.monotonic()
+        known: list[int] = []
+        children: dict[int, dict[int, bool]] = {}
+        for process, parent, group, state in map(bytes.split, table.splitlines()):
+            if not state.startswith(b"Z"):
+                children.setdefault(int(parent), {})[int(process)] = False
+                if int(process) in self._members or int(group) == self._command:
+                    known.append(int(process))
+        self._members = [*dict.fromkeys([*known, *_below(known[:], children)])]
+        return self._members
+
+    def _without_ps(self) -> list[int]:
+        """Return the command's group, as `kill` names one, or else what is left of the known."""
+        if _exists(-self._command):
+            return [-self._command]
+        self._members = list(filter(_exists, self._members))
+        return self._members
+
+
+def _exists(process: int) -> bool:
+    try:
+        os.kill(process, 0)
+    except OSError:
+        return False
+    return True
 
 
 def send(processes: Collection[int], number: int) -> None:
@@ -79,8 +143,11 @@ def exit_code(code: int) -> int:
 
 
 class _Supervisor:
-    def __init__(self, command: int) -> None:
+    def __init__(self, command: int, clock: int, *, adopts: bool) -> None:
         self._command = command
+        self._now = partial(time.clock_gettime, clock)
+        self._family = None if adopts else _Family(command)
+        self._descendants = descendants if self._family is None else self._family.members
         self._code: int | None = None
         self._expires_at = math.inf
         self._kill_at = math.inf
@@ -90,7 +157,9 @@ class _Supervisor:
         """Follow the orders until no descendant is left, and return the command's exit code."""
         sources, unread = [orders, wakeups], b""
         while self._reap():
-            left = max(min(self._expires_at, self._kill_at) - now(), POLL_SECONDS)
+            if self._family and time.monotonic() >= self._family.listed_at + IDLE_SECONDS:
+                self._family.members()
+            left = max(min(self._expires_at, self._kill_at) - self._now(), POLL_SECONDS)
             ready, _, _ = select.select(sources, [], [], min(left, IDLE_SECONDS))
             if wakeups in ready:
                 os.read(wakeups, 4096)
@@ -102,12 +171,12 @@ class _Supervisor:
                 if not data:
                     sources.remove(orders)
                     self._kill_at = 0.0
-            elif now() >= self._expires_at:
+            elif self._now() >= self._expires_at:
                 self._expires_at = math.inf
                 self._terminate()
-            if now() >= self._kill_at:
+            if self._now() >= self._kill_at:
                 # Again and again: a process may fork while the others are listed.
-                send(descendants(), signal.SIGKILL)
+                send(self._descendants(), signal.SIGKILL)
         assert self._code is not None
         return self._code
 
@@ -117,20 +186,22 @@ class _Supervisor:
             return
         self._kill_at = min(self._kill_at, at)
         self._terminated |= number == signal.SIGTERM
-        send(descendants(), number)
+        send(self._descendants(), number)
 
     def _terminate(self) -> None:
         if not self._terminated:
             self._obey(signal.SIGTERM, math.inf)
-        self._kill_at = min(self._kill_at, now() + LOST_SECONDS)
+        self._kill_at = min(self._kill_at, self._now() + LOST_SECONDS)
 
     def _reap(self) -> bool:
-        """Collect the children that have ended. Return whether any is left."""
+        """Collect the children that have ended. Return whether any descendant is left."""
         while True:
             try:
                 process, status = os.waitpid(-1, os.WNOHANG)
             except ChildProcessError:
-                return False
+                if self._family is None or not self._family.members():
+                    return False
+                process = status = 0
             if process == self._command:
                 self._code = exit_code(os.waitstatus_to_exitcode(status))
             elif not process:
@@ -166,7 +237,8 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
     """Run the command in this new process, with the signals that a shell would give it."""
     code = EXIT_NOT_RUN
     try:
-        _prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if _prctl is not None:
+            _prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() == parent:
             os.setpgid(0, group)
             for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these
@@ -174,7 +246,7 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             _execute(command)
     except (OSError, ValueError) as error:
-        print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr, flush=True)
+        print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr, flush=True)  # noqa: T201
         code = EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_RUN
     finally:
         os._exit(code)
@@ -182,20 +254,21 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
-    orders, group, command = int(arguments[0]), int(arguments[1]), arguments[2:]
+    orders, group, clock, adopts = map(int, arguments[:4])
     os.set_inheritable(orders, False)  # noqa: FBT003  it takes no keyword
     # Service managers signal all processes. This one must stay until the others have ended.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGCHLD})
     os.setpgid(0, 0)
-    adopt_orphans(enabled=True)
-    wakeups, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    adopt_orphans(enabled=bool(adopts))
+    wakeups, waker = os.pipe()
+    os.set_blocking(waker, False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.set_wakeup_fd(waker, warn_on_full_buffer=False)
     own = os.getpid()
     child = os.fork()
     if not child:
-        _become(command, group, mask, own)
-    return _Supervisor(child).run(orders, wakeups)
+        _become(arguments[4:], group, mask, own)
+    return _Supervisor(child, clock, adopts=bool(adopts)).run(orders, wakeups)
 
 
 if __name__ == "__main__":
