@@ -15,7 +15,7 @@ from quorate.dht.functions import ValueEncoding
 from quorate.kv.requests import Failed
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.paxos import Operation
-from quorate.runtime.disk.storage import PREFIX_BYTES
+from quorate.runtime.ports import PREFIX_BYTES
 
 LISTING_VERSION: Final = 2
 """The version of the service since which maps can be listed and dropped."""

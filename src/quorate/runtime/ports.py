@@ -100,6 +100,8 @@ class Files(Protocol):
 
 Gap: TypeAlias = tuple[bytes, bytes]
 """The keys between two keys."""
+PREFIX_BYTES: Final = 2
+"""A scan of a table covers keys with the same first bytes, at least this many."""
 EVERYTHING: Final[Gap] = (b"", b"\xff" * 511)
 
 

@@ -7,14 +7,14 @@ import zlib
 from collections.abc import Callable
 from typing import Final
 
-import cramjam
-
 NONE: Final = 0
 GZIP: Final = 1
 SNAPPY: Final = 2
 LZ4: Final = 3
 ZSTD: Final = 4
 BY_NAME: Final = {"none": NONE, "gzip": GZIP, "snappy": SNAPPY, "lz4": LZ4, "zstd": ZSTD}
+_BY_CRAMJAM: Final = (SNAPPY, LZ4, ZSTD)
+"""That library is loaded only for these: most programs never compress."""
 
 XERIAL: Final = b"\x82SNAPPY\x00"
 """Begins Java's framing of snappy. Two versions follow, then blocks with their lengths."""
@@ -28,6 +28,10 @@ def compress(codec: int, data: bytes) -> bytes:
     """Return the compressed form of a batch's records."""
     if codec == GZIP:
         return zlib.compress(data, 6, GZIP_WINDOW)
+    if codec not in _BY_CRAMJAM:
+        return data
+    import cramjam
+
     if codec == SNAPPY:
         return bytes(cramjam.snappy.compress_raw(data))
     if codec == LZ4:
@@ -35,25 +39,26 @@ def compress(codec: int, data: bytes) -> bytes:
         packer = cramjam.lz4.Compressor(level=1, content_checksum=False, block_linked=False)
         packer.compress(data)
         return bytes(packer.finish())
-    return bytes(cramjam.zstd.compress(data)) if codec == ZSTD else data
+    return bytes(cramjam.zstd.compress(data))
 
 
 def decompress(codec: int, data: bytes, limit: int) -> bytes:
     """Return a batch's records. Raises ValueError if they are damaged, or over `limit` bytes."""
-    try:
-        if codec == GZIP:
-            return _gunzip(data, limit)
-        if codec == SNAPPY:
-            return _unsnap(data, limit)
-    except (zlib.error, cramjam.DecompressionError, struct.error) as error:
-        raise _refusal(limit) from error
-    if codec == LZ4:
-        return _into_buffer(cramjam.lz4.decompress_into, data, limit)
-    if codec == ZSTD:
-        return _into_buffer(cramjam.zstd.decompress_into, data, limit)
-    if codec != NONE:
+    if codec == NONE:
+        return data
+    if codec == GZIP:
+        return _gunzip(data, limit)
+    if codec not in _BY_CRAMJAM:
         raise ValueError(f"its compression has the unknown number {codec}")
-    return data
+    import cramjam
+
+    if codec == SNAPPY:
+        try:
+            return _unsnap(data, limit)
+        except (cramjam.DecompressionError, struct.error) as error:
+            raise _refusal(limit) from error
+    unpack = cramjam.lz4.decompress_into if codec == LZ4 else cramjam.zstd.decompress_into
+    return _into_buffer(unpack, data, limit)
 
 
 def _refusal(limit: int) -> ValueError:
@@ -62,13 +67,18 @@ def _refusal(limit: int) -> ValueError:
 
 def _gunzip(data: bytes, limit: int) -> bytes:
     unpacker = zlib.decompressobj(GZIP_WINDOW)
-    records = unpacker.decompress(data, limit + 1)
+    try:
+        records = unpacker.decompress(data, limit + 1)
+    except zlib.error as error:
+        raise _refusal(limit) from error
     if len(records) > limit or not unpacker.eof:
         raise _refusal(limit)
     return records
 
 
 def _unsnap(data: bytes, limit: int) -> bytes:
+    import cramjam
+
     is_framed = data.startswith(XERIAL)
     at, room = XERIAL_BYTES if is_framed else 0, limit
     blocks = []
@@ -87,6 +97,8 @@ def _unsnap(data: bytes, limit: int) -> bytes:
 
 def _into_buffer(unpack: Callable[[bytes, bytearray], int], data: bytes, limit: int) -> bytes:
     """Try ever larger buffers: frames need not say their size, and may lie about it."""
+    import cramjam
+
     size = min(max(len(data) * 8, FIRST_GUESS), limit)
     while True:
         buffer = bytearray(size)

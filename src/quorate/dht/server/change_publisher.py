@@ -19,7 +19,8 @@ from quorate.dht.server.conflicts import decode_register, is_serial
 from quorate.dht.server.drops import Drop
 from quorate.dht.server.serial_coordinator import found_in
 from quorate.protocol.leaderless import decode_record
-from quorate.runtime.disk.storage import PREFIX_BYTES, Change
+from quorate.runtime.disk.storage import Change
+from quorate.runtime.ports import PREFIX_BYTES
 
 SILENCE_SECONDS: Final = 30.0
 """A client that has not asked for this long is forgotten."""

@@ -12,7 +12,7 @@ from quorate.dht.keys import MERGING, SERIAL
 from quorate.protocol import crdt, paxos
 from quorate.protocol.leaderless import Entry, decode_record, encode_record, newest
 from quorate.protocol.paxos import Register
-from quorate.runtime.disk.storage import PREFIX_BYTES
+from quorate.runtime.ports import PREFIX_BYTES
 
 decode_register = msgspec.msgpack.Decoder(Register).decode
 encode_register = msgspec.msgpack.Encoder().encode

@@ -15,7 +15,8 @@ import msgspec
 from quorate.dht.server.conflicts import decode_register, is_serial
 from quorate.dht.server.pieces import pairs_under
 from quorate.protocol.leaderless import decode_record
-from quorate.runtime.disk.storage import PREFIX_BYTES, Storage
+from quorate.runtime.disk.storage import Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 SUM_MASK: Final = (1 << 64) - 1
 _encode = msgspec.msgpack.Encoder().encode

@@ -16,7 +16,8 @@ import msgspec
 from quorate.dht.keys import map_of, past
 from quorate.dht.server.pieces import pairs_under
 from quorate.runtime.concurrency.tasks import end_of
-from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES, SLICE, Change, Storage
+from quorate.runtime.disk.storage import LOCAL, SLICE, Change, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 APPLIED: Final = LOCAL + b"last-drop"
 """Key: the epoch of the last drop that this node has applied."""

@@ -15,7 +15,8 @@ from quorate.dht.server.drops import keys_under
 from quorate.dht.server.peer_requests import PeerRequests
 from quorate.dht.server.pieces import next_piece
 from quorate.protocol.leaderless import Store, Stored
-from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES, Storage
+from quorate.runtime.disk.storage import LOCAL, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 HINTS: Final = LOCAL + b"hint"
 HINTS_MAX: Final = 100_000

@@ -23,7 +23,8 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol import crdt
 from quorate.protocol.leaderless import MapConsistency, decode_record, is_enough
 from quorate.runtime.concurrency.tasks import result_of
-from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
+from quorate.runtime.disk.storage import Change, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 WORK_MAX: Final = 4_000
 """About how many records an owner reads for one request, during which its event loop waits."""

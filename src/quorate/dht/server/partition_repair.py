@@ -21,8 +21,8 @@ from quorate.dht.server.partition_transfer import RETRY_SECONDS, PartitionTransf
 from quorate.dht.server.peer_requests import PeerRequests, ask
 from quorate.dht.server.replica import Replica
 from quorate.protocol.placement.table import View
-from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES
-from quorate.runtime.ports import Gap
+from quorate.runtime.disk.storage import LOCAL
+from quorate.runtime.ports import PREFIX_BYTES, Gap
 
 _FIRST: Final = bytes(PREFIX_BYTES)
 

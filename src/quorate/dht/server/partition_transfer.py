@@ -24,7 +24,8 @@ from quorate.protocol.leaderless import OtherView
 from quorate.protocol.placement.table import View
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.concurrency.tasks import end_of
-from quorate.runtime.disk.storage import LOCAL, PREFIX_BYTES, Storage
+from quorate.runtime.disk.storage import LOCAL, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 GAINED: Final = LOCAL + b"gain"
 """Key prefix: by partition, the epoch of the placement that began to move it to this node."""

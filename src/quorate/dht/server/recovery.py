@@ -38,8 +38,8 @@ from quorate.hosting.recovery import (
 from quorate.hosting.store_view import StoreState
 from quorate.protocol.leaderless import decode_record
 from quorate.protocol.placement import View, decode_view
-from quorate.runtime.disk.storage import PREFIX_BYTES, last_changes, settle
-from quorate.runtime.ports import Table
+from quorate.runtime.disk.storage import last_changes, settle
+from quorate.runtime.ports import PREFIX_BYTES, Table
 from quorate.store.types import Put, prefix_end
 
 SERVICE: Final = "maps"

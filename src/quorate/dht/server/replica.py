@@ -50,7 +50,8 @@ from quorate.protocol.leaderless import (
 )
 from quorate.protocol.leaderless.messages import COUNT_BITS
 from quorate.protocol.paxos import Ballot, Proposal, Register
-from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
+from quorate.runtime.disk.storage import Change, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 DIGESTS_MAX: Final = 1_000
 COPIED_BYTES: Final = 256 * 1024

@@ -31,7 +31,8 @@ from quorate.kv.requests import Failed
 from quorate.protocol.leaderless import MapConsistency, decode_record, is_enough
 from quorate.protocol.placement.keys import encode_key
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
-from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
+from quorate.runtime.disk.storage import Change, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 BATCH: Final = 200
 """How many entries a function gets in one run, which may take a second."""

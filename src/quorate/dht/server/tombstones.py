@@ -11,7 +11,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.runtime.disk.storage import PREFIX_BYTES, Change, Storage
+from quorate.runtime.disk.storage import Change, Storage
+from quorate.runtime.ports import PREFIX_BYTES
 
 
 class PurgeHorizon(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -20,11 +20,9 @@ import msgspec
 from quorate.errors import DiskFull, TableDamaged
 from quorate.protocol.raft.messages import Entry, EntryKind, HardState
 from quorate.runtime.host.journal import Journal
-from quorate.runtime.ports import EVERYTHING, Background, Done, Gap, Table
+from quorate.runtime.ports import EVERYTHING, PREFIX_BYTES, Background, Done, Gap, Table
 from quorate.runtime.wal import GroupWrite, RecoveredGroup
 
-PREFIX_BYTES: Final = 2
-"""A scan covers keys with the same first bytes, at least this many."""
 LOCAL: Final = b"\xff\xfe"
 """The prefix of keys for a node's own notes."""
 RECENT_BYTES: Final = 16 * 1024 * 1024
