@@ -32,15 +32,22 @@ class LargeFrame(asyncio.BufferedProtocol):
         self._frame = bytearray(size)
         self._frame[: len(begin)] = begin
         self._filled = len(begin)
+        self._beyond = bytearray()
         self._take_over(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the place for the next bytes."""
-        del sizehint
+        if self._filled == len(self._frame):
+            # The default loop of Windows has read further, and gives all of it to this protocol.
+            self._beyond = bytearray(sizehint)
+            return memoryview(self._beyond)
         return memoryview(self._frame)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Note that bytes have come."""
+        if self._beyond:
+            self._owner.data_received(bytes(self._beyond[:nbytes]))
+            return
         self._filled += nbytes
         self._on_bytes(nbytes)
         if self._filled == len(self._frame):
