@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, TypeAlias
 
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, StorageFailed
-from quorate.platforms import syncs
+from quorate.platforms import file_names, files, syncs
 from quorate.runtime.ports import NO_SPACE
 from quorate.store.credentials import without_password
 
@@ -96,7 +96,7 @@ class Directory(Place):
         unfinished = directory / (name + UNFINISHED)
         try:
             with open(unfinished, "wb", opener=_private) as file:
-                _hand_over(unfinished)
+                files.hand_over(unfinished)  # that user saves the nightly backups
                 file.writelines(parts)
                 file.flush()
                 syncs.sync(file.fileno())
@@ -189,7 +189,7 @@ def open_place(address: str, options: Mapping[str, Any]) -> Place:
         return RemoteDirectory(address, options)
     if options:
         raise InvalidRequest(f"{address} is a local directory, so it takes no storage options")
-    return Directory(path)
+    return Directory(file_names.from_url(path))
 
 
 def _private(path: str, flags: int) -> int:
@@ -200,13 +200,5 @@ def _make_directory(path: Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
-        _hand_over(path)
+        files.hand_over(path)
         syncs.sync_path(path.parent)
-
-
-def _hand_over(path: Path) -> None:
-    """Give what root creates to the owner of its directory, who saves the nightly backups."""
-    if os.geteuid() == 0:
-        owner = path.parent.stat()
-        with suppress(OSError):  # some file systems have no owners
-            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

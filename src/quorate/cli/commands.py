@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from quorate.errors import ConfigurationError
 from quorate.loading import LazyModule
+from quorate.platforms.support import need_linux, need_unix
 
 if TYPE_CHECKING:  # for the import rules
     import quorate.cli.alarm
@@ -164,3 +166,20 @@ GROUPS: Final = {
 """All commands but `completion`, which reads this table."""
 
 COMPLETION: Final = "print a completion script for your shell"
+NOT_ON_WINDOWS: Final = (
+    *("dev", "demo", "serve", "doctor", "recover"),
+    *("sort", "sort-check", "sort-generate"),
+)
+"""The modules of these commands can't even be imported there."""
+
+
+def refusal_of(name: str) -> str:
+    """Return why a command does not run on this system, and what to do; or "" if it runs."""
+    try:
+        if name == "mount":
+            need_linux("quorate mount", "quorate files cp")
+        elif name in NOT_ON_WINDOWS:
+            need_unix(f"quorate {name}")
+    except ConfigurationError as error:
+        return str(error)
+    return ""

@@ -13,7 +13,7 @@ from typing import Final
 
 import shtab
 
-from quorate.cli.commands import COMPLETION, GROUPS
+from quorate.cli.commands import COMPLETION, GROUPS, refusal_of
 from quorate.cli.options import new_parser
 
 SHELLS: Final = ("bash", "zsh", "fish")
@@ -45,9 +45,8 @@ def whole_parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(metavar="COMMAND")
     for group in GROUPS.values():
         for name, (module, about) in group.items():
-            commands.add_parser(
-                name, help=about, parents=[module.load().build_parser()], add_help=False
-            )
+            parents = [] if refusal_of(name) else [module.load().build_parser()]
+            commands.add_parser(name, help=about, parents=parents, add_help=False)
     commands.add_parser("completion", help=COMPLETION, parents=[build_parser()], add_help=False)
     _mark_paths(parser)
     return parser

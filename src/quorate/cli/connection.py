@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TypeVar
 
 from quorate.cli.existing_store import READING, need_store
@@ -16,7 +17,7 @@ from quorate.cli.options import tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
-from quorate.platforms import loops
+from quorate.platforms import loops, signals
 from quorate.store.credentials import Credentials
 
 Result = TypeVar("Result")
@@ -65,15 +66,18 @@ def with_client(
 
 
 def run_until_signal(body: Callable[[], Awaitable[Result]]) -> Result:
-    """Run `body` in a new event loop. SIGTERM and SIGHUP cancel it, and then end the process."""
+    """Run `body` in a new event loop. SIGTERM and SIGHUP cancel it, and then end the process.
+
+    On Windows, Ctrl-Break does.
+    """
     received: list[int] = []
 
     async def call() -> Result:
         task = asyncio.current_task()
         assert task is not None
-        for number in (signal.SIGTERM, signal.SIGHUP):
+        for number in signals.named("SIGTERM", "SIGHUP", "SIGBREAK"):
             if signal.getsignal(number) is not signal.SIG_IGN:
-                asyncio.get_running_loop().add_signal_handler(number, stop, number, task)
+                signals.handle(number, partial(stop, number, task))
         return await body()
 
     def stop(number: int, task: asyncio.Task[object]) -> None:

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from quorate.client.engine_table import need_file_engine
 from quorate.errors import ConfigurationError
 
 READING: Final = (
@@ -22,6 +23,7 @@ def need_store(url: str | None) -> None:
     scheme, _, rest = (url or os.environ.get("QUORATE_URL", "")).partition(":")
     directory = Path(rest.removeprefix("//"))
     if scheme == "file" and rest and not any((directory / name).exists() for name in FILES):
+        need_file_engine()
         raise ConfigurationError(
             f"there is no store in {directory}: check the path; the first write creates a store"
         )

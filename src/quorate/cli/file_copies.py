@@ -11,14 +11,17 @@ import os
 import shutil
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from quorate.cli.standard_input import read_input
 from quorate.errors import InvalidRequest, PathMissing, PathNotDirectory
 from quorate.files.client.files import Files, PathKind
 from quorate.files.local_copies import OnCopied, parts_of, save, send
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms import file_names, standard_streams
 from quorate.runtime.concurrency.tasks import end_of, ended
 
 AT_ONCE: Final = 8
@@ -212,6 +215,12 @@ async def copy(
         if kind is PathKind.DIRECTORY and await place.kind() is PathKind.FILE:
             raise InvalidRequest(f"{source} is a directory, but {place} is a file")
         found.append((source, place, await source.items()))
+    if isinstance(target, LocalPath):
+        file_names.check(
+            f"{source.name if into else ''}/{item.path}".strip("/")
+            for source, _, items in found
+            for item in items or [Item("", None)]
+        )
     sizes = [item.size for _, _, items in found for item in items if item.size is not None]
     done, total = 0, sum(sizes)
     if into:
@@ -290,13 +299,13 @@ async def parts_of_input() -> AsyncGenerator[bytes, None]:
     descriptor = sys.stdin.fileno()
     loop = asyncio.get_running_loop()
     while True:
-        try:
-            # A thread that reads could not be interrupted.
-            await end_of(partial(loop.add_reader, descriptor))
-            loop.remove_reader(descriptor)
-        except PermissionError:
-            pass  # a file of a disk, which is always ready
-        part = os.read(descriptor, PIECE_BYTES)
+        if standard_streams.CAN_BE_WATCHED:
+            with suppress(PermissionError):  # a file of a disk, which is always ready
+                await end_of(partial(loop.add_reader, descriptor))
+                loop.remove_reader(descriptor)
+            part = os.read(descriptor, PIECE_BYTES)
+        else:
+            part = await read_input(PIECE_BYTES)
         if not part:
             return
         yield part

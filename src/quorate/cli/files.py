@@ -13,7 +13,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -299,7 +299,7 @@ async def _trash(files: Files, arguments: argparse.Namespace) -> None:
             row = {**each._asdict(), "kind": each.kind.value}
             print(json.dumps(row))
         else:
-            until = datetime.fromtimestamp(each.until).astimezone().strftime("%Y-%m-%d %H:%M")
+            until = datetime.fromtimestamp(each.until, UTC).astimezone().strftime("%Y-%m-%d %H:%M")
             size = "" if each.kind is PathKind.DIRECTORY else size_for_people(each.size)
             print(f"{size:>10}  until {until}  {_shown(each.path)}")
 
@@ -442,7 +442,7 @@ def _print(info: PathInfo, arguments: argparse.Namespace) -> None:
     if info.kind is PathKind.LINK:
         name += f" -> {info.target}"
     if arguments.long:
-        time = datetime.fromtimestamp(info.modified).astimezone().strftime("%Y-%m-%d %H:%M")
+        time = datetime.fromtimestamp(info.modified, UTC).astimezone().strftime("%Y-%m-%d %H:%M")
         size = "" if info.kind is PathKind.DIRECTORY else size_for_people(info.size)
         print(f"{size:>10}  {time}  {_shown(name)}")
     else:

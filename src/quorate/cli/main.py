@@ -32,6 +32,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.loading import LazyModule
+from quorate.platforms import standard_streams
 
 if TYPE_CHECKING:  # for the import rules
     import quorate.cli.completion  # noqa: F401  for the import rules
@@ -64,11 +65,14 @@ LAST_STANDARD_DESCRIPTOR: Final = 2
 def main() -> None:
     """Run the command line and exit with its code."""
     _reserve_standard_descriptors()
+    standard_streams.use_utf8()
     try:
         code = run(sys.argv[1:])
         if sys.stdout is not None:
             sys.stdout.flush()
-    except BrokenPipeError:
+    except OSError as error:
+        if not standard_streams.is_unread(error):
+            raise
         code = _stop_writing()
     sys.exit(code)
 
@@ -101,7 +105,17 @@ def run(arguments: list[str]) -> int:
         hint = f"did you mean {similar[0]}?" if similar else "see quorate --help"
         print(f"quorate: there is no command {shown!r}: {hint}", file=sys.stderr)
         return EXIT_MISUSE
+    if refusal := commands.refusal_of(arguments[0]):
+        return _refuse(refusal, command[1], arguments)
     return _run_command(command[0], arguments[1:])
+
+
+def _refuse(refusal: str, about: str, arguments: list[str]) -> int:
+    """Say that a command does not run on this system. That is also its help."""
+    if {"-h", "--help"}.isdisjoint(arguments):
+        return _fail(refusal, EXIT_MISUSE)
+    print(f"quorate {arguments[0]}: {about}\n\n{refusal}")
+    return 0
 
 
 def _run_command(module: LazyModule, arguments: list[str]) -> int:
@@ -119,13 +133,11 @@ def _run_command(module: LazyModule, arguments: list[str]) -> int:
         code = _fail(error, EXIT_FAILED)
     except KeyboardInterrupt:
         code = EXIT_INTERRUPTED
-    except BrokenPipeError:
-        code = _stop_writing()
     except UnicodeEncodeError as error:
         code = _fail(f"the text is not valid {error.encoding}: {error.reason}", EXIT_MISUSE)
     except OSError as error:
         about = f"{error.filename}: {error.strerror}" if error.filename else error
-        code = _fail(about, EXIT_FAILED)
+        code = _stop_writing() if standard_streams.is_unread(error) else _fail(about, EXIT_FAILED)
     return code
 
 

@@ -56,7 +56,7 @@ from quorate.errors import InvalidRequest, QuorateError, UnsupportedByEngine
 from quorate.files.client.migration import FILE_KEYS, FileMigration, FilesReport
 from quorate.files.entries import BINDING, ENTRIES
 from quorate.migration import Migration, Report
-from quorate.platforms import loops
+from quorate.platforms import loops, signals
 from quorate.store.credentials import without_password
 from quorate.store.optional import read_page
 from quorate.store.types import Range, prefix_end
@@ -309,20 +309,20 @@ async def _move(
     arguments: argparse.Namespace,
 ) -> tuple[Report, FilesReport | None, MapsReport | None]:
     cut_over = asyncio.Event()
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    task = asyncio.current_task()
     assert task is not None
 
     def finish() -> None:
         cut_over.set()
         # The next signal interrupts, and leaves time to unlock the maps.
-        loop.remove_signal_handler(signal.SIGINT)
-        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+        signals.restore_interrupt()
+        signals.handle(signal.SIGTERM, task.cancel)
 
     if arguments.once:
         cut_over.set()
     else:
         for number in STOP_SIGNALS:
-            loop.add_signal_handler(number, finish)
+            signals.handle(number, finish)
     async with (
         _client(arguments.source, arguments, "source-") as source,
         _client(arguments.target, arguments, "target-") as target,

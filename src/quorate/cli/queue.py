@@ -10,7 +10,7 @@ import sys
 
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser
-from quorate.cli.run_command import EXIT_LOST, SupervisedCommand, split_command
+from quorate.cli.run_command import EXIT_LOST, SupervisedCommand, need_supervisor, split_command
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.recipes import Element
@@ -81,6 +81,8 @@ def run(arguments: list[str]) -> int:
             parser.error('the command after "--" is missing: quorate queue take NAME -- COMMAND')
         if sys.stdout is None:
             parser.error("standard output is closed, so the element can't be printed")
+    if command:
+        need_supervisor()
 
     async def body(client: AsyncClient) -> int:
         if parsed.command == "take":

@@ -15,7 +15,7 @@ from quorate.cli.options import (
     add_connection,
     new_parser,
 )
-from quorate.cli.run_command import SupervisedCommand, split_command
+from quorate.cli.run_command import SupervisedCommand, need_supervisor, split_command
 from quorate.client.async_client import AsyncClient
 from quorate.recipes import Instance
 
@@ -83,6 +83,7 @@ def run(arguments: list[str]) -> int:
             parser.error(
                 "the command to run is missing: quorate registry register NAME ADDRESS -- COMMAND"
             )
+        need_supervisor()
         for pair in parsed.metadata:
             if not pair.partition("=")[0] or "=" not in pair:
                 parser.error(

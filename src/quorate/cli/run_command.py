@@ -23,7 +23,7 @@ from quorate.cli.connection import with_client
 from quorate.cli.options import DEADLINE_SECONDS, add_cluster, new_parser
 from quorate.client.async_client import AsyncClient
 from quorate.errors import LockTimeout
-from quorate.platforms import clocks, supervisor
+from quorate.platforms import clocks, signals, supervisor, support
 from quorate.recipes import Claim, HeldLock
 from quorate.recipes.leases import MARGIN, Hold
 
@@ -31,7 +31,7 @@ EXIT_LOST: Final = 75
 """The claim was lost. The other codes are those of shells."""
 GRACE_SECONDS: Final = 8.0
 """How long a command may take to end after a signal. Docker kills everything after ten."""
-SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)
+SIGNALS: Final = signals.named("SIGTERM", "SIGHUP", "SIGINT", "SIGQUIT")
 
 
 def split_command(arguments: list[str]) -> tuple[list[str], list[str]]:
@@ -40,6 +40,11 @@ def split_command(arguments: list[str]) -> tuple[list[str], list[str]]:
         return arguments, []
     place = arguments.index("--")
     return arguments[:place], arguments[place + 1 :]
+
+
+def need_supervisor() -> None:
+    """Raise ConfigurationError on a system that can't run a `SupervisedCommand`."""
+    support.need_unix('a command after "--"', "the same recipe in a Python program")
 
 
 class SupervisedCommand:
@@ -222,6 +227,7 @@ def run_while_held(
     parsed = parser.parse_args(arguments)
     if not parsed.name:
         parser.error(f"the name is missing: {parser.prog} NAME -- COMMAND ARGUMENT...")
+    need_supervisor()
     variables = {key: text.format(name=parsed.name) for key, text in environment.items()}
 
     async def body(client: AsyncClient) -> int:

@@ -181,7 +181,12 @@ def _results(seeds: Any, settings: Settings, workers: int) -> Iterator[Result]:
         _prepare_process()
         yield from map(_run_one, tasks)
         return
-    context = multiprocessing.get_context("forkserver")
+    can_fork = "forkserver" in multiprocessing.get_all_start_methods()
+    context = (
+        multiprocessing.get_context("forkserver")
+        if can_fork
+        else multiprocessing.get_context("spawn")
+    )
     with context.Pool(workers, initializer=_prepare_process) as pool:
         # A pool asks for all tasks at once: where time is the limit they must not all be made.
         while batch := list(islice(tasks, workers * BATCH_PER_WORKER)):
@@ -257,6 +262,8 @@ def _replay(result: Result, settings: Settings, arguments: argparse.Namespace) -
         print(f"\nto repeat it: {command}", file=out)
     if arguments.trace:
         text = "".join(f"{at} {what}\n" for at, what in lines) + f"digest {again.trace}\n"
-        Path(arguments.trace).write_text(text)
+        Path(arguments.trace).write_text(text, "utf-8")
     if arguments.html:
-        Path(arguments.html).write_text(page(world.history, lines, command, world.scheduler.now))
+        Path(arguments.html).write_text(
+            page(world.history, lines, command, world.scheduler.now), "utf-8"
+        )

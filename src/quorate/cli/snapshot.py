@@ -19,11 +19,9 @@ from rich.progress import FileSizeColumn, Progress, TextColumn, TransferSpeedCol
 
 from quorate.cli.connection import cluster_store, with_client
 from quorate.cli.options import add_command, add_commands, add_connection, add_json, new_parser
-from quorate.cli.ownership import keeping_owner
 from quorate.client.async_client import AsyncClient
 from quorate.hosting.host import STORE_GROUP
-from quorate.node.config import NodeConfig
-from quorate.node.recovery import load_backup, restore
+from quorate.platforms.support import need_unix
 from quorate.protocol.raft.membership import decode_configuration
 from quorate.runtime.disk.backup_file import BackupFile
 from quorate.runtime.disk.snapshots import SnapshotMeta
@@ -125,6 +123,8 @@ def _progress() -> Iterator[Progress]:
 
 
 def _status(arguments: argparse.Namespace) -> int:
+    from quorate.node.recovery import load_backup
+
     meta, machine = load_backup(arguments.file)
     members = decode_configuration(meta.configuration).members
     keys = len(machine.history.live)
@@ -152,6 +152,11 @@ def _status(arguments: argparse.Namespace) -> int:
 
 
 def _restore(arguments: argparse.Namespace) -> int:
+    need_unix("quorate snapshot restore")
+    from quorate.cli.ownership import keeping_owner
+    from quorate.node.config import NodeConfig
+    from quorate.node.recovery import restore
+
     config = NodeConfig(
         name=arguments.name,
         data_dir=arguments.data_dir,

@@ -24,6 +24,7 @@ from typing import Final, NoReturn, TextIO
 
 import msgspec
 
+from quorate.cli.exit_codes import EXIT_UNREAD
 from quorate.cli.options import add_json, add_tls, client_tls_of, new_parser, size
 from quorate.errors import ConfigurationError
 from quorate.sorting import (
@@ -68,8 +69,6 @@ LINE_OPTIONS: Final = (
 )
 STDIN: Final = "/dev/stdin"
 STDOUT: Final = "/dev/stdout"
-EXIT_UNREAD: Final = 128 + signal.SIGPIPE
-"""The exit code of a program whose output nobody reads any more."""
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -114,7 +114,7 @@ def _run_statements(parsed: argparse.Namespace, query_timeout: float | None) -> 
         form = OutputFormat.TABLE if sys.stdout.isatty() else OutputFormat.PLAIN
     for stream in (sys.stdin, sys.stdout):
         if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
-            stream.reconfigure(encoding="utf-8")
+            stream.reconfigure(encoding="utf-8", newline="\n")
     with Client(
         parsed.url,
         tls=tls_of(parsed),

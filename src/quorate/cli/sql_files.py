@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,6 +14,7 @@ from urllib.parse import quote, unquote
 from quorate.cli.sql_session import progress
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, QuorateError
+from quorate.platforms import file_names
 from quorate.store.types import ReadConsistency
 
 UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
@@ -90,12 +92,14 @@ def _sources(place: Path, database: str, known: Sequence[str]) -> dict[str, Path
 def _targets(path: str, database: str, known: Sequence[str]) -> dict[str, Path]:
     """Return the file for each database to save. A path that ends with "/" is created."""
     place = Path(path)
-    if path.endswith("/"):
+    if path.endswith(("/", os.sep)):
         place.mkdir(parents=True, exist_ok=True)
     if not place.is_dir():
         return {database or only(known): place}
     names = [database] if database else known
-    return {name: place / (quote(name, safe=" ") + SUFFIX) for name in names}
+    files = {name: quote(name, safe=" ") + SUFFIX for name in names}
+    file_names.check(files.values())
+    return {name: place / file for name, file in files.items()}
 
 
 def size_for_people(count: float) -> str:

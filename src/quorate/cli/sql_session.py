@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from quorate.cli.sql_import import import_file
 from quorate.cli.sql_output import OutputFormat, harmless, print_rows, visible
 from quorate.client.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest, StatementFailed
+from quorate.platforms.file_names import split_words
 from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.client.legacy import is_write_in_stream
 from quorate.sql.client.result import Result
@@ -184,7 +184,7 @@ class Session:
 
     def _command(self, line: str) -> None:
         try:
-            name, *arguments = shlex.split(line)
+            name, *arguments = split_words(line)
         except ValueError as error:
             raise InvalidRequest(f"{line}: {error}") from error
         commands: dict[str, tuple[Callable[..., None], int, int]] = {

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import base64
 import codecs
 import json
 import os
 import re
 import sys
-import threading
 from collections.abc import AsyncIterator
-from concurrent.futures import Future
 from contextlib import aclosing
 from typing import Any, Final
 
 from quorate.cli.sql_output import visible
+from quorate.cli.standard_input import read_input
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, LimitExceeded
 from quorate.streams.client.consumer import PAGE
@@ -76,26 +74,9 @@ def _split(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
     return key, value
 
 
-async def _chunk() -> bytes:
-    """Read what standard input has. The thread may wait for ever, so it is none of a pool."""
-    if sys.stdin is None:
-        raise InvalidRequest("standard input is closed")
-    read: Future[bytes] = Future()
-    read.set_running_or_notify_cancel()
-
-    def wait() -> None:
-        try:
-            read.set_result(os.read(sys.stdin.fileno(), CHUNK_BYTES))
-        except OSError as error:
-            read.set_exception(InvalidRequest(f"standard input can't be read: {error}"))
-
-    threading.Thread(target=wait, daemon=True).start()
-    return await asyncio.wrap_future(read)
-
-
 async def _all_input() -> bytes:
     data = b""
-    while chunk := await _chunk():
+    while chunk := await read_input(CHUNK_BYTES):
         data += chunk
         _check_size(len(data))
     return data
@@ -108,8 +89,12 @@ def _check_size(size: int) -> None:
 
 async def _lines(encoding: str) -> AsyncIterator[bytes]:
     """Iterate over the lines as they come, without their ends."""
-    chunk, rest = await _chunk(), bytearray()
-    while any(mark.startswith(chunk) for mark in MARKS) and chunk and (more := await _chunk()):
+    chunk, rest = await read_input(CHUNK_BYTES), bytearray()
+    while (
+        any(mark.startswith(chunk) for mark in MARKS)
+        and chunk
+        and (more := await read_input(CHUNK_BYTES))
+    ):
         chunk += more
     encoding = next((name for mark, name in MARKS.items() if chunk.startswith(mark)), encoding)
     decoder = codecs.getincrementaldecoder(encoding)() if encoding else None
@@ -132,7 +117,7 @@ async def _lines(encoding: str) -> AsyncIterator[bytes]:
             yield bytes(rest)
             return
         _check_size(len(rest))
-        chunk = await _chunk()
+        chunk = await read_input(CHUNK_BYTES)
 
 
 async def read(client: AsyncClient, arguments: argparse.Namespace) -> None:

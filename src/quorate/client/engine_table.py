@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl, unquote
 from quorate.engines.options import EngineOptions
 from quorate.engines.urls import ETCD_PORT, ZOOKEEPER_PORT, parse_addresses, split_login, user_of
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.platforms.support import need_unix
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
 
@@ -55,7 +56,13 @@ def _open_memory(url: str, options: EngineOptions) -> Store:
     return MemoryStore(clock=ports.clock, randomness=ports.randomness, name=url.partition(":")[2])
 
 
+def need_file_engine() -> None:
+    """Raise ConfigurationError on a system on which `file:` does not run."""
+    need_unix("file:", "memory:, a cluster or PostgreSQL")
+
+
 def _open_file(url: str, options: EngineOptions) -> Store:
+    need_file_engine()
     from quorate.embedded import FileStore
 
     return FileStore(url.partition(":")[2].removeprefix("//"), timeout=options.timeout)

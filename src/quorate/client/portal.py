@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
 from quorate.platforms.loops import new_event_loop
 from quorate.platforms.processes import after_fork
+from quorate.platforms.signals import acquire
 from quorate.runtime.concurrency.changes import Changes
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor
 from quorate.runtime.concurrency.tasks import current_owner, ended, in_the_name_of
@@ -266,7 +267,7 @@ class _Call(Generic[Result]):
 
     def wait(self) -> Result:
         """Wait for the end, and return the result. Raises the error of the function."""
-        self._ended.acquire()
+        acquire(self._ended)
         result, error = self._outcomes[0]
         if error is None:
             return cast("Result", result)

@@ -12,6 +12,7 @@ import asyncio
 import hashlib
 import io
 import os
+import posixpath
 import re
 import weakref
 from collections import Counter
@@ -55,6 +56,7 @@ from quorate.files.client.files import FileReader, PathInfo, PathKind
 from quorate.files.client.writers import FileWriter
 from quorate.files.file_objects import buffered_editor, buffered_writer, check_target, editor_for
 from quorate.files.local_copies import parts_of, save, send
+from quorate.platforms import file_names
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials, without_password
 
@@ -281,6 +283,22 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         writer, finish = await self._writer(rpath, new=mode == "create")
         async with AsyncOutputFile(writer, finish):
             await send(parts_of(Path(lpath)), writer, callback.relative_update)
+
+    async def _get(
+        self, rpath: Any, lpath: Any, recursive: bool = False, *more: Any, **options: Any
+    ) -> Any:
+        """Check the names that become local ones. With a list, the caller has chosen them all."""
+        if file_names.ARE_RESTRICTED and not isinstance(lpath, list):
+            depth = options.get("maxdepth")
+            found = await self._expand_path(rpath, recursive=recursive, maxdepth=depth)
+            above, local = posixpath.commonpath(found), os.fspath(lpath)
+            is_directory = local.endswith(("/", os.sep)) or await asyncio.to_thread(
+                os.path.isdir, local
+            )
+            if is_directory or found[0] != self._strip_protocol(rpath):
+                above = posixpath.dirname(above)
+            file_names.check(each.removeprefix(above).strip("/") for each in found)
+        return await super()._get(rpath, lpath, recursive, *more, **options)
 
     async def _get_file(
         self, rpath: str, lpath: str, callback: Any = DEFAULT_CALLBACK, **_: Any

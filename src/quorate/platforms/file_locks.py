@@ -57,9 +57,10 @@ def holder_of(path: str | os.PathLike[str]) -> int | None:
 
 
 if sys.platform == "win32":
-    import msvcrt
 
     def _lock(descriptor: int, *, shared: bool, wait: bool) -> None:  # noqa: ARG001  all are exclusive
+        import msvcrt
+
         while True:
             try:
                 msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)

@@ -127,6 +127,14 @@ def punch_hole(descriptor: int, offset: int, size: int) -> None:
         fallocate(descriptor, _KEEP_SIZE | _PUNCH_HOLE, offset, size)
 
 
+def hand_over(path: str | os.PathLike[str]) -> None:
+    """Give what root has created to the owner of its directory, if its file system has owners."""
+    if sys.platform != "win32" and os.geteuid() == 0:
+        owner = os.stat(os.path.dirname(path))  # noqa: PTH116, PTH120  pathlib loads slowly
+        with suppress(OSError):
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
 def memory_directory() -> str | None:
     """Return a directory whose files are in memory, or None if the system has none."""
     return "/dev/shm" if os.path.isdir("/dev/shm") else None  # noqa: PTH112, S108  for `mkdtemp`

@@ -89,7 +89,7 @@ def readable_within(descriptor: int) -> Callable[[float], object]:
 
     Its result is true if the socket did, or if it has ended.
     """
-    if hasattr(select, "poll") and hasattr(select, "POLLIN"):
+    if sys.platform != "win32" and hasattr(select, "poll"):
         # Not `select`, which takes no descriptor above 1,023, except on Windows.
         poll = select.poll()
         poll.register(descriptor, select.POLLIN)

@@ -40,7 +40,7 @@ IDLE_SECONDS: Final = 1.0
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_CHILD_SUBREAPER: Final = 36
 PS: Final = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=")
-_prctl: Final = getattr(ctypes.CDLL(None), "prctl", None)
+_prctl: Final = None if sys.platform == "win32" else getattr(ctypes.CDLL(None), "prctl", None)
 
 
 def command_line(orders: int, group: int, clock: int, command: list[str]) -> list[str]:

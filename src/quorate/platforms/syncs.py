@@ -61,5 +61,5 @@ def sync_path(path: str | os.PathLike[str]) -> None:
 
 def begin_writeback(descriptor: int, offset: int, size: int) -> None:
     """Let the disk begin to write a range, so that a later sync is short. Only Linux can."""
-    if hasattr(os, "posix_fadvise") and hasattr(os, "POSIX_FADV_DONTNEED"):
+    if sys.platform == "linux" and hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, size, os.POSIX_FADV_DONTNEED)

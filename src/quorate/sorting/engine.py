@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from quorate.errors import ConfigurationError
+from quorate.platforms.support import need_unix
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sorting.files.workspace import Workspace
 from quorate.sorting.plan import Plan
@@ -76,7 +77,8 @@ def parse_engine(engine: Engine) -> Engine:
 
 
 def require_libraries() -> None:
-    """Raise ConfigurationError unless the libraries for sorting are installed."""
+    """Raise ConfigurationError unless sorting runs here, and its libraries are installed."""
+    need_unix("sorting")
     for name in ("numpy", "pyarrow"):
         if importlib.util.find_spec(name) is None:
             raise ConfigurationError(f"sorting needs {name}: pip install numpy pyarrow polars")

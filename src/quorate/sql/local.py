@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from itertools import count
+from os.path import realpath
 from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Final, NamedTuple
@@ -142,7 +143,8 @@ class Databases:
     """The databases that some clients share. The files are deleted with this object."""
 
     def __init__(self) -> None:
-        self._directory = mkdtemp(prefix="quorate-")
+        # Open files are found by their real paths, and on Windows SQLite resolves no name.
+        self._directory = realpath(mkdtemp(prefix="quorate-"))
         finalize(self, rmtree, self._directory, ignore_errors=True)
         self._groups: dict[str, int] = {}
         self._numbers = count(1)

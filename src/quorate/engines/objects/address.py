@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.platforms import file_names
 
 OPTIONS: Final = {
     "s3": ("collect", "endpoint", "region", "profile"),
@@ -58,6 +59,7 @@ def parse_files_address(url: str) -> FilesAddress:
         raise InvalidRequest("the option collect in the files URL must be yes or no")
     host, slash, path = ("", "", place) if scheme == "file" else place.partition("/")
     path = unquote(slash + path)
+    path = file_names.in_url(path) if scheme == "file" else path
     if scheme == "file" and not path.startswith("/"):
         raise InvalidRequest(
             "the files URL needs an absolute path after file:, so that all clients find the same "

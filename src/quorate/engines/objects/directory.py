@@ -20,7 +20,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.platforms import syncs
+from quorate.platforms import file_names, syncs
 from quorate.platforms.files import open_descriptor
 
 TRIES: Final = 10
@@ -32,7 +32,7 @@ class DirectoryObjects(ObjectStore):
 
     def __init__(self, address: FilesAddress, timeout: float) -> None:
         self._url = address.url
-        self._root = Path(address.path or "/")
+        self._root = Path(file_names.from_url(address.path) or "/")
         self._threads = Threads(self._url, timeout, self._error)
 
     @property

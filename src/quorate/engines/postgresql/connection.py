@@ -17,6 +17,7 @@ from psycopg import pq
 from psycopg.pq.abc import PGresult
 
 from quorate.platforms.sockets import readable_within
+from quorate.platforms.watched_sockets import on_watching_loop, watch
 
 CONNECT_SECONDS_MIN: Final = 2
 """The shortest `connect_timeout` that libpq takes."""
@@ -48,7 +49,7 @@ class Connection:
         self._is_unreplicated = False
         # libpq closes its own descriptor at an error. If a forked child has a copy of it, the event
         # loop could then never stop watching it.
-        self._socket = os.dup(self._libpq.socket)
+        self._socket = watch(self._libpq.socket)
         self._loop = asyncio.get_running_loop()
         self._results: list[PGresult] = []
         self._answered: asyncio.Future[None] | None = None
@@ -61,7 +62,7 @@ class Connection:
         """The channel that it listens on."""
         self.on_notification: Callable[[bytes], None] | None = None
         self.on_end: Callable[[], None] | None = None
-        self._loop.add_reader(self._socket, self._read)
+        self._socket.add_reader(self._read)
 
     @classmethod
     async def open(cls, parameters: dict[str, Any], patience: float) -> Connection:
@@ -69,7 +70,7 @@ class Connection:
         if "PGCONNECT_TIMEOUT" not in os.environ:
             parameters.setdefault("connect_timeout", max(round(patience), CONNECT_SECONDS_MIN))
         try:
-            return cls(await psycopg.AsyncConnection.connect(autocommit=True, **parameters))
+            return cls(await _connect(autocommit=True, **parameters))
         except psycopg.Error as error:
             # libpq has no SQLSTATE for a failed login.
             was_asked = _was_asked_for_password(error) or await _asks_over_tls(error, parameters)
@@ -113,9 +114,7 @@ class Connection:
         if not self.is_open:
             return
         self.is_open = False
-        self._loop.remove_reader(self._socket)
-        self._loop.remove_writer(self._socket)
-        os.close(self._socket)
+        self._socket.close()
         self._libpq.notice_handler = None
         self._libpq.finish()
         if self._answered is not None and not self._answered.done():
@@ -127,7 +126,7 @@ class Connection:
         try:
             self._libpq.send_query(script)
             if self._libpq.flush():
-                self._loop.add_writer(self._socket, self._write)
+                self._socket.add_writer(self._write)
         except psycopg.Error as error:
             self.close(_first_line(error))
 
@@ -135,7 +134,7 @@ class Connection:
         self._heard_at = self._loop.time()
         try:
             if not self._libpq.flush():
-                self._loop.remove_writer(self._socket)
+                self._socket.remove_writer()
         except psycopg.Error as error:
             self.close(_first_line(error))
 
@@ -167,7 +166,7 @@ class Connection:
     def _check_silence(self, patience: float) -> None:
         # If this process was frozen itself, the answer may be waiting. And after a reset, uvloop
         # calls a reader only once, which may get no further than the server's last message.
-        if self.is_open and readable_within(self._socket)(0):
+        if self.is_open and readable_within(self._socket.descriptor)(0):
             self._read()
         left = self._heard_at + patience - self._loop.time()
         if left > 0.001:
@@ -189,6 +188,10 @@ class Connection:
         return value
 
 
+async def _connect(**parameters: Any) -> psycopg.AsyncConnection[Any]:
+    return await on_watching_loop(psycopg.AsyncConnection.connect(**parameters))
+
+
 def _was_asked_for_password(error: psycopg.Error) -> bool:
     tried = error.pgconn
     return tried is not None and (tried.needs_password or tried.used_password)
@@ -200,7 +203,7 @@ async def _asks_over_tls(error: psycopg.Error, parameters: dict[str, Any]) -> bo
     if not any((each.keyword, each.val) == (b"sslmode", b"prefer") for each in options):
         return False
     try:
-        opened = await psycopg.AsyncConnection.connect(**parameters | {"sslmode": "require"})
+        opened = await _connect(**parameters | {"sslmode": "require"})
     except psycopg.Error as again:
         return _was_asked_for_password(again)
     await opened.close()

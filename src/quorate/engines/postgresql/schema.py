@@ -84,7 +84,7 @@ class Schema:
 
     async def _create(self, connection: Connection) -> None:
         folder = resources.files(__package__) / "sql"
-        definitions = "".join((folder / f"{name}.sql").read_text() for name in FILES)
+        definitions = "".join((folder / f"{name}.sql").read_text("utf-8") for name in FILES)
         # `CREATE SCHEMA IF NOT EXISTS` would need the right to create one even if it exists.
         script = f"""
             SET LOCAL lock_timeout = 0;

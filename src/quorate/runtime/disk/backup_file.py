@@ -71,6 +71,7 @@ class BackupFile:
         self._append(snapshots.encode_footer(self._body_bytes, self._checksum))
         with disk_errors(self._path):
             self._file.sync()
+            self._file.close()  # Windows renames no open file
             self._files.rename(self._unfinished, self._path)
             self._files.sync_directory(str(Path(self._path).parent))
         self._committed = True

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
@@ -144,7 +143,7 @@ def cut(connection: AnyConnection) -> None:
         blocking = sync_connection(connection)
         if not blocking.closed and not blocking.invalidated:
             number = _socket_holder(blocking.connection.driver_connection).fileno()
-            with socket.socket(fileno=os.dup(number)) as own:
+            with socket.socket(fileno=socket.dup(number)) as own:
                 own.shutdown(socket.SHUT_RDWR)
 
 

@@ -47,8 +47,9 @@ _MAGIC: Final = b"QSUMS\0\0\1"
 _SUM_BYTES: Final = 4
 _FILE_HEADER_BYTES: Final = 100
 _LOG: Final = "-wal"
-_ONE_PROCESS: Final = "unix-excl"
-"""This VFS of SQLite keeps the index of a log in the heap, for all connections of the process."""
+_ONE_PROCESS: Final = "unix-excl" if "unix-excl" in apsw.vfs_names() else ""
+"""This VFS of SQLite keeps the index of a log in the heap, for all connections of the process.
+Windows has only the default one, which keeps it in a file."""
 _LOG_HEADER_BYTES: Final = 32
 _FRAME_HEADER_BYTES: Final = 24
 _PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))

@@ -1,0 +1,58 @@
+"""Names from elsewhere as names of local files. Source: Microsoft, "Naming Files, Paths"."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Iterable
+from typing import Final
+
+from quorate.errors import InvalidRequest
+
+ARE_RESTRICTED: Final = sys.platform == "win32"
+"""Whether paths follow Windows' rules. Elsewhere, `check` rejects nothing."""
+_SPECIAL: Final = (
+    r'(?is).*[\x00-\x1f\\:*?"<>|].*|.*[. ]'
+    r"|(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³]) *(\..*)?"
+)
+"""Names that lead to another directory, a drive, a device or a hidden stream, or get changed."""
+
+
+def check(paths: Iterable[str]) -> None:
+    """Raise InvalidRequest unless each path names a file of its own below a local directory.
+
+    The paths are relative, with "/" between their names.
+    """
+    seen: dict[str, str] = {}
+    for path in paths if ARE_RESTRICTED else ():
+        if any(re.fullmatch(_SPECIAL, name) for name in path.split("/")):
+            raise InvalidRequest(
+                f"Windows does not allow the name {path!r}: copy it alone, under another name"
+            )
+        if (other := seen.setdefault(path.lower(), path)) != path:
+            raise InvalidRequest(
+                f"{other!r} and {path!r} are the same name on Windows: copy one of them alone, "
+                "under another name"
+            )
+
+
+def split_words(line: str) -> list[str]:
+    """Do as `shlex.split`, but keep the backslashes of Windows' paths. Raises ValueError."""
+    words = shlex.shlex(line, posix=True)
+    words.whitespace_split, words.commenters = True, ""
+    if ARE_RESTRICTED:
+        words.escape = ""
+    return list(words)
+
+
+def in_url(path: str) -> str:
+    r"""Return a path as a `file:` URL has it: on Windows, `C:\data` becomes `/C:/data`."""
+    if ARE_RESTRICTED:
+        return re.sub(r"^(?=[A-Za-z]:/)", "/", path[:1] + path[1:].replace("\\", "/"))
+    return path
+
+
+def from_url(path: str) -> str:
+    """Return the local path for that of a `file:` URL."""
+    return re.sub(r"^/([A-Za-z]:)(/|$)", r"\1/", path) if ARE_RESTRICTED else path
