@@ -18,7 +18,7 @@ export PYTHONDONTWRITEBYTECODE :=
 test slow test-root coverage: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
 
 .PHONY: dev test check proof explore lint types rules names docs rest-of-check slow test-root
-.PHONY: coverage peers suites systems proof-root soak bench regression constraints clean
+.PHONY: types-windows coverage peers suites systems proof-root soak bench regression constraints clean
 
 dev: $(STAMP)
 	$(BIN)/quorate dev $(OPTIONS)
@@ -49,6 +49,15 @@ lint: $(VENV)/.quick
 
 types:
 	$(BIN)/mypy
+
+# All source as Windows sees it, without what is refused there: nodes, the mount, the sort, and
+# commands that run under a lock.
+NOT_ON_WINDOWS := cli/dev cli/local_cluster cli/node_signals cli/ownership cli/systemd doctor/disk \
+	gateways/etcd/server node/start_errors runtime/real/lmdb_table drivers/mount/ platforms/fuse \
+	sorting/files/ sorting/workers/ cli/run_command platforms/supervisor
+types-windows: $(VENV)/.quick
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/windows --follow-imports silent \
+	$(NOT_ON_WINDOWS:%=--exclude ^src/quorate/%) src
 
 # Whether a second type checker knows the types of all public names.
 names: $(VENV)/.tested
@@ -103,7 +112,7 @@ peers: suites
 	sh tools/peers.sh
 
 # The tests of these packages, which are only in their source archives. This needs no root.
-suites: $(VENV)/django $(VENV)/universal_pathlib $(VENV)/kazoo $(VENV)/node_modules
+suites: $(VENV)/django $(VENV)/universal_pathlib $(VENV)/kazoo $(VENV)/node_modules $(VENV)/windows
 $(VENV)/django $(VENV)/universal_pathlib $(VENV)/kazoo: $(VENV)/.tested
 	$(BIN)/python $(PIP) download --quiet --constraint tools/constraints.txt --no-deps \
 	--no-binary $(@F) --dest $@ $(@F)
@@ -114,6 +123,10 @@ $(VENV)/node_modules: $(VENV)/.tested
 	npm install --silent --ignore-scripts --prefix $(VENV) @libsql/client@0.17.4 drizzle-orm@0.45.4 \
 	kafkajs@2.2.4
 	touch $@
+
+# The wheels for Windows' Python, which runs under Wine.
+$(VENV)/windows: $(VENV)/.tested tools/windows_wheels.py
+	$(BIN)/python tools/windows_wheels.py $@
 
 # Dask, Ray and Spark, under the contract of sorting engines; Spark and its ZooKeeper 3.9 beside
 # our gateway. Spark needs a Java runtime.

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs other projects' servers from Debian's packages, without starting any of them, and
 # what the tests of partitions, of completion scripts, of the gRPC server, of Patroni, of Spark, of
-# mounted directories, of the console, of alerts and of packaging need.
+# mounted directories, of the console, of alerts, of packaging and of Windows need.
 set -eu
 umask 022
 missing=
@@ -33,6 +33,7 @@ command -v javac >/dev/null 2>&1 || missing="$missing default-jdk-headless"
 command -v node >/dev/null 2>&1 || missing="$missing nodejs"
 command -v npm >/dev/null 2>&1 || missing="$missing npm"
 command -v chromium >/dev/null 2>&1 || missing="$missing chromium"
+command -v wine >/dev/null 2>&1 || missing="$missing wine wine64"
 for shell in zsh fish; do
     command -v "$shell" >/dev/null 2>&1 || missing="$missing $shell"
 done
@@ -108,6 +109,16 @@ take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
 # The other versions of Python that are supported, where every user can run them.
 take_conda python3.12 python=3.12 /usr/local/lib/pythons/3.12
 take_conda python3.13 python=3.13 /usr/local/lib/pythons/3.13
+
+# Python for Windows, which runs under Wine. tools/windows_wheels.py names the same version.
+take_windows_python() {
+    place=/usr/local/lib/windows-python
+    [ ! -e "$place/python.exe" ] || return 0
+    CONDA_OVERRIDE_WIN=10 micromamba create --yes --quiet --prefix "$place" --platform win-64 \
+        --override-channels --channel conda-forge python=3.12 ||
+        echo "no Python for Windows: its tests will be skipped" >&2
+}
+take_windows_python
 
 # Programs with clients of Kafka and S3 for Go. Debian's Go is too old for them. They are built each
 # time, since their source may have changed.

@@ -28,7 +28,7 @@ class Block(NamedTuple):
 
 def blocks_of(page: str, text: str = "") -> list[Block]:
     blocks = []
-    for found in BLOCK.finditer(text or (ROOT / page).read_text()):
+    for found in BLOCK.finditer(text or (ROOT / page).read_text("utf-8")):
         code = textwrap.dedent(found["indented"] or found["fenced"])
         if not found["indented"] or COMMAND.match(code):
             blocks.append(Block(page, "indented" if found["indented"] else found["language"], code))

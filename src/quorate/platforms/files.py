@@ -65,11 +65,12 @@ def read_into(descriptor: int, buffer: memoryview, offset: int) -> int:
 def read_cached(descriptor: int, size: int, offset: int) -> bytes | None:
     """Do as `read_at`, but return None if the system says that it would have to ask the disk."""
     # Only Linux can say so, and not to a Python that was built for an old C library, as conda's is.
-    if not (hasattr(os, "RWF_NOWAIT") and hasattr(os, "preadv")):
+    no_wait = getattr(os, "RWF_NOWAIT", None)
+    if no_wait is None or not hasattr(os, "preadv"):
         return read_at(descriptor, size, offset)
     buffer = bytearray(size)
     try:
-        count = os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)
+        count = os.preadv(descriptor, [buffer], offset, no_wait)
     except OSError as error:
         # A file system in memory has no such flag.
         return read_at(descriptor, size, offset) if error.errno == errno.EOPNOTSUPP else None
