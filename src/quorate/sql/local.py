@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import count
@@ -213,7 +214,7 @@ class Databases:
     def _discard(self, name: str) -> None:
         if load := self._loads.pop(name, None):
             load.upload.close()
-            remove(self._path(load.group))
+            self._remove(load.group)
 
     def _serve_pin(
         self, request: PinRequest | ReadStream, tell: Tell, owner: object, ports: Ports
@@ -276,7 +277,12 @@ class Databases:
     def _delete(self, name: str) -> None:
         if service := self._services.pop(name, None):
             service.close()
-        remove(self._path(self._groups.pop(name)))
+        self._remove(self._groups.pop(name))
+
+    def _remove(self, group: int) -> None:
+        # Windows deletes no file that a snapshot has open. It then goes with the directory.
+        with suppress(PermissionError):
+            remove(self._path(group))
 
     def _path(self, group: int) -> str:
         return f"{self._directory}/{group}.db"

@@ -12,15 +12,17 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import fsspec
+import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
-from tests.platforms.windows.engines import BINARY, new_name, on, python
+from tests.platforms.windows.engines import BINARY, POSTGRESQL, new_name, on, python
 from tests.waiting import until
 
 import quorate
 from quorate.fencing import fenced_write
 from quorate.platforms import loops
+from quorate.transactions.databases.connections import cut
 
 LARGE = random.Random(1).randbytes(700_000)
 DJANGO = """
@@ -108,6 +110,45 @@ def test_a_database_is_saved_replaced_and_dropped(url: str, tmp_path: Path) -> N
     with closing(sqlite3.connect(file)) as saved:
         assert saved.execute("SELECT * FROM t").fetchall() == [(BINARY,)]
     file.unlink()
+
+
+def test_a_database_is_dropped_while_a_snapshot_has_its_file_open() -> None:
+    async def main() -> None:
+        async with quorate.AsyncClient("memory:") as client:
+            database = client.database("shop")
+            await database.execute("CREATE TABLE t(v)")
+            _snapshot = await database.snapshot()
+            assert await database.drop()
+            await database.execute("CREATE TABLE t(v)")
+
+    asyncio.run(main())
+
+
+@on("postgresql")
+def test_the_default_loop_connects_again_to_postgresql(url: str) -> None:
+    name = new_name()
+    end = (
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = %s"
+    )
+
+    async def main() -> None:
+        async with quorate.AsyncClient(f"{url}&application_name={name}") as client:
+            await client.kv.put(name, "before")
+            with psycopg.connect(POSTGRESQL) as other:
+                assert other.execute(end, [name]).fetchall()
+            assert (await client.kv.get(name)).value == b"before"
+
+    asyncio.run(main())
+
+
+@on("postgresql")
+def test_the_socket_of_a_driver_can_be_shut(url: str) -> None:
+    engine = sqlalchemy.create_engine(url.partition("?")[0].replace(":", "+psycopg:", 1))
+    with engine.connect() as connection:
+        cut(connection)
+        with pytest.raises(sqlalchemy.exc.OperationalError):
+            connection.exec_driver_sql("SELECT 1")
+    engine.dispose()
 
 
 @on("memory", "postgresql")
