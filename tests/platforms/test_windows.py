@@ -22,9 +22,16 @@ import pytest
 pytestmark = [pytest.mark.peer, pytest.mark.system]
 
 TESTS = Path(__file__).with_name("windows")
+FILES = ("documents.py", "contracts.py", "clients.py", "commands.py", "refusals.py")
 SOURCE = Path(__file__).parents[2] / "src"
 PYTHON = Path("/usr/local/lib/windows-python/python.exe")
 WHEELS = Path(sys.prefix, "windows")
+WITHOUT = (
+    *("mscoree", "mshtml", "winemenubuilder.exe", "winedbg.exe", "winebus.sys", "wineusb.sys"),
+    "wbemprox",  # Wine 8's WMI crashes when `platform` asks it
+    "mountmgr.sys",  # each `stat` would ask its process, which doubles the time of an import
+)
+"""The parts of Wine that are turned off."""
 
 
 @contextmanager
@@ -36,8 +43,7 @@ def wine(prefix: Path) -> Iterator[dict[str, str]]:
         **os.environ,
         "WINEPREFIX": str(prefix),
         "WINEDEBUG": "-all",
-        # No .NET, browser, menus or debugger. Wine 8's WMI crashes when `platform` asks it.
-        "WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe,winedbg.exe,wbemprox=",
+        "WINEDLLOVERRIDES": f"{','.join(WITHOUT)}=",
         "PYTHONPATH": f"Z:{SOURCE};Z:{WHEELS}",
         "DISPLAY": "",
         # Else libpq looks for a file with passwords, and complains about a call that Wine 8 lacks.
@@ -82,11 +88,12 @@ def windows(request, tmp_path_factory) -> Iterator[tuple[list[str], dict[str, st
                 node.kill()
 
 
-@pytest.mark.parametrize("name", ["documents", "contracts", "clients", "commands", "refusals"])
-def test_on_windows(windows, name: str) -> None:
+@pytest.mark.timeout(900)
+def test_on_windows(windows) -> None:
+    """All in one process, since imports are slow under Wine."""
     python, environment = windows
     done = subprocess.run(
-        [*python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--tb=short", f"{name}.py"],
+        [*python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--tb=short", *FILES],
         cwd=TESTS,
         # Windows' own code page counts.
         env=environment | {"PYTHONUTF8": "0", "PYTHONIOENCODING": ""},

@@ -142,12 +142,17 @@ def test_the_default_loop_connects_again_to_postgresql(url: str) -> None:
 
 
 @on("postgresql")
-def test_the_socket_of_a_driver_can_be_shut(url: str) -> None:
-    engine = sqlalchemy.create_engine(url.partition("?")[0].replace(":", "+psycopg:", 1))
-    with engine.connect() as connection:
-        cut(connection)
-        with pytest.raises(sqlalchemy.exc.OperationalError):
+def test_a_commit_on_a_connection_that_was_cut_has_an_unknown_outcome(url: str) -> None:
+    engine = sqlalchemy.create_engine(POSTGRESQL.replace(":", "+psycopg:", 1))
+
+    def commit() -> None:
+        with quorate.Client(url) as client, client.transaction() as tx:
+            connection = tx.enlist(engine)
             connection.exec_driver_sql("SELECT 1")
+            cut(connection)
+
+    with pytest.raises(quorate.OutcomeUnknown):
+        commit()
     engine.dispose()
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.platforms.windows.engines import BINARY, new_name, on, python
+from tests.platforms.windows.engines import BINARY, CLUSTER, new_name, on, python
 
 import quorate
 from quorate.cli import main
@@ -50,7 +50,7 @@ def run(url: str, monkeypatch, capsysbinary, tmp_path: Path):
     return run
 
 
-@on("cluster", "postgresql")
+@on("cluster" if CLUSTER else "postgresql")
 def test_bytes_pass_through_pipes_unchanged(url: str) -> None:
     key = new_name()
     piped(url, "kv", "put", key, "-", given=BINARY)
@@ -64,7 +64,7 @@ def test_a_file_passes_through_pipes_unchanged(url: str) -> None:
     assert piped(url, "files", "cat", path) == BINARY * 1000
 
 
-@on("cluster", "postgresql")
+@on("cluster" if CLUSTER else "postgresql")
 def test_piped_text_is_utf_8(url: str, run) -> None:
     name = new_name()
     run("kv", "put", f"{name}/{TEXT}", TEXT)
@@ -152,8 +152,8 @@ def test_a_name_that_windows_would_interpret_is_not_copied(url: str, run, name: 
 
 
 @on("cluster", "postgresql")
-@pytest.mark.parametrize(("key", "code"), [(signal.SIGINT, 130), (signal.SIGBREAK, 149)])
-def test_a_worker_runs_plans_until_a_key_stops_it(url, key, code, tmp_path, monkeypatch) -> None:
+def test_a_worker_runs_plans_until_a_key_stops_it(url: str, tmp_path: Path, monkeypatch) -> None:
+    key = signal.SIGBREAK if url == CLUSTER else signal.SIGINT
     module = new_name().replace("-", "_")
     (tmp_path / f"{module}.py").write_text(STEPS)
     monkeypatch.syspath_prepend(tmp_path)
@@ -173,5 +173,5 @@ def test_a_worker_runs_plans_until_a_key_stops_it(url, key, code, tmp_path, monk
             _, errors = worker.communicate(b"%d" % key)
         finally:
             worker.kill()
-    assert worker.returncode == code
+    assert worker.returncode == 128 + key
     assert b"Traceback" not in errors

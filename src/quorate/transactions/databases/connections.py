@@ -29,6 +29,8 @@ ANSWER_SECONDS: Final = 20.0
 """How long a database may take to connect, or for a statement that waits for no lock."""
 APART_MAX: Final = 4
 """How many connections beside its pool an engine has for one purpose."""
+IS_CUT: Final = "quorate_is_cut"
+"""In the `info` of a connection after `cut`. On Windows, libpq still takes it for an open one."""
 TURNS: Final = "quorate_turns"
 """Where the dialect, which an engine shares with its copies, keeps what counts them."""
 
@@ -143,6 +145,7 @@ def cut(connection: AnyConnection) -> None:
         blocking = sync_connection(connection)
         if not blocking.closed and not blocking.invalidated:
             number = _socket_holder(blocking.connection.driver_connection).fileno()
+            blocking.info[IS_CUT] = True
             with socket.socket(fileno=socket.dup(number)) as own:
                 own.shutdown(socket.SHUT_RDWR)
 

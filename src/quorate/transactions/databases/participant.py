@@ -18,7 +18,7 @@ from sqlalchemy import Connection, event
 from sqlalchemy.engine.interfaces import DBAPIConnection
 
 from quorate.errors import BranchRefused, InvalidRequest, OutcomeUnknown
-from quorate.transactions.databases.connections import ANSWER_SECONDS
+from quorate.transactions.databases.connections import ANSWER_SECONDS, IS_CUT
 from quorate.transactions.databases.guards import ends_transaction
 from quorate.transactions.databases.tokens import Token
 
@@ -105,7 +105,7 @@ class Participant(ABC):
         """Commit the open branch in one phase. Raises BranchRefused, and OutcomeUnknown."""
         self._check_usable(connection)
         self.state = State.ENDING
-        driver = driver_connection(connection)
+        driver, info = driver_connection(connection), connection.info
         try:
             self._commit_alone(connection, seconds)
         except BranchRefused:
@@ -113,7 +113,7 @@ class Participant(ABC):
         except Exception as error:
             is_lost: Callable[..., bool] = connection.dialect.is_disconnect
             # A driver that gives up waiting, as after asyncpg's command_timeout, knows nothing.
-            if isinstance(error, OSError) or is_lost(error, driver, None):
+            if isinstance(error, OSError) or IS_CUT in info or is_lost(error, driver, None):
                 raise OutcomeUnknown(
                     f"the connection was lost during the commit of {self.name}: check whether its "
                     "changes are there"
