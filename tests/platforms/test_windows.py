@@ -46,10 +46,10 @@ def wine(prefix: Path) -> Iterator[dict[str, str]]:
         "WINEDLLOVERRIDES": f"{','.join(WITHOUT)}=",
         "PYTHONPATH": f"Z:{SOURCE};Z:{WHEELS}",
         "DISPLAY": "",
-        "TMPDIR": "",  # Python prefers it to Windows' own directory
         # Else libpq looks for a file with passwords, and complains about a call that Wine 8 lacks.
         "PGPASSWORD": "unused",
     }
+    environment.pop("TMPDIR", None)  # Python prefers it to Windows' own directory
 
     def run(*command: str) -> None:
         # Wine's services would keep a pipe open.
