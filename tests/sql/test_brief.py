@@ -15,6 +15,7 @@ from tests.sql.test_differences import NUMBERS
 from tests.sql.test_service import Client
 
 from quorate.errors import StatementFailed
+from quorate.platforms import syncs
 from quorate.runtime.real.ports import real_ports
 from quorate.sql.local import open_local
 from quorate.sql.requests import End
@@ -184,12 +185,12 @@ def test_a_statement_is_answered_after_an_error_that_is_not_sqlites(
 def test_the_loop_syncs_nothing_when_the_log_of_sqlite_begins_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    threads, fsync = [], os.fsync
+    threads, sync = [], syncs.sync
 
     async def body(client: Watched) -> None:
         assert await client.is_brief("INSERT INTO t(x) VALUES (1)")
         monkeypatch.setattr(
-            os, "fsync", lambda e: threads.append(threading.get_ident()) or fsync(e)
+            syncs, "sync", lambda e: threads.append(threading.get_ident()) or sync(e)
         )
         await client.service.mark(client.service._replica.base)
         assert await client.is_brief("INSERT INTO t(x) VALUES (1)")

@@ -391,7 +391,8 @@ _VFS: Final = _Vfs(_NAME, "", maxpathname=4096)
 def connect(path: str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> apsw.Connection:
     """Open a SQLite file. If it has checksums, reading a damaged page raises PageDamaged."""
     if has_checksums(path):
-        return _Connection(path, flags=flags, vfs=_NAME)
+        # If a path has a link, as macOS's /tmp and /var are, APSW takes SQLite's note for an error.
+        return _Connection(os.path.realpath(path), flags=flags, vfs=_NAME)
     return apsw.Connection(path, flags=flags)
 
 
