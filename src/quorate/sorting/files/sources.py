@@ -16,7 +16,7 @@ from typing import Final
 from quorate.errors import InvalidRequest
 from quorate.sorting.files.cluster_files import SortedFiles
 from quorate.sorting.files.file_systems import address_input, expand_address, is_address
-from quorate.sorting.files.open_files import REMOTE, open_file
+from quorate.sorting.files.open_files import REMOTE, is_open_file, open_file
 from quorate.sorting.files.workspace import MANIFEST, Workspace
 from quorate.sorting.formats import (
     BYTES,
@@ -98,6 +98,9 @@ def is_stream(path: str) -> bool:
         # Other devices, such as /dev/zero, may never end.
         with Path(path).open("rb") as file:
             return file.isatty() or status.st_rdev == Path(os.devnull).stat().st_rdev
+    if is_open_file(os.path.realpath(path)):
+        # On macOS, /dev/stdin does not lead to a file's name, and a worker would open its own.
+        return True
     return stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode)
 
 
