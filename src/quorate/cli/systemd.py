@@ -11,7 +11,6 @@ import logging
 import os
 import socket
 import threading
-import time
 from queue import Empty, SimpleQueue
 from typing import Final
 
@@ -36,7 +35,7 @@ class Notifier:
         self._messages: SimpleQueue[str | None] = SimpleQueue()
         self._status = ""
         self._is_reading = self._has_warned = False
-        self._work_clock = thread_clock() or time.process_time_ns
+        self._work_clock = thread_clock()
         self._sender = threading.Thread(target=self._run, name="quorate-systemd", daemon=True)
         if self._address:
             self._sender.start()

@@ -43,10 +43,13 @@ def missed_sleep_ns() -> int:
     return _read(_BOOT) - _read(getattr(time, "CLOCK_MONOTONIC", None))
 
 
-def thread_clock() -> Callable[[], int] | None:
-    """Return a function by which any thread reads the CPU time of this one; None if none can."""
+def thread_clock() -> Callable[[], int]:
+    """Return a function by which any thread reads the CPU time of this one.
+
+    Only Linux has such a clock. Elsewhere it is the time of the whole process.
+    """
     if not hasattr(time, "pthread_getcpuclockid"):
-        return None
+        return time.process_time_ns
     clock = time.pthread_getcpuclockid(threading.get_ident())
     return lambda: _read(clock)
 

@@ -87,11 +87,7 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> None:
 def copy_range(source: int, target: int, begin: int, end: int) -> None:
     """Copy a range of a file to the current position of another."""
     while begin < end:
-        # The `sendfile` of macOS writes only to sockets.
-        if sys.platform == "linux" and hasattr(os, "sendfile"):
-            count = os.sendfile(target, source, begin, end - begin)
-        else:
-            count = os.write(target, read_at(source, min(end - begin, COPY_BYTES), begin))
+        count = _copy_some(source, target, begin, end - begin)
         if not count:
             raise OSError(errno.EIO, "a file became shorter while it was copied")
         begin += count
@@ -130,6 +126,18 @@ def punch_hole(descriptor: int, offset: int, size: int) -> None:
 def memory_directory() -> str | None:
     """Return a directory whose files are in memory, or None if the system has none."""
     return "/dev/shm" if os.path.isdir("/dev/shm") else None  # noqa: PTH112, S108  for `mkdtemp`
+
+
+def _copy_some(source: int, target: int, offset: int, size: int) -> int:
+    if hasattr(os, "sendfile"):
+        try:
+            count: int = os.sendfile(target, source, offset, size)
+        except OSError as error:
+            if error.errno != errno.ENOTSOCK:  # macOS sends only to sockets
+                raise
+        else:
+            return count
+    return os.write(target, read_at(source, min(size, COPY_BYTES), offset))
 
 
 def _write_some(descriptor: int, data: bytes | memoryview, offset: int) -> int:

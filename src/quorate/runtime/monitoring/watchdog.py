@@ -49,9 +49,8 @@ class Watchdog:
         """Watch the running loop, until `close`."""
         self._beat_at = time.thread_time()
         self._beat()
-        if (clock := thread_clock()) is not None:  # without it, stalls have no stack
-            arguments = threading.get_ident(), clock
-            threading.Thread(None, self._watch, "quorate-watchdog", arguments, daemon=True).start()
+        arguments = threading.get_ident(), thread_clock()
+        threading.Thread(None, self._watch, "quorate-watchdog", arguments, daemon=True).start()
 
     def close(self) -> None:
         """Stop watching."""
@@ -73,9 +72,11 @@ class Watchdog:
                 file.write(f"process {os.getpid()} held its loop for {seconds:.2f} s{where}\n")
 
     def _watch(self, thread: int, clock: Callable[[], int]) -> None:
+        seen, seen_at = self._beat_at, clock()
         while not self._closed.wait(BEAT_SECONDS):
             beat = self._beat_at
-            is_held = clock() / 1e9 - beat >= self._stall_seconds / 2
-            if is_held and self._stack[0] != beat:
+            if beat != seen:
+                seen, seen_at = beat, clock()
+            elif (clock() - seen_at) / 1e9 >= self._stall_seconds / 4 and self._stack[0] != beat:
                 frame = sys._current_frames().get(thread)  # noqa: SLF001  documented in spite of its name
                 self._stack = beat, "".join(traceback.format_stack(frame, FRAMES)).rstrip()
