@@ -59,6 +59,7 @@ rules:
 	$(BIN)/ruff format --check
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python tools/import_rules.py
+	$(BIN)/python -m tools.platform_rules
 	$(BIN)/python tools/blocking_classes.py --check
 	$(BIN)/python tools/command_reference.py --check
 	$(BIN)/python tools/kafka_messages.py --check
