@@ -34,7 +34,7 @@ from tests.transactions.databases.servers import (
     Server,
     is_installed,
 )
-from tests.waiting import until
+from tests.waiting import has_ended, until
 
 from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 
@@ -182,15 +182,9 @@ def shared_by(config: pytest.Config, directory: Path) -> SharedServers:
 def _end(process: int, number: int) -> None:
     """End a process by a signal, and wait until it has ended."""
 
-    def runs() -> bool:
-        # A process that has ended stays as a zombie until the one that started it asks for it.
-        with suppress(OSError):
-            return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-        return False
-
     with suppress(ProcessLookupError):
         os.kill(process, number)
-        until(lambda: not runs())
+        until(lambda: has_ended(process))
 
 
 def end_all(directory: Path) -> None:

@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
+import psutil
+
 Item = TypeVar("Item")
 PATIENCE_SECONDS: Final = 60.0
 
@@ -28,3 +30,11 @@ def next_items(changes: Iterator[Item]) -> list[Item]:
 
     until(has_any)
     return items
+
+
+def has_ended(process: int) -> bool:
+    """Return whether a process has ended. It stays as a zombie until its parent asks for it."""
+    try:
+        return psutil.Process(process).status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True

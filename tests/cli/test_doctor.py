@@ -248,6 +248,7 @@ def test_a_low_limit_of_open_files_is_found(node: tuple[str, ...]) -> None:
     assert "may open only 200 files" in done.stdout
 
 
+@pytest.mark.linux
 def test_the_limits_of_a_control_group_count(
     capsys: Capture, node: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,7 +14,15 @@ import quorate
 
 WITHOUT_DATA = {
     *("cli", "codecs", "discovery", "doctor", "drivers", "fencing", "monitoring", "testing"),
-    *("gateways/console", "gateways/grpc", "hosting", "protocol", "runtime", "simulation"),
+    *(
+        "gateways/console",
+        "gateways/grpc",
+        "hosting",
+        "platforms",
+        "protocol",
+        "runtime",
+        "simulation",
+    ),
 }
 """Packages that keep no data of their own. They pass calls on to a part, or work below all."""
 

@@ -17,16 +17,21 @@ from typing import Final
 import pytest
 
 from quorate.cli import local_cluster
+from quorate.platforms.processes import raise_open_files_limit
+from quorate.platforms.sockets import outgoing_ports
 
-FIRST: Final = 61_000
-"""Linux gives outgoing connections the ports up to 60,999."""
 BLOCK: Final = 300
+OPEN_FILES: Final = 1_024
+"""As on Linux. With the 256 of macOS, nodes in the test's process would reject connections."""
 
 
 @cache
 def own_ports() -> Iterator[int]:
     """Return an endless cycle of the ports of this process."""
-    for first in range(FIRST, local_cluster.LAST_PORT_OF_ALL - BLOCK, BLOCK):
+    outgoing = outgoing_ports()
+    above = range(outgoing.stop, local_cluster.LAST_PORT_OF_ALL - BLOCK, BLOCK)
+    # macOS takes all ports up to the last one. There, `quorate dev` rarely chooses one of these.
+    for first in above or range(outgoing.start - BLOCK, local_cluster.LAST_PORT, -BLOCK):
         try:
             claim = socket.create_server(("127.0.0.1", first))
         except OSError:
@@ -37,4 +42,5 @@ def own_ports() -> Iterator[int]:
 
 
 def pytest_configure() -> None:
+    raise_open_files_limit(OPEN_FILES)
     local_cluster._candidates = own_ports

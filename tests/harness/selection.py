@@ -16,6 +16,8 @@ from typing import Final
 
 import pytest
 
+from quorate.platforms import procfs
+
 LATER: Final = ("slow", "peer", "root", "soak", "heavy")
 QUICK: Final = " and ".join(f"not {mark}" for mark in LATER)
 """What pytest selects without `-m`."""
@@ -25,6 +27,8 @@ GET_PEERS: Final = re.compile(r"make (peers|suites)")
 OTHER_ENGINES: Final = ("file", "etcd", "zookeeper", "postgresql", "cassandra", "mongodb")
 """Each engine passes a contract. So a test with the fixture `url` runs on these only in
 `make proof`, unless it has the mark `every_engine`."""
+IS_LINUX: Final = procfs.exists()
+"""False also in the imitation of macOS."""
 
 _running: list[pytest.Item] = []
 
@@ -63,6 +67,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Don't import files without quick tests: that takes time, and packages of `make check`."""
+    if not IS_LINUX and collection_path.match("test_*.py") and "linux" in _marks(collection_path):
+        return True
     if config.option.markexpr != QUICK:
         return None
     if collection_path.is_dir():
@@ -70,16 +76,22 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return (collection_path.match("test_*.py") and _is_marked_for_later(collection_path)) or None
 
 
-@cache
 def _is_marked_for_later(file: Path) -> bool:
+    return not _marks(file).isdisjoint(LATER)
+
+
+@cache
+def _marks(file: Path) -> set[str]:
+    """Return the marks of a whole file, without importing it."""
     marks = re.search(r"^pytestmark = (\[\n(?:    .*\n)+|.*)", file.read_text(), re.MULTILINE)
-    return bool(marks and re.search(rf"\bmark\.({'|'.join(LATER)})\b", marks[1]))
+    return set(re.findall(r"\bmark\.(\w+)", marks[1])) if marks else set()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> Generator[None]:
+    items[:] = [each for each in items if IS_LINUX or not each.get_closest_marker("linux")]
     for item in items:
         _add_implied_marks(item)
     yield  # pytest selects by the marks

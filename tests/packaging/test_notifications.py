@@ -17,7 +17,7 @@ from quorate import Client
 from quorate.cli import systemd
 from quorate.cli.local_cluster import free_ports
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.linux, pytest.mark.system]
 
 
 def serve(directory: Path, name: str, port: int, *options: str) -> list[str]:

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from caio import linux_aio
 
 from quorate.protocol.raft.messages import HardState
 from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
@@ -144,6 +143,7 @@ def test_a_log_and_a_snapshot_live_on_a_real_disk(tmp_path: Path) -> None:
     assert list(store.read_chunks(meta)) == [b"state"]
 
 
+@pytest.mark.linux
 def test_the_monotonic_clock_includes_sleep() -> None:
     clock = RealClock()
     before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
@@ -216,6 +216,7 @@ async def synced(background: ThreadBackground, file: File) -> BaseException | No
     return await heard
 
 
+@pytest.mark.linux
 def test_a_sync_does_not_wait_for_the_thread(background: ThreadBackground, tmp_path: Path) -> None:
     file = RealFiles().create(str(tmp_path / "log"))
     go_on = threading.Event()
@@ -247,9 +248,12 @@ def test_a_sync_that_cannot_start_is_reported(background: ThreadBackground) -> N
     os.close(writer)
 
 
+@pytest.mark.linux
 def test_a_sync_that_fails_in_the_kernel_is_reported(
     background: ThreadBackground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    from caio import linux_aio
+
     # A healthy disk fails no sync, but any fails a write beyond the largest file.
     past = functools.partial(linux_aio.Operation.write, b"x", offset=2**62)
     monkeypatch.setattr(linux_aio.Operation, "fdsync", past)

@@ -4,44 +4,38 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from pathlib import Path
+
+import psutil
+
+from quorate.platforms import procfs
 
 
 def descendants(root: int) -> list[int]:
     """Return the processes that a process has started, directly or not."""
-    parents = {}
-    for path in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            status = (path / "stat").read_text()
-            parents[int(path.name)] = int(status.rpartition(")")[2].split()[1])
-    found = [root]
-    for each in found:
-        found += [child for child, parent in parents.items() if parent == each]
-    return found[1:]
+    with suppress(psutil.Error):
+        return [each.pid for each in psutil.Process(root).children(recursive=True)]
+    return []
 
 
 def workers() -> list[int]:
     """Return the sort workers of this process, directly started or not."""
     found = []
     for process in descendants(os.getpid()):
-        with suppress(OSError):
-            if b"quorate.sorting.workers.worker" in Path(f"/proc/{process}/cmdline").read_bytes():
+        with suppress(psutil.Error):
+            if "quorate.sorting.workers.worker" in " ".join(psutil.Process(process).cmdline()):
                 found.append(process)
     return found
 
 
 def resident(process: int) -> int:
-    with suppress(OSError):
-        return int(Path(f"/proc/{process}/statm").read_text().split()[1]) * os.sysconf(
-            "SC_PAGE_SIZE"
-        )
+    with suppress(psutil.Error):
+        return psutil.Process(process).memory_info().rss
     return 0
 
 
 def most_resident(process: int) -> int:
     """Return the most memory that a process has used. Regular measurements may miss this peak."""
-    with suppress(OSError):
-        for line in Path(f"/proc/{process}/status").read_text().splitlines():
-            if line.startswith("VmHWM:"):
-                return int(line.split()[1]) * 1024
-    return 0
+    for line in procfs.read(f"{process}/status").splitlines():
+        if line.startswith("VmHWM:"):
+            return int(line.split()[1]) * 1024
+    return resident(process)  # only Linux reports the peak

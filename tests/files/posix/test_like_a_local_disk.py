@@ -26,6 +26,8 @@ from tests.system import ordinary_user
 import quorate
 from quorate.cli.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.linux
+
 MANUAL = Path(__file__).parents[3] / "docs/how-to/mount.md"
 
 

@@ -141,8 +141,9 @@ def test_small_frames_are_sent_without_delay(loop: str) -> None:
                 descriptor = one._transport.get_extra_info("socket").fileno()
                 with socket.socket(fileno=socket.dup(descriptor)) as own:
                     assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
-                    # It would close a connection whose other side reads slowly.
-                    assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
+                    if hasattr(socket, "TCP_USER_TIMEOUT"):
+                        # It would close a connection whose other side reads slowly.
+                        assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
             await hang_up(connection)
 
     run(loop, main)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from tests.sorting.processes import descendants
-from tests.waiting import until
+from tests.waiting import has_ended, until
 
 from quorate.cli.local_cluster import free_ports
 
@@ -34,12 +34,6 @@ LOCK_SECONDS: Final = 20
 def is_installed() -> bool:
     """Whether there are servers to start."""
     return None not in (_postgres_programs(), MARIADBD, PGBOUNCER)
-
-
-def _has_ended(pid: int) -> bool:
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-    return True
 
 
 class Server(ABC):
@@ -88,7 +82,7 @@ class Server(ABC):
         for child in children:
             with suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
-        until(lambda: all(map(_has_ended, children)))
+        until(lambda: all(map(has_ended, children)))
         self.process.kill()
         self.process.wait()
         self.process = None

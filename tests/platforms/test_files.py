@@ -1,0 +1,85 @@
+"""Files behave alike whichever calls the system has."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from pathlib import Path
+
+import pytest
+
+from quorate.platforms import files, procfs, syncs
+from quorate.platforms.file_locks import holder_of, open_locked
+
+F_FULLFSYNC = 51
+
+
+@pytest.fixture(params=["", "pread preadv pwrite sendfile"], ids=["all calls", "as on Windows"])
+def descriptor(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    for name in request.param.split():
+        monkeypatch.delattr(os, name, raising=False)
+    with files.opened(tmp_path / "file", os.O_RDWR | os.O_CREAT) as opened:
+        yield opened
+
+
+def test_an_offset_does_not_move_the_position(descriptor: int) -> None:
+    os.write(descriptor, b"one\n")
+    files.write_at(descriptor, b"three", 8)
+    assert files.read_at(descriptor, 100, 8) == b"three"
+    buffer = bytearray(3)
+    assert (files.read_into(descriptor, memoryview(buffer), 0), buffer) == (3, b"one")
+    os.write(descriptor, b"two\n")
+    assert files.read_at(descriptor, 100, 0) == b"one\ntwo\nthree"
+
+
+def test_a_range_is_copied_or_its_absence_is_reported(descriptor: int, tmp_path: Path) -> None:
+    content = os.urandom(files.COPY_BYTES + 10)
+    files.write_at(descriptor, content, 0)
+    with (tmp_path / "copy").open("wb", buffering=0) as copy:
+        files.copy_range(descriptor, copy.fileno(), 3, len(content))
+        with pytest.raises(OSError, match="became shorter"):
+            files.copy_range(descriptor, copy.fileno(), len(content), len(content) + 1)
+    assert (tmp_path / "copy").read_bytes() == content[3:]
+
+
+def test_an_allocated_file_takes_its_space(descriptor: int) -> None:
+    files.allocate(descriptor, 1 << 20)
+    found = os.fstat(descriptor)
+    assert (found.st_size, found.st_blocks * 512 >= 1 << 20) == (1 << 20, True)
+
+
+@pytest.mark.parametrize("sync", [syncs.sync, syncs.sync_data])
+@pytest.mark.parametrize(
+    ("failure", "expected"),
+    [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full", "error"])],
+)
+def test_a_full_sync_falls_back_only_if_the_file_system_has_none(
+    monkeypatch: pytest.MonkeyPatch, sync, failure: int, expected: list[str]
+) -> None:
+    happened = []
+
+    def control(_: int, command: int) -> None:
+        happened.append({F_FULLFSYNC: "full"}[command])
+        if failure:
+            raise OSError(failure, os.strerror(failure))
+
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", control)
+    monkeypatch.setattr(os, "fsync", lambda _: happened.append("plain"))
+    try:
+        sync(99)
+    except OSError:
+        happened.append("error")
+    assert happened == expected
+
+
+def test_a_lock_is_seen_until_its_file_is_closed(tmp_path: Path) -> None:
+    path = tmp_path / "lock"
+    assert holder_of(path) is None
+    held = open_locked(path, os.O_RDWR | os.O_CREAT)
+    assert holder_of(path) == (os.getpid() if procfs.exists() else 0)
+    with pytest.raises(BlockingIOError):
+        open_locked(path, os.O_RDONLY, shared=True)
+    os.close(held)
+    assert holder_of(path) is None
