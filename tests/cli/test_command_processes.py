@@ -9,12 +9,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from itertools import filterfalse
 from typing import NamedTuple
 
+import psutil
 import pytest
+from tests.platforms.imitation import imitate_macos
 from tests.shared_servers import SharedServers
-from tests.waiting import until
+from tests.waiting import has_ended, until
 
 import quorate
 
@@ -31,24 +33,17 @@ class Running(NamedTuple):
     family: list[int]
 
     def all_ended(self) -> bool:
-        return not any(map(is_alive, self.family))
+        return all(map(has_ended, self.family))
 
 
-def stat_of(process: int) -> list[str]:
-    """Return the state of a process and its parent; those of a zombie if it is gone."""
-    try:
-        return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[:2]
-    except OSError:
-        return ["Z", "0"]
-
-
-def is_alive(process: int) -> bool:
-    return stat_of(process)[0] != "Z"
-
-
-@pytest.fixture
-def url(shared_servers: SharedServers) -> str:
-    return shared_servers.cluster()
+@pytest.fixture(params=["as it is", "like macOS"])
+def url(
+    request: pytest.FixtureRequest, shared_servers: SharedServers, monkeypatch: pytest.MonkeyPatch
+) -> str:
+    url = shared_servers.cluster()
+    if request.param == "like macOS":
+        imitate_macos(monkeypatch)
+    return url
 
 
 @pytest.fixture
@@ -74,7 +69,7 @@ def running(
             yield Running(process, family)
         finally:
             process.kill()
-            for each in filter(is_alive, family):
+            for each in filterfalse(has_ended, family):
                 with suppress(ProcessLookupError):
                     os.kill(each, signal.SIGKILL)
 
@@ -95,11 +90,8 @@ def test_all_processes_end_when_the_process_group_of_quorate_is_killed(url: str,
 
 def test_all_processes_end_when_the_supervisor_is_killed(url: str, name: str) -> None:
     with running(url, "lock", name) as run:
-        supervisor = run.family[0]
-        while (parent := int(stat_of(supervisor)[1])) != run.quorate.pid:
-            assert parent
-            supervisor = parent
-        os.kill(supervisor, signal.SIGKILL)
+        (supervisor,) = psutil.Process(run.quorate.pid).children()
+        supervisor.kill()
         assert run.quorate.wait(60) == 128 + signal.SIGKILL
         assert run.all_ended()
 

@@ -6,21 +6,17 @@ On Linux, these tests and all quick ones (`make like-macos`) run with the imitat
 from __future__ import annotations
 
 import json
-import os
 import random
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
 import pytest
+from tests.platforms.imitation import imitate_macos
 from tests.shared_servers import SharedServers
 from tests.waiting import has_ended, until
-
-from quorate import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 QUORATE = (sys.executable, "-m", "quorate")
@@ -29,9 +25,8 @@ QUORATE = (sys.executable, "-m", "quorate")
 @pytest.fixture
 def deep(tmp_path: Path, shared_servers: SharedServers, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Let new processes run as on macOS, in a directory that is too deep for a socket's address."""
-    shared_servers.cluster()  # other tests use it too, so it starts without the imitation
-    if sys.platform == "linux":
-        monkeypatch.setenv("PYTHONPATH", str(Path(__file__).with_name("macos")), os.pathsep)
+    shared_servers.cluster()
+    imitate_macos(monkeypatch)
     (tmp_path / "private").mkdir()
     (tmp_path / "var").symlink_to("private")  # as macOS's directory for temporary files is
     monkeypatch.setenv("TMPDIR", str(tmp_path / "var"))
@@ -180,52 +175,3 @@ def test_workers_sort_a_file(deep: Path, source: str) -> None:
     sort = (*QUORATE, "sort", "--workers", "2", "--memory", "256M")
     output_of("bash", "-c", f'"$@" {source} >sorted', "bash", *sort)
     assert (deep / "sorted").read_text() == "".join(sorted(lines))
-
-
-@contextmanager
-def locked_command(url: str, name: str) -> Iterator[tuple[subprocess.Popen, list[int]]]:
-    """Run a shell under a lock. Give its two children, one of which has a session of its own."""
-    program = 'import os, time; %s os.write(1, b"%%d " %% os.getpid()); time.sleep(200)'
-    sleepers = (f"{sys.executable} -S -c '{program % each}'" for each in ("", "os.setsid();"))
-    script = " & ".join((*sleepers, "wait"))
-    command = [*QUORATE, "lock", name, "--url", url, "--", "sh", "-c", script]
-    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
-        try:
-            output = b""
-            while output.count(b" ") < 2:
-                output += process.stdout.read1() or pytest.fail("the command has ended")
-            yield process, [int(each) for each in output.split()]
-        finally:
-            process.kill()
-
-
-@pytest.mark.usefixtures("deep")
-def test_the_processes_of_a_command_end_when_its_lock_is_lost(
-    shared_servers: SharedServers,
-) -> None:
-    url = shared_servers.cluster()
-    with locked_command(url, "platforms/lost") as (process, family), Client(url) as client:
-        client.kv.delete_range(prefix="platforms/lost")
-        assert process.wait(60) == 75
-        assert all(map(has_ended, family))
-
-
-@pytest.mark.usefixtures("deep")
-def test_the_processes_of_a_command_end_when_quorate_is_killed(
-    shared_servers: SharedServers,
-) -> None:
-    with locked_command(shared_servers.cluster(), "platforms/killed") as (process, family):
-        process.kill()
-        until(lambda: all(map(has_ended, family)))
-
-
-@pytest.mark.usefixtures("deep")
-def test_what_a_command_leaves_in_the_background_ends_before_the_release(
-    shared_servers: SharedServers,
-) -> None:
-    script = "sleep 200 >/dev/null & echo $!; exit 5"
-    lock = ("lock", "platforms/left", "--url", shared_servers.cluster())
-    done = subprocess.run(
-        [*QUORATE, *lock, "--", "sh", "-c", script], input=b"", capture_output=True, check=False
-    )
-    assert (done.returncode, has_ended(int(done.stdout))) == (5, True)

@@ -51,6 +51,7 @@ class SupervisedCommand:
         self._command = command
         self._environment = {**supervisor.given_environment(), **environment}
         self._hold = hold
+        self._marker = supervisor.new_marker()
         self._orders = -1
         self._shares_group = False
         self.stopped = False
@@ -85,7 +86,7 @@ class SupervisedCommand:
             stack.callback(supervisor.adopt_orphans, enabled=False)
             code = await self._supervise(orders, given)
             if code < 0:
-                await _kill_orphans(others)
+                await _kill_orphans(others, self._marker)
             return supervisor.exit_code(code)
 
     async def _supervise(self, orders: int, given: bytes | None) -> int:
@@ -99,7 +100,8 @@ class SupervisedCommand:
                 stack.callback(_feed(sink, given or b""))
             try:
                 process = await asyncio.create_subprocess_exec(
-                    *supervisor.command_line(orders, group, clocks.WITH_SLEEP, self._command),
+                    *supervisor.command_line(orders, group, clocks.WITH_SLEEP, self._marker),
+                    *self._command,
                     env=self._environment,
                     stdin=source,
                     close_fds=False,
@@ -160,8 +162,11 @@ def _feed(descriptor: int, data: bytes) -> Callable[[], None]:
     return close
 
 
-async def _kill_orphans(others: Mapping[int, bool]) -> None:
+async def _kill_orphans(others: Mapping[int, bool], marker: str) -> None:
     """Kill what a dead supervisor has left: all descendants but `others` and their children."""
+    family = supervisor.Family(marker)
+    while marker and (members := await asyncio.to_thread(family.members)):
+        supervisor.send(members, signal.SIGKILL)
     while not all((left := supervisor.descendants(without=others)).values()):
         supervisor.send(left, signal.SIGKILL)
         await asyncio.sleep(supervisor.POLL_SECONDS)

@@ -1,15 +1,15 @@
 """The process between `quorate lock` and its command. It ends all processes of the command.
 
 On Linux it is a subreaper, so every descendant stays below it, also one that daemonizes or starts a
-session. macOS has no subreapers: there it remembers the descendants that `ps` shows each second.
+session. macOS has no subreapers: there it finds them with `ps`, as `Family` describes.
 It has a process group of its own, so it survives when `quorate` is killed or suspended.
 
-    python -I -S supervisor.py DESCRIPTOR GROUP CLOCK ADOPTS COMMAND...
+    python -I -S supervisor.py DESCRIPTOR GROUP CLOCK MARKER COMMAND...
 
 GROUP is the process group of the command, or 0 for a new one. DESCRIPTOR is a pipe with a line
 `SIGNAL TIME` for each order: send the signal now, and SIGKILL at that time of the clock CLOCK. With
 the signal 0, the time is when the lock expires. At the end of the pipe, everything is killed.
-ADOPTS is 1 if it can be a subreaper.
+MARKER is the result of `new_marker`.
 
 It exits with the command's code when no descendant is left. It imports only the standard library,
 since it starts for each command.
@@ -39,14 +39,23 @@ IDLE_SECONDS: Final = 1.0
 """The longest wait: the timeout of `select` does not count the time that the machine sleeps."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_CHILD_SUBREAPER: Final = 36
-PS: Final = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=")
+PS: Final = (
+    "/bin/ps",
+    "axeww",
+    *(f"-o{each}=" for each in ("pid", "ppid", "pgid", "stat", "args")),
+)
+"""Without a dash, `e` adds the environment to the arguments."""
 _prctl: Final = getattr(ctypes.CDLL(None), "prctl", None)
 
 
-def command_line(orders: int, group: int, clock: int, command: list[str]) -> list[str]:
-    """Return what starts a supervisor for a command."""
-    numbers = orders, group, clock, int(can_adopt())
-    return [sys.executable, "-I", "-S", __file__, *map(str, numbers), *command]
+def command_line(orders: int, group: int, clock: int, marker: str) -> list[str]:
+    """Return what starts a supervisor, once a command is added to it."""
+    return [sys.executable, "-I", "-S", __file__, *map(str, (orders, group, clock)), marker]
+
+
+def new_marker() -> str:
+    """Return the name of a variable by which to know a command's processes; "" if `can_adopt`."""
+    return "" if can_adopt() else f"QUORATE_COMMAND_{os.urandom(8).hex()}"
 
 
 def can_adopt() -> bool:
@@ -84,39 +93,47 @@ def _below(parents: list[int], children: dict[int, dict[int, bool]]) -> dict[int
     return found
 
 
-class _Family:
-    """The processes of a command where orphans get another parent, and so must be remembered."""
+class Family:
+    """The processes of a command, where orphans get another parent.
 
-    def __init__(self, command: int) -> None:
+    They have the marker in their environment, are in the command's process group, or descend from
+    one that was known. So only one escapes that detaches between two listings, and that also
+    clears its environment or is one of the programs whose environment macOS hides.
+    """
+
+    def __init__(self, marker: str, command: int | None = None) -> None:
+        self._marker = f"{marker}=".encode()
         self._command = command
-        self._members = [command]
+        self._members = [] if command is None else [command]
         self.listed_at = time.monotonic()
 
     def members(self) -> list[int]:
-        """Return those that still run: the known ones, their children, and the command's group."""
+        """Return those that still run."""
         import subprocess
 
         # The end of `ps` wakes the supervisor, which may ask again.
         time.sleep(max(self.listed_at + POLL_SECONDS - time.monotonic(), 0))
         try:
-            table = subprocess.run(PS, capture_output=True, check=True).stdout  # noqa: S603
+            table = subprocess.run(PS, capture_output=True, check=True, env={}).stdout  # noqa: S603
         except (OSError, subprocess.CalledProcessError):
             return self._without_ps()
         finally:
             self.listed_at = time.monotonic()
         known: list[int] = []
         children: dict[int, dict[int, bool]] = {}
-        for process, parent, group, state in map(bytes.split, table.splitlines()):
+        for line in table.splitlines():
+            *numbers, state = line.split(None, 4)[:4]
+            process, parent, group = map(int, numbers)
             if not state.startswith(b"Z"):
-                children.setdefault(int(parent), {})[int(process)] = False
-                if int(process) in self._members or int(group) == self._command:
-                    known.append(int(process))
+                children.setdefault(parent, {})[process] = False
+                if process in self._members or group == self._command or self._marker in line:
+                    known.append(process)
         self._members = [*dict.fromkeys([*known, *_below(known[:], children)])]
         return self._members
 
     def _without_ps(self) -> list[int]:
         """Return the command's group, as `kill` names one, or else what is left of the known."""
-        if _exists(-self._command):
+        if self._command is not None and _exists(-self._command):
             return [-self._command]
         self._members = list(filter(_exists, self._members))
         return self._members
@@ -143,10 +160,10 @@ def exit_code(code: int) -> int:
 
 
 class _Supervisor:
-    def __init__(self, command: int, clock: int, *, adopts: bool) -> None:
+    def __init__(self, command: int, clock: int, marker: str) -> None:
         self._command = command
         self._now = partial(time.clock_gettime, clock)
-        self._family = None if adopts else _Family(command)
+        self._family = Family(marker, command) if marker else None
         self._descendants = descendants if self._family is None else self._family.members
         self._code: int | None = None
         self._expires_at = math.inf
@@ -254,12 +271,13 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
-    orders, group, clock, adopts = map(int, arguments[:4])
+    orders, group, clock = map(int, arguments[:3])
+    marker, command = arguments[3], arguments[4:]
     os.set_inheritable(orders, False)  # noqa: FBT003  it takes no keyword
     # Service managers signal all processes. This one must stay until the others have ended.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGCHLD})
     os.setpgid(0, 0)
-    adopt_orphans(enabled=bool(adopts))
+    adopt_orphans(enabled=not marker)
     wakeups, waker = os.pipe()
     os.set_blocking(waker, False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -267,8 +285,10 @@ def main(arguments: list[str]) -> int:
     own = os.getpid()
     child = os.fork()
     if not child:
-        _become(arguments[4:], group, mask, own)
-    return _Supervisor(child, clock, adopts=bool(adopts)).run(orders, wakeups)
+        if marker:
+            os.environ[marker] = "1"
+        _become(command, group, mask, own)
+    return _Supervisor(child, clock, marker).run(orders, wakeups)
 
 
 if __name__ == "__main__":

@@ -129,8 +129,10 @@ socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
 fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, control_file
 os.lstat, os.readlink, os.sendfile, os.sysconf = lstat, readlink, sendfile, sysconf
 for module, names in linux_only["NAMES"].items():
+    found = vars(__import__(module))
     for name in names.split():
-        vars(__import__(module)).pop(name, None)
+        if found.pop(name, None) is not None and name in found.get("__all__", ()):
+            found["__all__"].remove(name)
 # `socket` has imported it, and it has chosen epoll.
 sys.modules["selectors"].DefaultSelector = sys.modules["selectors"].PollSelector
 sys.modules.update(dict.fromkeys(linux_only["PACKAGES"]))
