@@ -14,7 +14,6 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import count
-from os.path import realpath
 from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Final, NamedTuple
@@ -144,8 +143,7 @@ class Databases:
     """The databases that some clients share. The files are deleted with this object."""
 
     def __init__(self) -> None:
-        # Open files are found by their real paths, and on Windows SQLite resolves no name.
-        self._directory = realpath(mkdtemp(prefix="quorate-"))
+        self._directory = mkdtemp(prefix="quorate-")
         finalize(self, rmtree, self._directory, ignore_errors=True)
         self._groups: dict[str, int] = {}
         self._numbers = count(1)
