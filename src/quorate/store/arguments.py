@@ -6,18 +6,17 @@ client, which share its messages. Only plain types are checked: text, bytes, num
 
 from __future__ import annotations
 
-import builtins
 import functools
 import inspect
 import math
 import operator
 import types
 import typing
-from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from quorate.errors import InvalidRequest
+from quorate.runtime.interpreter import signatures
 from quorate.store.call_check import CallCheck, Parameter
 
 Class = TypeVar("Class", bound=type)
@@ -68,7 +67,7 @@ def _parameters_of(function: types.FunctionType) -> list[Parameter]:
     """Return the parameters of a function that have a plain type."""
     hints = hints_of(function)
     found = []
-    for place, each in enumerate(inspect.signature(function).parameters.values()):
+    for place, each in enumerate(signatures.signature_of(function).parameters.values()):
         by_place = each.kind is each.POSITIONAL_OR_KEYWORD
         if parameter := _parameter(each.name, place if by_place else None, hints.get(each.name)):
             found.append(parameter)
@@ -84,8 +83,7 @@ class _OtherType:
 
 def hints_of(function: types.FunctionType) -> dict[str, Any]:
     """Return the types of a function's parameters, also if its module has not loaded them all."""
-    names = defaultdict(lambda: _OtherType, {**vars(builtins), **function.__globals__})
-    return typing.get_type_hints(function, localns=names)
+    return signatures.hints_of(function, unknown=_OtherType)
 
 
 def _parameter(name: str, place: int | None, annotation: Any) -> Parameter | None:

@@ -13,7 +13,6 @@ import json
 import logging
 import re
 import time
-import typing
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
@@ -26,6 +25,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only
 
 from quorate.errors import InvalidRequest, ServiceRefused
+from quorate.runtime.interpreter.signatures import hints_of
 from quorate.transactions.call import Operation
 from quorate.transactions.databases.barrier import Barrier
 from quorate.transactions.databases.roles import as_role
@@ -307,7 +307,4 @@ def _restored(kept: str, arguments: tuple[Any, ...], named: Any) -> tuple[tuple[
 
 
 def _returns(function: Any) -> Any:
-    try:
-        return typing.get_type_hints(function).get("return", Any)
-    except (NameError, TypeError):  # a name that only type checkers import
-        return Any
+    return hints_of(function).get("return", Any)

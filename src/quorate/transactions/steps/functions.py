@@ -20,6 +20,7 @@ from quorate.errors import InvalidRequest
 from quorate.ledger.records import Part, is_typed
 from quorate.ledger.redaction import is_url
 from quorate.protocol.commit import PartState
+from quorate.runtime.interpreter.signatures import hints_of, signature_of
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.imports import find, import_path, module_name
 
@@ -237,17 +238,14 @@ def check_call(function: Function, count: int, *, with_result: bool) -> None:
 @lru_cache(maxsize=1024)
 def _signature(function: Function) -> inspect.Signature:
     try:
-        return inspect.signature(function)
+        return signature_of(function)
     except ValueError:  # some built-in functions have none
         return inspect.signature(lambda *_: None)
 
 
 @lru_cache(maxsize=1024)
 def _hints(function: Function) -> dict[str, Any]:
-    try:
-        return typing.get_type_hints(function, include_extras=True)
-    except Exception:  # noqa: BLE001  such as a name that only type checkers import
-        return {}
+    return hints_of(function, include_extras=True)
 
 
 @lru_cache(maxsize=1024)
@@ -285,7 +283,8 @@ def _converted(value: object, kind: Any, function: Function) -> object:
         return msgspec.convert(value, kind, dec_hook=_validated)
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"{shown(function)} does not take its value: {error}") from error
-    except (TypeError, NotImplementedError):  # a type that msgspec does not know
+    except (TypeError, NotImplementedError, NameError):
+        # msgspec does not know the type, or only type checkers import that of one of its fields.
         return value
 
 
