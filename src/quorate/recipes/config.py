@@ -21,6 +21,7 @@ from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.round_trip import is_preserved
 from quorate.store.types import KeyValue, Put
+from quorate.store.value_types import undefined_name
 
 Value = TypeVar("Value")
 
@@ -107,6 +108,8 @@ class Config(Generic[Value]):
             return Version(self._default, 0)
         try:
             value = msgspec.json.decode(found.value, type=self._type)
+        except NameError as error:
+            raise undefined_name(self._type, error) from error
         except msgspec.MsgspecError as error:
             raise InvalidRequest(
                 f"revision {found.mod_revision} of the configuration {self._key.decode()!r} is not "
@@ -119,6 +122,8 @@ class Config(Generic[Value]):
         try:
             data = msgspec.json.encode(value)
             read = msgspec.json.decode(data, type=self._type)
+        except NameError as error:
+            raise undefined_name(self._type, error) from error
         except (msgspec.MsgspecError, TypeError, ValueError) as error:
             raise InvalidRequest(
                 f"this is not a valid {self._type.__name__}: {error}; nothing was written"

@@ -13,6 +13,7 @@ from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
 from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
+from quorate.store.value_types import undefined_name
 
 Value = TypeVar("Value")
 
@@ -41,7 +42,11 @@ class _TypedCodec(Codec[Value]):
             enc_hook=encode_model, order="deterministic"
         ).encode
         self._unsorted: Callable[[Value], bytes] = wire.Encoder(enc_hook=encode_model).encode
-        self._decode: Callable[[bytes], Value] = wire.Decoder(kind, dec_hook=decode_model).decode
+        try:
+            decoder = wire.Decoder(kind, dec_hook=decode_model)
+        except NameError as error:
+            raise undefined_name(kind, error) from error
+        self._decode: Callable[[bytes], Value] = decoder.decode
 
     @cached_property
     def shape(self) -> bytes:

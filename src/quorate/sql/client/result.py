@@ -10,6 +10,7 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.sql.requests import Rows
+from quorate.store.value_types import undefined_name
 
 Item = TypeVar("Item")
 
@@ -94,5 +95,7 @@ class Result(Sequence[Row]):
         named = [dict(zip(self.columns, row, strict=True)) for row in self._rows]
         try:
             return msgspec.convert(named, list[kind], strict=False)  # type: ignore[valid-type]  # a type at run time
+        except NameError as error:
+            raise undefined_name(kind, error) from error
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"the rows don't fit {kind.__name__}: {error}") from error

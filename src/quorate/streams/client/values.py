@@ -9,6 +9,7 @@ import msgspec
 from quorate.errors import InvalidRequest
 from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
+from quorate.store.value_types import undefined_name
 
 Value = TypeVar("Value")
 SHOWN: Final = 60
@@ -96,5 +97,7 @@ def codec_for(values: Any) -> ValueCodec[Any]:
         return codec
     try:
         return _Json(values)
+    except NameError as error:
+        raise undefined_name(values, error) from error
     except TypeError as error:
         raise InvalidRequest(f"values can't be of type {values!r}: {error}") from error
