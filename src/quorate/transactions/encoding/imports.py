@@ -7,9 +7,19 @@ import sys
 from functools import lru_cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from types import ModuleType
+from typing import Any, Final
 
 from quorate.errors import InvalidRequest
+
+_CHILDS_MAIN: Final = "__mp_main__"
+"""The name of the program's script in a child of `multiprocessing` that was not forked from it."""
+_MOVED: Final = {
+    "pathlib._local:": "pathlib:",
+    "re:PatternError": "re:error",
+    "zipfile._path:": "zipfile:",
+}
+"""How the paths of some versions of Python begin, and the names that all versions have."""
 
 
 def import_path(thing: object) -> str | None:
@@ -21,14 +31,14 @@ def import_path(thing: object) -> str | None:
     # Each access to a class method makes a new object.
     if found is not thing and not (inspect.ismethod(found) and found == thing):
         return None
-    return f"{module_name(module)}:{name}"
+    return _for_every_python(f"{module_name(module)}:{name}")
 
 
 def find(path: str, what: str) -> Any:
     """Return what has a path. Raises InvalidRequest, which calls it `what`."""
-    module, _, name = path.partition(":")
+    module, _, name = _for_every_python(path).partition(":")
     try:
-        found: Any = sys.modules["__main__"] if module == _main_name() else import_module(module)
+        found: Any = _main() if module == _main_name() else import_module(module)
         for part in filter(None, name.split(".")):
             found = getattr(found, part)
     except (Exception, SystemExit) as error:  # an import runs the module
@@ -40,12 +50,25 @@ def find(path: str, what: str) -> Any:
 
 def module_name(module: str) -> str:
     """Return the name by which other processes import a module of this one."""
-    return _main_name() if module == "__main__" else module
+    return _main_name() if module in ("__main__", _CHILDS_MAIN) else module
+
+
+def _for_every_python(path: str) -> str:
+    for own, common in _MOVED.items():
+        if path.startswith(own):
+            return common + path.removeprefix(own)
+    return path
+
+
+def _main() -> ModuleType:
+    # In such a child, the script becomes `__main__` only after its decorators have run.
+    script = sys.modules.get(_CHILDS_MAIN)
+    return script if script and script.__name__ == _CHILDS_MAIN else sys.modules["__main__"]
 
 
 @lru_cache(maxsize=1)
 def _main_name() -> str:
-    main = sys.modules["__main__"]
+    main = _main()
     if (spec := getattr(main, "__spec__", None)) is not None:
         return str(spec.name)
     return Path(getattr(main, "__file__", None) or "__main__").stem

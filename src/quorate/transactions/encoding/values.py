@@ -182,6 +182,8 @@ def _member(cls: Any, state: Any) -> Any:
         return cls(state)
     name = state["$name"]
     member = cls[name] if name in cls.__members__ else cls(state["$value"])
+    if cls.__module__.partition(".")[0] in sys.stdlib_module_names:
+        return member  # their numbers stay, and a newer Python has other names: see `HTTPStatus`
     if name not in cls.__members__ and member.name != name:  # combined flags are no members
         raise TypeError(f"the member {name} no longer exists: after a rename, keep it as an alias")
     return member
