@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import ConfigurationError
+from quorate.runtime.disk import presence
 
 READING: Final = (
     *("compact", "get", "list", "members", "range", "scan", "stats", "status"),
@@ -21,7 +22,7 @@ def need_store(url: str | None) -> None:
     """Raise ConfigurationError if a URL, or else $QUORATE_URL, is a path without a store."""
     scheme, _, rest = (url or os.environ.get("QUORATE_URL", "")).partition(":")
     directory = Path(rest.removeprefix("//"))
-    if scheme == "file" and rest and not any((directory / name).exists() for name in FILES):
+    if scheme == "file" and rest and not any(presence.exists(directory / name) for name in FILES):
         raise ConfigurationError(
             f"there is no store in {directory}: check the path; the first write creates a store"
         )

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import File, Space
 
@@ -89,7 +90,7 @@ class RealFiles:
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory exists."""
-        return Path(path).exists()
+        return presence.exists(path)
 
     def list(self, directory: str) -> Sequence[str]:
         """Return the sorted names in a directory. Empty if the directory does not exist."""
@@ -121,7 +122,7 @@ class RealFiles:
 
     def remove_tree(self, path: str) -> None:
         """Remove a directory with all in it, if it exists."""
-        if Path(path).exists():
+        if presence.exists(path):
             shutil.rmtree(path)
 
     def sync_directory(self, path: str) -> None:

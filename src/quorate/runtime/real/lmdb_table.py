@@ -34,6 +34,7 @@ from google_crc32c import value as checksum
 from lmdb.verify import VerifyError, verify
 
 from quorate.errors import DiskFull, StorageFailed, TableDamaged
+from quorate.runtime.disk import presence
 from quorate.runtime.disk.disk_errors import disk_errors, lacks_resources
 from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
 from quorate.runtime.ports import EVERYTHING, Gap, Table
@@ -317,7 +318,7 @@ class LmdbTable(Table):
     def _verify_pages(self) -> None:
         """Check the structure of the file without LMDB. Nobody may write meanwhile."""
         path = Path(self._path, _DATA)
-        if not path.is_file() or not path.stat().st_size:
+        if not presence.is_file(path) or not path.stat().st_size:
             return
         try:
             problems = verify(str(path))  # type: ignore[no-untyped-call]  # it has no stub

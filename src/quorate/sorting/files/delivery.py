@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
+from quorate.runtime.disk import presence
 from quorate.sorting.files.file_systems import remove, upload
 from quorate.sorting.files.open_files import is_open_file, is_standard_output, open_file
 from quorate.sorting.files.workspace import MANIFEST, manifest_of
@@ -94,7 +95,7 @@ def deliver_to_address(
                 note.write_bytes(msgspec.json.encode(_Finished(sort, report)))
             try:
                 # The nodes of a cluster may have written it to its place.
-                if local.exists():
+                if presence.exists(local):
                     _upload(local, output, report, on_progress)
             except (InvalidRequest, SortFailed) as error:
                 kept = True

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import InvalidRequest
+from quorate.runtime.disk import presence
 from quorate.sorting.files.cluster_files import SortedFiles
 from quorate.sorting.files.file_systems import address_input, expand_address, is_address
 from quorate.sorting.files.open_files import REMOTE, open_file
@@ -79,7 +80,7 @@ def _matching_files(name: str) -> list[str]:
     # Only a star is special: names often contain brackets.
     pattern = glob.escape(name).replace("[*]", "*")
     found = glob.glob(pattern, recursive=True)  # noqa: PTH207  it can be absolute
-    return sorted(path for path in found if Path(path).is_file())
+    return sorted(path for path in found if presence.is_file(path))
 
 
 def _place(name: str) -> str:
@@ -192,7 +193,7 @@ def _unpack(
         if is_address(path) or content.codec or content.encoding or content.returns:
             paths[number] = workspace.unpacked_path(each)
             sizes[each.path] = each.size
-            if not Path(paths[number]).exists():
+            if not presence.exists(paths[number]):
                 tasks[each.path] = Unpack(
                     each.path,
                     content.codec,

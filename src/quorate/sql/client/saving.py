@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import DiskFull, InvalidRequest, StatementFailed, StorageFailed
+from quorate.runtime.disk import presence
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.requests import CORRUPT, StreamPart
@@ -86,14 +87,14 @@ class _NewFile:
     """A file that gets its name when it is complete. All methods block."""
 
     def __init__(self, path: str) -> None:
-        if beside := next((end for end in IN_USE if Path(path + end).exists()), None):
+        if beside := next((end for end in IN_USE if presence.exists(path + end)), None):
             raise InvalidRequest(
                 f"{path} is a database in use, since {path}{beside} exists: save under another name"
             )
         self._path = path
         self._unfinished = Path(path + UNFINISHED)
         with self._explaining():
-            self.replaces = Path(path).exists() and Path(path).stat().st_size > 0
+            self.replaces = presence.exists(path) and Path(path).stat().st_size > 0
             self._file = self._unfinished.open("wb")
 
     def write(self, content: bytes) -> None:

@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 import apsw
 from google_crc32c import extend
 
+from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import private_file
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.server.applying.spool import UNFINISHED
@@ -152,7 +153,7 @@ class CheckedFile(_Checked):
 
     def sync(self) -> None:
         """Make the pages and their checksums durable."""
-        if not Path(self.path + SUMS).exists():
+        if not presence.exists(self.path + SUMS):
             _write_sums(self.path, _encoded(self.page_bytes, self.sums), _sync)
         with self.lock, _opened(self.path + SUMS) as descriptor:
             for block in sorted(self._unsaved):
@@ -396,13 +397,13 @@ def connect(path: str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> apsw.Connecti
 
 def has_checksums(path: str) -> bool:
     """Return whether the pages of a file have checksums."""
-    is_kept = Path(path + SUMS).exists() and Path(path).with_name(SEAL).exists()
+    is_kept = presence.exists(path + SUMS) and presence.exists(Path(path).with_name(SEAL))
     return is_kept or open_file(path) is not None
 
 
 def lacks_checksums(path: str) -> bool:
     """Return whether a file has had checksums, and has lost them."""
-    return Path(path).with_name(SEAL).exists() and not has_checksums(path)
+    return presence.exists(Path(path).with_name(SEAL)) and not has_checksums(path)
 
 
 def open_file(path: str) -> CheckedFile | None:
@@ -452,7 +453,7 @@ def add_checksums(path: str, sync: Callable[[str], None]) -> None:
 
 def write_checksums(source: str, path: str, sync: Callable[[str], None]) -> None:
     """Write the checksums of the file `source` durably, for the name `path`. Raises OSError."""
-    if not Path(path).with_name(SEAL).exists():
+    if not presence.exists(Path(path).with_name(SEAL)):
         for stale in Path(path).parent.glob(f"*{SUMS}"):
             stale.unlink()
     sums = array("I")
@@ -487,7 +488,7 @@ def _sync(path: str) -> None:
 def seal(path: str, sync: Callable[[str], None]) -> None:
     """Let checksums count in the directory of a file. Raises OSError."""
     mark = Path(path).with_name(SEAL)
-    if not mark.exists():
+    if not presence.exists(mark):
         private_file(str(mark))
         sync(str(mark.parent))
 

@@ -27,6 +27,7 @@ from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.replica import Base, GroupLog, Result
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
+from quorate.runtime.disk import presence
 from quorate.sql.entry import Check, decode_entry
 from quorate.sql.requests import CHECKS, VOTES
 from quorate.sql.server.applying.replica import (
@@ -226,7 +227,7 @@ class DatabaseReplica:
         self._is_open, self._is_kept = True, False
         self._tick_later()
         self._report()
-        if Path(kept_path(self.path)).exists() and not log.is_alone and (service := self.wake()):
+        if presence.exists(kept_path(self.path)) and not log.is_alone and (service := self.wake()):
             service.set_aside("from the others, as a check has found")
 
     async def scrub(self) -> None:
@@ -359,7 +360,7 @@ class DatabaseReplica:
 
     def _new_service(self) -> DatabaseService:
         host, last = self._host, self._file
-        if not Path(last.path).exists():
+        if not presence.exists(last.path):
             raise StorageFailed(f"{last.path} is gone")
         if self._has_checksums:
             seal(last.path, host.ports.local.sync)  # in case the marker alone was lost
@@ -434,7 +435,7 @@ class DatabaseReplica:
             service.notice_damage()
             self._report()
         may_upgrade = not self._file.is_upgraded and log.may_upgrade(SERVICE, CHECKS)
-        if service is not None and not Path(self.path).exists():
+        if service is not None and not presence.exists(self.path):
             self._give_up(StorageFailed(f"{self.path} is gone"))
         elif service is not None and service.is_suspect:
             service.examine(self._host.bulk)
@@ -521,13 +522,13 @@ class DatabaseReplica:
     def _first_file(self, *, is_founder: bool) -> str:
         path, seed = file_in(self._local, 0), Path(self._local, SEED)
         sync = self._host.ports.local.sync
-        if is_founder and seed.exists():
+        if is_founder and presence.exists(seed):
             if has_checksums(str(seed)):
                 # The seed keeps its own, for a start after a crash.
                 write_parts(path + SUMS, read_parts(f"{seed}{SUMS}"), sync)
             seed.replace(path)
             sync(self._local)
-        elif (marker := seed.with_name(SEAL)).exists():
+        elif presence.exists(marker := seed.with_name(SEAL)):
             marker.unlink()  # it is that of an unused seed
             sync(self._local)
         return path

@@ -9,6 +9,7 @@ from typing import Final
 
 import apsw
 
+from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import make_private_directory
 from quorate.sql.server.applying.replica import Sync, copy_to, explained, remove
 from quorate.sql.server.applying.spool import UNFINISHED
@@ -30,7 +31,7 @@ def keep(path: str, sync: Sync) -> None:
     target = Path(kept_path(path))
     unfinished = f"{target}{UNFINISHED}"
     try:
-        if not target.exists():
+        if not presence.exists(target):
             make_private_directory(target.parent)
             copy_to(path, unfinished)
             with closing(apsw.Connection(unfinished)) as file, suppress(apsw.CorruptError):

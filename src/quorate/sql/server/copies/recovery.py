@@ -15,6 +15,7 @@ from quorate.errors import SnapshotDamaged
 from quorate.hosting.groups.recovery.offline import Copy, CopyFiles, EntriesAfter, Found, Taken
 from quorate.hosting.host import Host
 from quorate.hosting.recovery import StoppedNode, Survivors
+from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import make_private_directory
 from quorate.sql.plain_file import check_file, find_damage
 from quorate.sql.server.applying.replica import (
@@ -126,7 +127,7 @@ def _duplicate(copy: Source, directory: Path, sync: Sync) -> str:
     """Return the path of a duplicate. SQLite would write beside the file, even to read it."""
     path = str(directory / Path(copy.path).name)
     for suffix in ("", "-wal", BASE, SPOOL, *[SUMS] * has_checksums(copy.path)):
-        if Path(copy.path + suffix).exists():
+        if presence.exists(copy.path + suffix):
             write_parts(path + suffix, read_parts(copy.path + suffix), sync)
     if has_checksums(copy.path):
         seal(path, sync)
