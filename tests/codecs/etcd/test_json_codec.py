@@ -193,6 +193,11 @@ def test_unknown_fields_may_not_be_nested_too_deep_either() -> None:
         from_json(RangeRequest, body)
 
 
+def test_brackets_in_a_text_or_side_by_side_are_no_nesting() -> None:
+    for other in (b'"\\"' + b"[" * 20_000 + b'"', b"[" + b"[]," * 20_000 + b"1]"):
+        assert from_json(RangeRequest, b'{"other":' + other + b',"limit":1}').limit == 1
+
+
 def test_a_large_invalid_body_gets_another_error_text() -> None:
     large = b'{"value":"' + b"AAAA" * (CAREFUL_BYTES_MAX // 4) + b'"}'
     value = b"\0" * (CAREFUL_BYTES_MAX // 4 * 3)

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import binascii
 import re
+from array import array
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Final
 
 from quorate.errors import InvalidRequest
@@ -22,6 +24,9 @@ DEPTH_MAX: Final = 10_000
 """How deep arrays and objects may be nested."""
 _SPACE: Final = re.compile(rb"[ \t\r\n]*")
 _STRING: Final = re.compile(rb'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*')
+_VALID_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
+_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_BRACKETS: Final = bytes(each for each in range(256) if each not in b"[{]}")
 _HEX: Final = re.compile(rb"[0-9a-fA-F]{0,4}")
 _DIGITS: Final = re.compile(rb"[0-9]*")
 _LITERALS: Final = {ord("t"): b"true", ord("f"): b"false", ord("n"): b"null"}
@@ -67,6 +72,17 @@ def values(data: bytes) -> Iterator[bytes]:
     while span is not None:
         yield data[span[0] : span[1]]
         span = next_value(data, span[1])
+
+
+def check_depth(valid: bytes) -> None:
+    """Raise InvalidRequest if valid JSON is nested too deep.
+
+    A parser that recurses has a limit of its own, but that depends on the version of Python.
+    """
+    if len(valid) > DEPTH_MAX and valid.count(b"[") + valid.count(b"{") > DEPTH_MAX:
+        steps = array("b", _VALID_STRING.sub(b"", valid).translate(_STEPS, _NO_BRACKETS))
+        if max(accumulate(steps), default=0) > DEPTH_MAX:
+            raise InvalidRequest("exceeded max depth")
 
 
 def check_one_value(data: bytes) -> None:

@@ -28,6 +28,7 @@ from google.protobuf.message import Message
 from quorate.codecs.etcd.error_codes import Failure
 from quorate.codecs.etcd.go_json import (
     SPACES,
+    check_depth,
     check_one_value,
     decode_base64,
     next_value,
@@ -160,6 +161,8 @@ def _read_object(descriptor: Descriptor, raw: bytes, depth: int) -> dict[str, An
     if depth == MESSAGES_MAX:
         raise InvalidRequest("exceeded max depth")
     given = _object(raw)
+    if depth == 0:
+        check_depth(raw)
     found = {}
     for name, camel, read in _FIELDS[descriptor]:
         value = given.get(camel)
