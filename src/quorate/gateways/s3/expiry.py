@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
-from os.path import commonprefix
 from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
@@ -78,7 +77,7 @@ class _Sweep:
         latest: Listed | None = None
         newer: list[Version] = []
         key, stays = "", False
-        found = versions_in_pages(self._tree.store, self._bucket, commonprefix(prefixes), PAGE)  # noqa: RUF071  keys are no paths
+        found = versions_in_pages(self._tree.store, self._bucket, _common_start(prefixes), PAGE)
         async with aclosing(found):
             async for each in found:
                 if each.key != key:
@@ -246,3 +245,8 @@ async def _start_days(path: Path, stage: Stage) -> None:
 
 async def _abort(path: Path, stage: Stage) -> None:
     await stage.remove_tree(path)
+
+
+def _common_start(texts: Sequence[str]) -> str:
+    first, last = min(texts), max(texts)
+    return next((first[:at] for at, each in enumerate(first) if each != last[at]), first)
