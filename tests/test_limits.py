@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+from tests.engines.cassandra_driver import LACKS_DRIVER, need_driver
 
 from quorate.backup import repository, save
 from quorate.codecs.kafka import batches, wire
@@ -15,8 +16,6 @@ from quorate.dht import change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
 from quorate.engines import postgresql
-from quorate.engines.cassandra.schema import LONGEST_TTL_SECONDS, YEAR_2038, YEAR_SECONDS
-from quorate.engines.cassandra.settings import BUCKETS_MAX
 from quorate.engines.objects.threads import THREADS
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
@@ -203,11 +202,6 @@ WRITTEN: Final = {
     "unread responses per node": [long_ranges.UNREAD_BYTES_MAX],
     "etcd transaction": [translation.OPERATIONS_MAX],
     "PostgreSQL: history": [PRUNED_MINUTES * 60, PRUNED_BYTES],
-    "Cassandra: buckets per map": [BUCKETS_MAX],
-    "Cassandra: `ttl` that frees its space": [
-        LONGEST_TTL_SECONDS / YEAR_SECONDS,
-        time.gmtime(YEAR_2038).tm_year,
-    ],
     "ephemerals listed by `dump`": [DUMPED_PATHS_MAX],
     "ZooKeeper: key size": [store.KEY_BYTES],
     "message or batch": [topics.BATCH_BYTES - batches.PREFIX_BYTES, topics.BATCH_BYTES_MAX],
@@ -274,6 +268,15 @@ WRITTEN: Final = {
     "ZooKeeper: value size": [store.VALUE_BYTES],
     "ZooKeeper: commit size": [session.REQUEST_BYTES_MAX + 1],
 }
+if not LACKS_DRIVER:
+    from quorate.engines.cassandra.schema import LONGEST_TTL_SECONDS, YEAR_2038, YEAR_SECONDS
+    from quorate.engines.cassandra.settings import BUCKETS_MAX
+
+    WRITTEN["Cassandra: buckets per map"] = [BUCKETS_MAX]
+    WRITTEN["Cassandra: `ttl` that frees its space"] = [
+        LONGEST_TTL_SECONDS / YEAR_SECONDS,
+        time.gmtime(YEAR_2038).tm_year,
+    ]
 
 
 def amounts(cell: str) -> list[float]:
@@ -291,4 +294,6 @@ ROWS: Final = {
 
 @pytest.mark.parametrize("what", sorted({*WRITTEN, *ROWS}))
 def test_each_limit_is_the_one_in_the_code(what: str) -> None:
+    if what.startswith("Cassandra"):
+        need_driver()
     assert ROWS[what] == WRITTEN[what]

@@ -106,8 +106,10 @@ take_conda mc minio-client
 # An engine for maps.
 take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
 # The other versions of Python that are supported, where every user can run them.
-take_conda python3.12 python=3.12 /usr/local/lib/pythons/3.12
-take_conda python3.13 python=3.13 /usr/local/lib/pythons/3.13
+[ -x /usr/bin/python3.11 ] || take_conda python3.11 python=3.11 /usr/local/lib/pythons/3.11
+for version in 3.12 3.13 3.14 3.15; do
+    take_conda "python$version" "python=$version" "/usr/local/lib/pythons/$version"
+done
 
 # Programs with clients of Kafka and S3 for Go. Debian's Go is too old for them. They are built each
 # time, since their source may have changed.

@@ -13,10 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from cassandra import DriverException
-from cassandra.auth import PlainTextAuthProvider
-from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile, NoHostAvailable
-from cassandra.policies import RoundRobinPolicy
 from tests.engines.servers import Servers
 
 from quorate.cli.local_cluster import free_ports
@@ -87,6 +83,10 @@ class CassandraServers(Servers):
     @contextmanager
     def session(self) -> Iterator[Any]:
         """Connect as the administrator."""
+        from cassandra.auth import PlainTextAuthProvider
+        from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile
+        from cassandra.policies import RoundRobinPolicy
+
         profile = ExecutionProfile(RoundRobinPolicy(), request_timeout=60)
         cluster = Cluster(
             self.hosts,
@@ -117,6 +117,9 @@ class CassandraServers(Servers):
             log.setLevel(level)
 
     def _all_answer(self) -> bool:
+        from cassandra import DriverException
+        from cassandra.cluster import NoHostAvailable
+
         query = "SELECT status FROM system_views.gossip_info"
         with suppress(NoHostAvailable, DriverException), self.session() as session:
             hosts = session.cluster.metadata.all_hosts()

@@ -17,6 +17,8 @@ from typing import Final, NamedTuple
 
 import psutil
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from tests.harness.fixtures import lasting_fixtures
 
 from quorate.simulation.scheduler import Scheduler
@@ -84,6 +86,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection() -> None:
+    # At its first test, Hypothesis warns if it finds no referrer of its generator of random
+    # numbers. It can't find one that is frozen.
+    settings(database=None)(given(st.none())(lambda _: None))()
     gc.disable()  # nothing that the collection of thousands of tests makes is garbage
 
 

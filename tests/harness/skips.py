@@ -23,6 +23,7 @@ EXPECTED: Final = (
     # No package can change these.
     "this Python can't ask what is cached",
     "this machine has no IPv6",
+    "Cassandra's driver has no wheel for this Python",
 )
 """How the reasons begin."""
 

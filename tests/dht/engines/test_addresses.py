@@ -6,6 +6,7 @@ import sys
 
 import pytest
 from tests.cli.commands import here
+from tests.engines.cassandra_driver import need_driver
 
 from quorate import Client, ConfigurationError, InvalidRequest, Unavailable, UnsupportedByEngine
 from quorate.cli.local_cluster import free_ports
@@ -39,6 +40,8 @@ ENGINES = ["cassandra", "mongodb"]
     ],
 )
 def test_a_wrong_url_is_refused_before_any_server_is_asked(url: str, advice: str) -> None:
+    if url.startswith("cassandra"):
+        need_driver()
     with (
         pytest.raises(InvalidRequest, match=advice) as caught,
         Client("memory:", maps=url) as client,
@@ -56,6 +59,8 @@ LEAKS = pytest.mark.filterwarnings("ignore:unclosed <socket.socket:ResourceWarni
 def test_a_server_that_is_not_there_is_named_without_the_login(
     engine: str, caplog: pytest.LogCaptureFixture
 ) -> None:
+    if engine == "cassandra":
+        need_driver()
     place = f"127.0.0.1:{free_ports(1)[0]}/app"
     caplog.set_level("DEBUG")
     with (

@@ -13,10 +13,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.dht.engines.places import Places
+from tests.engines.cassandra_driver import need_driver
 
 from quorate import AsyncClient, Client, MapWrites
-from quorate.engines.cassandra.clock import DRIFT, NEVER, Offset, median_of
-from quorate.engines.cassandra.session import Session
+
+need_driver()
+
+from quorate.engines.cassandra.clock import DRIFT, NEVER, Offset, median_of  # noqa: E402
+from quorate.engines.cassandra.session import Session  # noqa: E402
 
 HOUR = 3_600
 LOGIN = """
