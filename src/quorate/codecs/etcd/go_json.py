@@ -24,7 +24,7 @@ DEPTH_MAX: Final = 10_000
 """How deep arrays and objects may be nested."""
 _SPACE: Final = re.compile(rb"[ \t\r\n]*")
 _STRING: Final = re.compile(rb'(?:[^"\\\x00-\x1f]++|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*')
-_VALID_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
+_VALID_STRING: Final = re.compile(rb'"(?>[^"\\]++|\\.)*+"')
 _STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_BRACKETS: Final = bytes(each for each in range(256) if each not in b"[{]}")
 _HEX: Final = re.compile(rb"[0-9a-fA-F]{0,4}")
