@@ -61,8 +61,8 @@ def book(result: Bill) -> None: ...
 
 class Till:
     @classmethod
-    def add(cls, prices: Sequence[int]) -> Till:
-        calls.append(prices)
+    def add(cls, amount: Decimal) -> Till:
+        calls.append(amount)
 
 @dataclass
 class Order:
@@ -106,12 +106,11 @@ def test_an_unknown_name_does_not_hide_the_other_annotations(shop) -> None:
 
 def test_steps_may_name_types_that_only_type_checkers_import(shop, client: Client) -> None:
     plan = Plan()
-    plan.step(shop.total, [1, 2], undo=shop.refund)
-    plan.step(shop.Till.add, [4])
+    plan.step(shop.Till.add, plan.step(shop.total, [1, 2], undo=shop.refund))
     client.transactions.run(plan)
     with client.transaction() as tx:
         assert tx.run(shop.total, [5], undo=shop.refund) == 5
-    assert shop.calls == [3, [4], 5]
+    assert shop.calls == [3, 3, 5]
 
 
 def test_the_answer_of_a_service_gets_its_class_beside_an_unknown_name(shop) -> None:

@@ -41,6 +41,11 @@ def fs() -> Iterator[Any]:
 
 class Fixtures(abstract.AbstractFixtures):
     @pytest.fixture
+    def local_fs(self) -> Any:
+        """That of fsspec's lowest version is defined in a way that pytest deprecates."""
+        return fsspec.filesystem("file", auto_mkdir=True)
+
+    @pytest.fixture
     def fs(self) -> Iterator[Any]:
         system = QuorateFileSystem(cluster="memory:", skip_instance_cache=True)
         yield system
@@ -66,12 +71,13 @@ class TestPut(abstract.AbstractPutTests, Fixtures):
     pass
 
 
-class TestPipe(abstract.AbstractPipeTests, Fixtures):
-    pass
+if int(fsspec.__version__.partition(".")[0]) >= 2025:  # the lowest version lacks these tests
 
+    class TestPipe(abstract.AbstractPipeTests, Fixtures):
+        pass
 
-class TestOpen(abstract.AbstractOpenTests, Fixtures):
-    pass
+    class TestOpen(abstract.AbstractOpenTests, Fixtures):
+        pass
 
 
 # Where the files are.

@@ -10,6 +10,7 @@ import stat
 import sys
 import threading
 import time
+import types
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -252,7 +253,7 @@ def test_a_sync_that_fails_in_the_kernel_is_reported(
 ) -> None:
     # A healthy disk fails no sync, but any fails a write beyond the largest file.
     past = functools.partial(linux_aio.Operation.write, b"x", offset=2**62)
-    monkeypatch.setattr(linux_aio.Operation, "fdsync", past)
+    monkeypatch.setattr(linux_aio, "Operation", types.SimpleNamespace(fdsync=past))
     file = RealFiles().create(str(tmp_path / "log"))
     error = asyncio.run(synced(background, file))
     assert isinstance(error, OSError)

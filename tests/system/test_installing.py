@@ -92,7 +92,7 @@ def test_the_first_program_runs_after_an_install_line(
 
 def test_the_page_explains_every_extra() -> None:
     assert [name for name in EXTRAS if f"`{name}`" not in PAGE] == []
-    included = set(re.findall(r"\w+", EXTRAS["all"][0].partition("[")[2]))
+    included = set(re.findall(r"[\[,](\w+)", " ".join(EXTRAS["all"])))
     assert EXTRAS.keys() - included == {"all", "mount", "dask", "ray", "spark"}
 
 

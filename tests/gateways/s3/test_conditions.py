@@ -18,12 +18,23 @@ from quorate.gateways.s3 import uploads
 
 def test_a_copy_has_conditions_on_its_target(s3: Any, bucket: str) -> None:
     etag = s3.put_object(Bucket=bucket, Key="a", Body=b"1")["ETag"]
-    copy = {"Bucket": bucket, "Key": "b", "CopySource": f"{bucket}/a"}
-    assert code_of(s3.copy_object, **copy, IfMatch=etag) == "NoSuchKey"
-    s3.copy_object(**copy, IfNoneMatch="*")
-    assert code_of(s3.copy_object, **copy, IfNoneMatch="*") == "PreconditionFailed"
-    assert code_of(s3.copy_object, **copy, IfMatch="other") == "PreconditionFailed"
-    done = s3.copy_object(**copy, IfMatch=etag, ChecksumAlgorithm="SHA1")["CopyObjectResult"]
+
+    def copy(header: str, value: str, **more: str) -> Any:
+        # The oldest boto3 that is tested has no parameters for these headers.
+        def add(params, **_) -> None:
+            params["headers"][header] = value
+
+        s3.meta.events.register("before-call.s3.CopyObject", add)
+        try:
+            return s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **more)
+        finally:
+            s3.meta.events.unregister("before-call.s3.CopyObject", add)
+
+    assert code_of(copy, header="If-Match", value=etag) == "NoSuchKey"
+    copy("If-None-Match", "*")
+    assert code_of(copy, header="If-None-Match", value="*") == "PreconditionFailed"
+    assert code_of(copy, header="If-Match", value="other") == "PreconditionFailed"
+    done = copy("If-Match", etag, ChecksumAlgorithm="SHA1")["CopyObjectResult"]
     assert (done["ETag"], done["ChecksumSHA1"]) == (etag, "NWoZK3kTsExUV00Ywo1G5jlUKKs=")
 
 

@@ -53,9 +53,14 @@ def test_a_client_with_a_wrong_clock_is_told_the_time(
     guarded: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url, body = f"{guarded}/guarded", {"x-amz-content-sha256": sha256().hexdigest()}
+    prepare = auth.SigV4Auth._modify_request_before_signing
 
     def ask(clock: datetime) -> tuple[int, bytes, datetime]:
-        monkeypatch.setattr(auth, "get_current_datetime", lambda: clock)
+        def prepare_at_that_time(signer, request) -> None:
+            request.context["timestamp"] = clock.strftime(auth.SIGV4_TIMESTAMP)
+            prepare(signer, request)
+
+        monkeypatch.setattr(auth.SigV4Auth, "_modify_request_before_signing", prepare_at_that_time)
         with closing(HTTPConnection(urlsplit(url).netloc, timeout=30)) as connection:
             connection.request("GET", "/guarded", headers=signed_headers("GET", url, SECRET, body))
             response = connection.getresponse()

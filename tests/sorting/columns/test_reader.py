@@ -48,6 +48,6 @@ def test_long_repeated_texts_are_read_in_small_parts(
 def test_short_texts_stay_views(tmp_path: Path) -> None:
     table = pa.table({"short": ["x" * 12, "y"], "long": ["x" * 13, "y"]})
     kind = Parquet.by("short")
-    ((rows,),) = read_runs(kind, [written(tmp_path, kind, table)], 1 << 20)
-    assert list(map(is_short, rows.columns)) == [True, False]
-    assert rows.to_pylist() == table.to_pylist()
+    (batches,) = read_runs(kind, [written(tmp_path, kind, table)], 1 << 20)
+    assert list(map(is_short, batches[0].columns)) == [True, False]
+    assert [row for each in batches for row in each.to_pylist()] == table.to_pylist()
