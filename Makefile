@@ -128,13 +128,37 @@ proof proof-root: $(VENV)/.tested
 explore: $(VENV)/.tested
 	$(BIN)/python -m tools.explore --minutes $(MINUTES) $(UNITS)
 
+# Makes the environment of a stamp anew. Without INTERPRETER, it takes the Python of version $(1)
+# from tools/peers.sh, or else from the PATH.
+define new_environment
+$(or $(INTERPRETER),$(wildcard /usr/local/lib/pythons/$(1)/bin/python$(1)),python$(1)) -m venv --clear $(@D)
+$(@D)/bin/python $(PIP) install --quiet 'pip>=25.1'
+endef
+
+.PRECIOUS: .venv-python%/.installed
+.venv-python%/.installed: pyproject.toml tools/constraints.txt
+	$(call new_environment,$*)
+	$(@D)/bin/python $(PIP) $(INSTALL) --no-compile --editable . --group quick
+	touch $@
+
 # The tests of `make test` on another version of Python, in an environment of its own.
-python%: INTERPRETER = $@
-python%:
-	$(INTERPRETER) -m venv .venv-$@
-	.venv-$@/bin/python $(PIP) install --quiet --upgrade pip
-	.venv-$@/bin/python $(PIP) $(INSTALL) --editable . --group quick
+python%: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
+python%: .venv-python%/.installed
 	.venv-$@/bin/pytest $(IN_PARALLEL)
+
+.venv-lowest/.installed: pyproject.toml tools/constraints.txt tools/lowest.py
+	$(call new_environment,3.11)
+	$(@D)/bin/python tools/lowest.py > $(@D)/constraints.txt
+	$(@D)/bin/python $(PIP) install --quiet --constraint $(@D)/constraints.txt --no-compile \
+	--editable '.[all]' --group quick --group lowest
+	touch $@
+
+# The tests of `make test`, and some of each extra, on the lowest versions that we declare.
+.PHONY: lowest
+lowest: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
+lowest: .venv-lowest/.installed
+	.venv-lowest/bin/pytest $(IN_PARALLEL)
+	.venv-lowest/bin/pytest $(IN_PARALLEL) -m "not root and not heavy" @tests/extras.txt
 
 # Real nodes under real faults, judged by the simulator's checkers.
 soak: $(VENV)/.tested
@@ -176,6 +200,12 @@ constraints: clean
 	$(MAKE) $(VENV)/.tested
 	$(BIN)/python $(PIP) $(INSTALL) --group bench --group systems
 	$(BIN)/python $(PIP) freeze --exclude-editable --exclude pip > tools/constraints.txt
+	@# No release of numpy has wheels for both the oldest Python and the newest.
+	sed -i.old '/^numpy==/s/$$/; python_version < "3.15"/' tools/constraints.txt
+	rm tools/constraints.txt.old
+	$(MAKE) .venv-python3.15/.installed
+	.venv-python3.15/bin/python $(PIP) freeze | grep ^numpy== \
+	| sed 's/$$/; python_version >= "3.15"/' >> tools/constraints.txt
 
 clean:
 	rm -rf $(VENV) .quorate .coverage dist build

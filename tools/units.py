@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import sysconfig
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -14,8 +15,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 ROOT: Final = Path(__file__).parents[1]
-PYTHONS: Final = ("3.12", "3.13")
-"""The versions that are supported beside the one that runs this."""
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
+"""The versions that are supported, the oldest first."""
 PEERS_PYTHONS: Final = Path("/usr/local/lib/pythons")
 """Where `tools/peers.sh` installs them."""
 END_SECONDS: Final = 60
@@ -101,7 +102,9 @@ def all_units() -> Iterator[Unit]:
         yield unit._replace(needs_root=True)
     for version in PYTHONS:
         name = f"python{version}"
-        yield Unit(name, (*_make(name), f"INTERPRETER={_find_python(version)}"))
+        if version != sysconfig.get_python_version():  # the other units run on this one
+            yield Unit(name, (*_make(name), f"INTERPRETER={_find_python(version)}"))
+    yield Unit("lowest", (*_make("lowest"), f"INTERPRETER={_find_python(PYTHONS[0])}"))
     yield Unit("systems", _make("systems"))
 
 
