@@ -242,13 +242,14 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         *,
         name: str | None = None,
         context: Context | None = None,
+        **options: Any,
     ) -> asyncio.Task[Result]:
-        """Start a task."""
+        """Start a task. `options` are those of newer Pythons, such as `eager_start`."""
         if not self.alive:
             coro.close()
             raise RuntimeError("the process is dead")
         self._coroutines.append(coro)
-        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        task = asyncio.Task(coro, loop=self, name=name, context=context, **options)
         if self.on_task is not None:
             self.on_task(task)
         return task
