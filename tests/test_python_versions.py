@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import re
@@ -19,6 +20,7 @@ import pytest
 from quorate import Client, InvalidRequest
 from quorate.ledger.records import TYPED, Part, PartKind
 from quorate.protocol.commit import PartState
+from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.disk import presence
 from quorate.runtime.interpreter.signatures import hints_of
 from quorate.runtime.real.files import RealFiles
@@ -220,3 +222,26 @@ def test_a_file_on_a_failing_disk_does_not_count_as_missing(tmp_path: Path, monk
             patch.setattr(os, "stat", fail)
             with pytest.raises(OSError, match="Input/output error"):
                 ask(str(tmp_path / "file"))
+
+
+def test_a_handled_error_is_not_reported_because_its_caller_was_cancelled() -> None:
+    handled, uncaught = [], []
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, about: uncaught.append(about))
+        scope, go_on = TaskScope(lambda name, _: handled.append(name)), asyncio.Event()
+
+        async def fails() -> None:
+            await go_on.wait()
+            raise LookupError
+
+        work = scope.spawn(fails(), "work")
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await scope.wait(work)
+        go_on.set()
+        with pytest.raises(LookupError):
+            await scope.wait(work)
+
+    asyncio.run(main())
+    assert (handled, uncaught) == (["work"], [])

@@ -333,7 +333,7 @@ MUTANTS = (
     Mutant(
         "a waiter's removal overtakes its creation",
         "recipes/claim.py",
-        "            await asyncio.shield(creation)\n",
+        "            await shielded(creation)\n",
         "            await asyncio.sleep(0)\n",
         "isolated leader,partition,pause",
     ),

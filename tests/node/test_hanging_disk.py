@@ -15,6 +15,7 @@ from quorate.hosting import log_care
 from quorate.node import Node
 from quorate.node.disk import hanging_disk
 from quorate.node.monitoring.survey import DISK_HANGS
+from quorate.runtime.concurrency.tasks import shielded
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def test_the_node_stops_and_the_others_go_on(tmp_path: Path) -> None:
             await client.kv.put("key", "before")
             name = next(name for name, node in cluster.nodes.items() if node._leads)
             with hanging(cluster.nodes[name]):
-                error = await asyncio.wait_for(asyncio.shield(cluster.nodes[name].failed), 60)
+                error = await asyncio.wait_for(shielded(cluster.nodes[name].failed), 60)
                 assert "has not finished a write" in str(error)
             await cluster.stop(name)
             await client.kv.put("key", "after")

@@ -216,7 +216,7 @@ async def enlisting_too_late(world: World, mark: str) -> None:
             tasks = [asyncio.create_task(each, name="transaction-0") for each in inserts]
             for task in tasks:
                 task.add_done_callback(asyncio.Task.exception)
-            await asyncio.gather(*map(asyncio.shield, tasks), fail())
+            await asyncio.gather(*map(asyncio.shield, tasks), fail())  # noqa: TID251  as users do
 
 
 Kind = Callable[[World, str], Coroutine[Any, Any, None]]

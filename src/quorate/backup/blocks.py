@@ -19,6 +19,7 @@ from quorate.backup.manifest import Catalogue, Item, Location
 from quorate.backup.places import Buffer, Place
 from quorate.backup.scratch import Scratch
 from quorate.errors import SnapshotDamaged
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.ports import Background
 
 PACKS: Final = "packs"
@@ -262,7 +263,7 @@ class BlockWriter:
         """Wait until only so many packs are on their way. After a failure, every wait fails."""
         while len(self._on_the_way) > left:
             first = self._on_the_way[0]
-            if (error := await asyncio.shield(first)) is not None:
+            if (error := await shielded(first)) is not None:
                 raise error
             if self._on_the_way and self._on_the_way[0] is first:
                 self._on_the_way.popleft()

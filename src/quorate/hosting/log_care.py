@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 from quorate.errors import DiskFull, LogDamaged, StorageError
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Files
 from quorate.runtime.wal import RecoveredGroup, Wal
@@ -117,7 +118,7 @@ class LogCare:
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(POLL_SECONDS):
-                        return await asyncio.shield(checked)
+                        return await shielded(checked)
                 seconds = seconds + POLL_SECONDS if answers == journal.answers else 0.0
                 answers = journal.answers
                 hanging.pop(self._directory, None)

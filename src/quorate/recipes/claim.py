@@ -36,7 +36,7 @@ from quorate.errors import (
 )
 from quorate.recipes.changes import deadline, in_time, read_range
 from quorate.recipes.leases import RETRY_SECONDS, Hold, LeaseKeeper, SharedLease
-from quorate.runtime.concurrency.tasks import TaskScope, current_owner
+from quorate.runtime.concurrency.tasks import TaskScope, current_owner, shielded
 from quorate.runtime.ports import Clock
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
@@ -631,7 +631,7 @@ async def _remove(
     """
     try:
         if creation is not None:
-            await asyncio.shield(creation)
+            await shielded(creation)
         while not await _deleted(context.store, key) and lease.proven:  # noqa: ASYNC110  it asks the store
             await asyncio.sleep(RETRY_SECONDS)
     finally:

@@ -13,6 +13,7 @@ from typing import Final
 from quorate.errors import LeaseNotFound, QuorateError
 from quorate.recipes.claim import HOLDER, READER, WRITER, ClaimContext, LocalTurns
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.store.types import KeyValue
 
 LASTING: Final = frozenset(
@@ -105,7 +106,7 @@ class EphemeralKey:
             return
         self.release()
         try:
-            await asyncio.shield(self._putting)
+            await shielded(self._putting)
             await self._store.delete(self.key)
         except BaseException:
             self.remove_later()
@@ -134,7 +135,7 @@ class EphemeralKey:
     async def _remove(
         self, putting: asyncio.Task[int | QuorateError], key: bytes, lease: SharedLease
     ) -> None:
-        await asyncio.shield(putting)
+        await shielded(putting)
         while True:
             try:
                 await self._store.delete(key)

@@ -32,6 +32,7 @@ from quorate.recipes.changes import deadline, in_time, read_range, wait_for_chan
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
@@ -520,7 +521,7 @@ class Queue:
 
     async def _undo(self, taking: asyncio.Task[_Taken | QuorateError | None]) -> None:
         """Give back what was taken for a caller that does not wait any more."""
-        taken = await asyncio.shield(taking)
+        taken = await shielded(taking)
         if isinstance(taken, _Taken):
             await self._give_back(taken, failed=False)
 

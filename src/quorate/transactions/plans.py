@@ -28,7 +28,7 @@ from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, PlannedCall, wake
 from quorate.ledger.redaction import described, is_url
 from quorate.protocol.commit import PartState, to_begin
-from quorate.runtime.concurrency.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended, shielded
 from quorate.store.port import Store
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination import results
@@ -250,7 +250,7 @@ class PlannedTransactions:
 
         task = self._coordinator.in_background(record_and_run(), f"transaction-{ledger.id}")
         task.add_done_callback(lambda _: recorded.done() or recorded.cancel())
-        if (error := await asyncio.shield(recorded)) is not None:
+        if (error := await shielded(recorded)) is not None:
             raise error
         return task
 

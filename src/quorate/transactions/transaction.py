@@ -35,7 +35,7 @@ from quorate.ledger.redaction import described
 from quorate.protocol.commit import PartState, latest
 from quorate.recipes.counters import Counter
 from quorate.recipes.queues import Queue
-from quorate.runtime.concurrency.tasks import TaskScope, ended
+from quorate.runtime.concurrency.tasks import TaskScope, ended, shielded
 from quorate.runtime.ports import Clock
 from quorate.store.arguments import checked
 from quorate.store.port import Store
@@ -559,7 +559,7 @@ class DistributedTransaction:
             late = max(self._limit.seconds_left, 0) + CUT_SECONDS
             timer = asyncio.get_running_loop().call_later(late, cutting)
             task.add_done_callback(lambda _: timer.cancel())
-        error = await asyncio.shield(decided)
+        error = await shielded(decided)
         if not task.done():
             try:
                 async with asyncio.timeout(COMPLETION_TIMEOUT_SECONDS):

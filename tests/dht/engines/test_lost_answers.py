@@ -24,6 +24,7 @@ from quorate import (
 from quorate.dht.client.maps import Map
 from quorate.engines.cassandra import serial
 from quorate.engines.cassandra.session import Session
+from quorate.runtime.concurrency.tasks import shielded
 
 pytestmark = pytest.mark.soak
 
@@ -239,7 +240,7 @@ def test_closing_the_client_ends_the_calls_that_wait_for_a_frozen_server(
         try:
             waiting = asyncio.gather(*calls, return_exceptions=True)
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(asyncio.shield(waiting), 0.2)
+                await asyncio.wait_for(shielded(waiting), 0.2)
             async with asyncio.timeout(60):
                 await client.close()
                 outcomes = await waiting

@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 
 from quorate.errors import ConfigurationError
 from quorate.files.requests import PIECE_BYTES
+from quorate.runtime.concurrency.tasks import shielded
 
 REQUEST: Final = Struct("=IIQQIII4x")
 REPLY: Final = Struct("=IiQ")
@@ -120,7 +121,7 @@ class Channel:
         await turn.acquire()
         dropped = self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, start, 0))
         dropped.add_done_callback(lambda _: turn.release())
-        await asyncio.shield(dropped)
+        await shielded(dropped)
 
     def drop_name(self, directory: int, name: bytes) -> asyncio.Future[None]:
         """Let the kernel look a name up again, soon."""
@@ -143,7 +144,7 @@ class Channel:
         notice = loop.run_in_executor(self._threads, self._write, code, 0, body)
         self._notices.add(notice)
         notice.add_done_callback(self._notices.discard)
-        return asyncio.shield(notice)  # its thread goes on if the caller is cancelled
+        return shielded(notice)  # its thread goes on if the caller is cancelled
 
     def _write(self, code: int, unique: int, body: bytes) -> None:
         try:

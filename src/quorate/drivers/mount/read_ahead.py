@@ -7,6 +7,7 @@ from typing import Final
 
 from quorate.files.client.editor import FileEditor
 from quorate.files.requests import PIECE_BYTES
+from quorate.runtime.concurrency.tasks import shielded
 
 AHEAD: Final = 4
 """How many pieces are read ahead."""
@@ -54,7 +55,7 @@ class ReadAhead:
         for number in range(first, last + 1):
             if number in needed:
                 begin = number * PIECE_BYTES
-                piece = await asyncio.shield(needed[number])
+                piece = await shielded(needed[number])
                 parts.append(piece[max(0, start - begin) : start + size - begin])
         return parts[0] if len(parts) == 1 else b"".join(parts)
 

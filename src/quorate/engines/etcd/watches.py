@@ -25,7 +25,7 @@ from quorate.engines.etcd.translation import FROM_KEY, bounds, event
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.engines.validation import open_watch
 from quorate.errors import Compacted, PermissionDenied, QuorateError, Refused, Unauthenticated
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, shielded
 from quorate.store.types import WatchBatch, WatchDetail, WatchRequest
 
 RETRY_SECONDS: Final = 0.1
@@ -231,7 +231,7 @@ async def _responses(
             try:
                 # `shield`, because cancelling a read would end the whole stream.
                 async with asyncio.timeout(SILENCE_SECONDS):
-                    response = await asyncio.shield(reading)
+                    response = await shielded(reading)
             except TimeoutError:
                 if asked:
                     return

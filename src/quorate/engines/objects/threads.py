@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
+from quorate.runtime.concurrency.tasks import shielded
 
 THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
@@ -73,7 +74,7 @@ class Threads:
                 while left > 0:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(left):
-                            return await asyncio.shield(answer)
+                            return await shielded(answer)
                     buffered = min(self._sent / SLOW_BYTES_PER_SECOND, BUFFERED_SECONDS_MAX)
                     left = self._moved_at + self._timeout + buffered - time.monotonic()
             finally:

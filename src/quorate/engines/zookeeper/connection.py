@@ -30,6 +30,7 @@ from quorate.errors import (
     Unauthenticated,
     UnsupportedByEngine,
 )
+from quorate.runtime.concurrency.tasks import shielded
 
 Answer = TypeVar("Answer")
 HEADER_BYTES: Final = 8
@@ -125,7 +126,7 @@ class Connection(asyncio.Protocol):
     ) -> records.Session:
         """Begin a session, or resume one. Raises ConnectionLost."""
         self._write(records.connect(last_zxid, milliseconds, session, password))
-        return await asyncio.shield(self._granted)
+        return await shielded(self._granted)
 
     async def authenticate(self, scheme: str, secret: bytes) -> int:
         """Authenticate, and return the error code."""
@@ -133,7 +134,7 @@ class Connection(asyncio.Protocol):
             records.AUTHENTICATION,
             Request(Operation.AUTHENTICATE, records.authenticate(scheme, secret)),
         )
-        return await asyncio.shield(self._authentication)
+        return await shielded(self._authentication)
 
     def send(self, request: Request) -> asyncio.Future[Reply]:
         """Send a request. Answers come in the order of the requests."""

@@ -19,7 +19,7 @@ from quorate.files.client.late_nodes import Grace
 from quorate.files.client.replay_buffer import ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, shielded
 
 WINDOW: Final = 4
 """How many pieces are on their way at a time."""
@@ -73,7 +73,7 @@ class _Chunk:
         """Wait until no more than so many pieces are on their way."""
         while len(self.sending) > left or (self.sending and self.sending[0].done()):
             # If the caller is cancelled, the piece goes on.
-            await asyncio.shield(self.sending[0])
+            await shielded(self.sending[0])
             self.sending.popleft()
 
 

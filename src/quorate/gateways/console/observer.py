@@ -16,6 +16,7 @@ from quorate.gateways.origins import reachable
 from quorate.kv.requests import GossipMember, Status
 from quorate.node.node import Node
 from quorate.protocol.raft import Member
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.monitoring.prometheus import samples_of
 
 SECONDS: Final = 1.0
@@ -67,7 +68,7 @@ class Observer:
         """Wait for something new, and return it as a message to the page."""
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
-        return await asyncio.shield(self._next)
+        return await shielded(self._next)
 
     def _tell(self, message: str) -> None:
         waiting, self._next = self._next, None

@@ -12,6 +12,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from quorate.runtime.concurrency.tasks import shielded
+
 KEPT: Final = 1000
 
 
@@ -44,7 +46,7 @@ class SharedAnswers:
             found = _Answer(asyncio.create_task(self._ask(ask)), now + seconds)
             self._answers[question] = found
         # A page that is closed must not end what others wait for.
-        return await asyncio.shield(found.task)
+        return await shielded(found.task)
 
     @staticmethod
     async def _ask(ask: Callable[[], Awaitable[Any]]) -> msgspec.Raw:

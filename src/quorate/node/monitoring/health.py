@@ -21,6 +21,7 @@ from quorate.kv.accounts import Rights
 from quorate.node.monitoring.survey import SURVEY_SECONDS, NodeReport, Reports, Survey
 from quorate.protocol.placement import PlacedNode
 from quorate.protocol.quorum import quorum_size
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.store.backup_keys import LAST, RESTORING, RESTORING_ONE
 from quorate.store.health import DISK_FULL, STORE, ClusterHealth, NodeHealth, Problem, ServiceHealth
 from quorate.store.types import KeyValue, prefix_end
@@ -120,7 +121,7 @@ class Health:
         """Return the findings of a survey that runs, or of a new one."""
         if self._running is None or self._running.done():
             self._running = self._host.scope.spawn(self._find_and_keep(), "health")
-        return await asyncio.shield(self._running)
+        return await shielded(self._running)
 
     async def _find_and_keep(self) -> Findings:
         findings = await self.find()

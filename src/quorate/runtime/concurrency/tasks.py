@@ -66,7 +66,7 @@ class TaskScope:
         If `close` cancels the task, this raises the same error as `spawn` then.
         """
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         except asyncio.CancelledError:
             caller = asyncio.current_task()
             assert caller is not None
@@ -97,6 +97,38 @@ class TaskScope:
         del self._tasks[task]
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_error(task.get_name(), error)
+
+
+def shielded(work: Awaitable[Result]) -> asyncio.Future[Result]:
+    """Return a future with the outcome of `work`, which goes on if that future is cancelled.
+
+    On Python 3.14, `asyncio.shield` reports a later error of the work as an uncaught one, even if
+    somebody handles it.
+    """
+    inner = asyncio.ensure_future(work)
+    if inner.done():
+        return inner
+    outer: asyncio.Future[Result] = inner.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        if inner.cancelled():
+            outer.cancel()
+            return
+        error = inner.exception()
+        if outer.cancelled():
+            return
+        if error is None:
+            outer.set_result(inner.result())
+        else:
+            outer.set_exception(error)
+
+    def let_go(_: object) -> None:
+        if not inner.done():
+            inner.remove_done_callback(pass_on)
+
+    inner.add_done_callback(pass_on)
+    outer.add_done_callback(let_go)
+    return outer
 
 
 async def ended(task: asyncio.Future[Any]) -> None:

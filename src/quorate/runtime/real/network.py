@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, shielded
 from quorate.runtime.connections.acceptor import Acceptor
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 
@@ -82,7 +82,7 @@ class RealNetwork:
             )
         )
         try:
-            transport, _ = await asyncio.shield(connecting)
+            transport, _ = await shielded(connecting)
         except asyncio.CancelledError:
             # If it is cancelled just after it has connected, uvloop closes the transport without
             # telling the protocol, whose owner may wait for that. So let it connect, then close it.

@@ -33,6 +33,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.kv.refusals import error_of
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.sql.client import pragmas
 from quorate.sql.client.channel import ABORT, COPY, Channel, is_gone
 from quorate.sql.client.database import CONSTRAINT, ROLLED_BACK, Database
@@ -198,7 +199,7 @@ class DatabaseConnection:
             return await call()
         task = asyncio.get_running_loop().create_task(call())
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         except asyncio.CancelledError:
             self._shielded.add(task)
             task.add_done_callback(self._forget_shielded)

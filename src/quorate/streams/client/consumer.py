@@ -17,7 +17,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, shielded
 from quorate.streams.client.destination import Destination
 from quorate.streams.client.fetcher import Fetcher
 from quorate.streams.client.membership import RETRY_SECONDS, Membership, committed_offsets
@@ -291,7 +291,7 @@ class Consumer:
 
     async def close(self) -> None:
         """Commit what is done, and leave the group. That goes on if the caller is cancelled."""
-        await asyncio.shield(self.close_soon())
+        await shielded(self.close_soon())
 
     def close_soon(self) -> asyncio.Task[None]:
         """Begin to close."""

@@ -12,6 +12,7 @@ from aiokafka import errors
 from aiokafka.conn import create_conn
 
 from quorate.errors import CLIENT_CLOSED, Unauthenticated, Unavailable, UnsupportedByEngine
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.address import KafkaAddress
 from quorate.streams.kafka.requests import Metadata, TopicState
@@ -201,4 +202,4 @@ class Connections:
         self._idle.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(CONNECT_SECONDS):
-                await asyncio.gather(*map(asyncio.shield, self._ending))
+                await asyncio.gather(*map(shielded, self._ending))

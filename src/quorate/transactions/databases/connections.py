@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.transactions.steps.threads import in_background
 
 try:
@@ -211,11 +212,11 @@ async def in_thread(
     """
     work = asyncio.wrap_future(in_background(function))
     try:
-        return await asyncio.shield(work)
+        return await shielded(work)
     except asyncio.CancelledError:
         if on_cancel is not None:
             on_cancel()
         while not work.done():
             with suppress(asyncio.CancelledError, Exception):
-                await asyncio.shield(work)
+                await shielded(work)
         raise

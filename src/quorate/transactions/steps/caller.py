@@ -15,6 +15,7 @@ from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavai
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.renamed import renamed
 from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.runtime.ports import Randomness
@@ -341,7 +342,7 @@ async def _in_thread(
 
     threads.start(job)
     try:
-        return await asyncio.shield(answer)
+        return await shielded(answer)
     except asyncio.CancelledError:
         if action is not None:
             action.begin()

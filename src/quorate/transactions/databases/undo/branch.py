@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.transactions.databases.connections import (
     AnyConnection,
     AnyEngine,
@@ -284,11 +285,11 @@ def _beginner(engine: AnyEngine, claim: Claim) -> Begin:
 async def _to_its_end(claiming: asyncio.Task[None]) -> None:
     """Wait for a claim even if the caller is cancelled: else nobody knows whose locks they are."""
     try:
-        await asyncio.shield(claiming)
+        await shielded(claiming)
     except asyncio.CancelledError:
         while not claiming.done():
             with suppress(asyncio.CancelledError, Exception):
-                await asyncio.shield(claiming)
+                await shielded(claiming)
         raise
 
 
