@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import multiprocessing
 import os
 import sqlite3
 import tempfile
@@ -23,6 +24,7 @@ from quorate.engines.urls import split_login
 from quorate.store.credentials import Credentials, without_password
 
 try:
+    import django
     from django.db.backends.sqlite3 import base, client, creation, features, operations
     from django.db.backends.utils import debug_transaction
 except ModuleNotFoundError as _missing:
@@ -115,6 +117,9 @@ class DatabaseCreation(creation.DatabaseCreation):
     def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:  # noqa: FBT001, FBT002  Django's arguments
         """Save the database once. Each worker loads it: its memory is not that of this process."""
         del suffix, verbosity, keepdb
+        if django.VERSION < (6,) and multiprocessing.get_start_method() == "forkserver":
+            # That is the default from Python 3.14 on. Django's workers would fail without end.
+            multiprocessing.set_start_method("spawn", force=True)
         settings = self.connection.settings_dict
         if TEMPLATE not in settings:
             directory = tempfile.mkdtemp(prefix="quorate-")
