@@ -65,7 +65,8 @@ def test_sorting_lines_loads_no_pandas(tmp_path: Path) -> None:
 )
 def test_a_missing_extra_is_named(module: str, package: str) -> None:
     error = printed(f"import sys; sys.modules['{package}'] = None; import {module}")
-    assert error.endswith(f"pip install {package}")
+    # Python 3.15 adds a guess of its own.
+    assert error.partition(". Did you mean")[0].endswith(f"pip install {package}")
 
 
 def test_the_package_has_no_binary_files() -> None:

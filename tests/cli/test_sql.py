@@ -187,7 +187,11 @@ class Shell:
     def type(self, text: str, prompt: str = "> ") -> str:
         """Type some text, and return what is shown until the next prompt."""
         os.write(self._in, text.encode())
-        return self.read(f"{self._name}{prompt}")
+        end = f"{self._name}{prompt}"
+        shown = self.read(end)
+        while "\t" in text and end not in shown.partition("\n")[2]:
+            shown += self.read(end)  # after a completion, libedit draws the line again
+        return shown
 
     def read(self, end: str) -> str:
         """Return what is shown, up to some text."""
@@ -255,7 +259,8 @@ def test_the_shell_talks_with_a_user(name: str, tmp_path: Path) -> None:
         assert "error: near" in user.type("SELEC;\n", "*> ")
         user.type("ROLLBACK;\n")
         assert "(2 rows, " in user.type("SELECT * FROM fruit;\n")
-    assert "SELECT * FROM fruit;\n" in (tmp_path / "quorate" / "sql-history").read_text()
+    history = (tmp_path / "quorate" / "sql-history").read_text()
+    assert "SELECT * FROM fruit;\n" in history.replace(r"\040", " ")  # libedit escapes spaces
 
 
 @pytest.mark.slow

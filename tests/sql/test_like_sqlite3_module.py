@@ -5,7 +5,9 @@ from __future__ import annotations
 import array
 import enum
 import random
+import re
 import sqlite3
+import sys
 from collections import OrderedDict, UserList, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -101,16 +103,21 @@ class User:
         self.drawn.append(self.random.choice(choices))
         return self.drawn[-1]
 
-    def parameters(self, names: Any) -> Any:
+    def parameters(self, text: str, names: Any) -> Any:
         values = [self.draw(BAD if self.random.random() < 0.05 else GOOD) for _ in names]
         named = dict(zip(names, values, strict=True))
         sequences = (values, tuple(values), deque(values), UserList(values)) * 4
         dicts = (named, {**named, "unused": BAD}, OrderedDict(named), defaultdict(int)) * 2
+        if sys.version_info >= (3, 12) and re.search(r"[:@$][^\W\d]", text):
+            # For names, sqlite3 warns of a sequence, and from 3.14 on refuses it. We accept it.
+            return self.draw((*dicts, {}, None, frozenset(), 1))
         return self.draw((*sequences, *dicts, [*values, 1], {}, "x", None, frozenset(), 1))
 
     def execute(self) -> Any:
         text, names = self.draw(CHANGES + OTHERS)
-        self.cursor.execute(text, self.parameters(names) if names else self.draw(((), {"a": 1})))
+        self.cursor.execute(
+            text, self.parameters(text, names) if names else self.draw(((), {"a": 1}))
+        )
         # An open query of `sqlite3` would see later changes, and lock its tables.
         return self.cursor.fetchall()
 
@@ -120,7 +127,7 @@ class User:
 
     def executemany(self) -> Any:
         text, names = self.draw(CHANGES)
-        sets = [self.parameters(names) for _ in range(self.draw(range(5)))]
+        sets = [self.parameters(text, names) for _ in range(self.draw(range(5)))]
         between = self.draw((int, int, self.connection.commit, self.content, lambda: 1 / 0))
         seen = []
 
