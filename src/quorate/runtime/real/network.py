@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.platforms import sockets
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, shielded
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 
 TLS_HANDSHAKE_SECONDS = 5.0
@@ -61,7 +61,7 @@ class RealNetwork:
             )
         )
         try:
-            transport, _ = await asyncio.shield(connecting)
+            transport, _ = await shielded(connecting)
         except asyncio.CancelledError:
             # If it is cancelled just after it has connected, uvloop closes the transport without
             # telling the protocol, whose owner may wait for that. So let it connect, then close it.
