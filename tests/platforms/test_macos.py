@@ -18,6 +18,10 @@ from tests.platforms.imitation import imitate_macos
 from tests.shared_servers import SharedServers
 from tests.waiting import has_ended, until
 
+from quorate import Client
+from quorate.cli import main
+from quorate.platforms import file_names
+
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 QUORATE = (sys.executable, "-m", "quorate")
 
@@ -175,3 +179,24 @@ def test_workers_sort_a_file(deep: Path, source: str) -> None:
     sort = (*QUORATE, "sort", "--workers", "2", "--memory", "256M")
     output_of("bash", "-c", f'"$@" {source} >sorted', "bash", *sort)
     assert (deep / "sorted").read_text() == "".join(sorted(lines))
+
+
+@pytest.mark.parametrize("names", [("Notes", "notes"), ("caf\xe9", "cafe\u0301")])
+def test_a_copy_does_not_lose_one_of_two_names_that_a_mac_takes_for_the_same(
+    shared_servers: SharedServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, names
+) -> None:
+    url, directory = shared_servers.cluster(), f"/platforms/{tmp_path.name}"
+    with Client(url) as client:
+        for name in names:
+            client.files.write(f"{directory}/{name}", name.encode())
+    monkeypatch.setattr(file_names, "IGNORE_CASE", True)
+    assert main.run(["files", "cp", "-r", f"quorate:{directory}", str(tmp_path), "--url", url]) == 2
+    assert "are the same name" in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_file_is_copied_from_standard_input(deep: Path, shared_servers: SharedServers) -> None:
+    (deep / "note").write_text("text")
+    files = (*QUORATE, "files", "--url", shared_servers.cluster())
+    output_of("sh", "-c", '"$@" cp - quorate:/platforms/note <note', "sh", *files)
+    assert output_of(*files, "cat", "/platforms/note") == "text"

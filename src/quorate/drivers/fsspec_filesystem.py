@@ -288,7 +288,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         self, rpath: Any, lpath: Any, recursive: bool = False, *more: Any, **options: Any
     ) -> Any:
         """Check the names that become local ones. With a list, the caller has chosen them all."""
-        if file_names.ARE_RESTRICTED and not isinstance(lpath, list):
+        if file_names.IGNORE_CASE and not isinstance(lpath, list):
             depth = options.get("maxdepth")
             found = await self._expand_path(rpath, recursive=recursive, maxdepth=depth)
             above, local = posixpath.commonpath(found), os.fspath(lpath)

@@ -7,11 +7,14 @@ import shlex
 import sys
 from collections.abc import Iterable
 from typing import Final
+from unicodedata import normalize
 
 from quorate.errors import InvalidRequest
 
 ARE_RESTRICTED: Final = sys.platform == "win32"
-"""Whether paths follow Windows' rules. Elsewhere, `check` rejects nothing."""
+"""Whether paths follow Windows' rules."""
+IGNORE_CASE: Final = sys.platform in ("win32", "darwin")
+"""Whether the usual file system takes two spellings for one name. If not, `check` passes all."""
 _SPECIAL: Final = (
     r'(?is).*[\x00-\x1f\\:*?"<>|].*|.*[. ]'
     r"|(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³]) *(\..*)?"
@@ -25,15 +28,16 @@ def check(paths: Iterable[str]) -> None:
     The paths are relative, with "/" between their names.
     """
     seen: dict[str, str] = {}
-    for path in paths if ARE_RESTRICTED else ():
-        if any(re.fullmatch(_SPECIAL, name) for name in path.split("/")):
+    for path in paths if IGNORE_CASE else ():
+        if ARE_RESTRICTED and any(re.fullmatch(_SPECIAL, name) for name in path.split("/")):
             raise InvalidRequest(
                 f"Windows does not allow the name {path!r}: copy it alone, under another name"
             )
-        if (other := seen.setdefault(path.lower(), path)) != path:
+        # macOS also ignores whether an accent is a character of its own.
+        if (other := seen.setdefault(normalize("NFD", path).casefold(), path)) != path:
             raise InvalidRequest(
-                f"{other!r} and {path!r} are the same name on Windows: copy one of them alone, "
-                "under another name"
+                f"{other!r} and {path!r} are the same name on this system: copy one of them "
+                "alone, under another name"
             )
 
 

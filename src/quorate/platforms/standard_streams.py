@@ -5,12 +5,16 @@ from __future__ import annotations
 import errno
 import io
 import os
+import select
 import stat
 import sys
 from typing import Final
 
-CAN_BE_WATCHED: Final = sys.platform != "win32"
-"""Whether an event loop can wait for standard input. Windows' `select` takes only sockets."""
+CAN_BE_WATCHED: Final = hasattr(select, "epoll")
+"""Whether an event loop can wait for standard input.
+
+Windows' `select` takes only sockets. macOS's kqueue takes no terminal, and is silent at the end of
+a file."""
 
 
 def use_utf8() -> None:
