@@ -7,6 +7,8 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
 MINUTES ?= 10
+OLDEST := 3.11
+NEWEST := 3.15
 
 PIP := -m pip --disable-pip-version-check
 INSTALL := install --quiet --constraint tools/constraints.txt
@@ -15,16 +17,19 @@ INSTALL := install --quiet --constraint tools/constraints.txt
 export PYTHONDONTWRITEBYTECODE :=
 
 # The order of sets is the same in each run of the tests. `make explore` draws another one.
-test slow test-root coverage: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
+test slow test-root coverage like-macos: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
 
 .PHONY: dev test check proof explore lint types rules names docs rest-of-check slow test-root
-.PHONY: types-windows coverage peers suites systems proof-root soak bench regression constraints clean
+.PHONY: types-macos types-windows like-macos other-systems
+.PHONY: coverage peers suites systems proof-root soak bench regression constraints clean
 
 dev: $(STAMP)
 	$(BIN)/quorate dev $(OPTIONS)
 
 # A stock Debian has no ensurepip, and other Pythons have no pip. Either will do.
 $(VENV)/bin/pip3:
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
+	|| { echo "Quorate needs Python $(OLDEST) or later. Name one: make PYTHON=python3.14"; exit 2; }
 	$(PYTHON) -m venv --without-pip $(VENV)
 	@$(PYTHON) $(PIP) --python $(BIN)/python --version >/dev/null 2>&1 \
 	&& $(PYTHON) $(PIP) --python $(BIN)/python $(INSTALL) pip \
@@ -49,6 +54,9 @@ lint: $(VENV)/.quick
 
 types:
 	$(BIN)/mypy
+
+types-macos: $(VENV)/.quick
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/macos
 
 # All source as Windows sees it, without what is refused there: nodes, the mount, the sort, and
 # commands that run under a lock.
@@ -90,10 +98,24 @@ test: lint
 check: test
 	@$(MAKE) --no-print-directory rest-of-check
 
-rest-of-check: docs
+rest-of-check: docs other-systems
 	@$(MAKE) --no-print-directory slow
 	@if [ "$$(id -u)" = 0 ]; then $(MAKE) --no-print-directory test-root; \
 	else echo "The tests that need root are left: sudo make test-root"; fi
+
+# One run serves for macOS and for the newest Python, and a short one adds the tests of Linux.
+other-systems: $(VENV)/.quick
+	@$(MAKE) --no-print-directory -j 2 types-macos types-windows .venv-python$(NEWEST)/.installed
+	@$(MAKE) --no-print-directory like-macos
+	.venv-python$(NEWEST)/bin/pytest --quiet -k linux
+	@$(BIN)/python --version | grep -qF ' $(OLDEST).' || $(MAKE) --no-print-directory python$(OLDEST)
+
+# The quick tests without the calls of Linux. As on a Mac, few files may be open, and the
+# directory for temporary files is behind a link.
+like-macos: .venv-python$(NEWEST)/.installed
+	root=$$(mktemp -d) && trap 'rm -rf "$$root"' EXIT && mkdir "$$root/private" \
+	&& ln -s private "$$root/var" && ulimit -Sn 256 && TMPDIR="$$root/var" \
+	PYTHONPATH="$(CURDIR)/tests/platforms/macos" $(<D)/bin/pytest $(IN_PARALLEL)
 
 slow: $(VENV)/.tested
 	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "(slow or peer) and not root and not soak and not heavy"
@@ -161,7 +183,7 @@ python%: .venv-python%/.installed
 	.venv-$@/bin/pytest $(IN_PARALLEL)
 
 .venv-lowest/.installed: pyproject.toml tools/constraints.txt tools/lowest.py
-	$(call new_environment,3.11)
+	$(call new_environment,$(OLDEST))
 	$(@D)/bin/python tools/lowest.py > $(@D)/constraints.txt
 	$(@D)/bin/python $(PIP) install --quiet --constraint $(@D)/constraints.txt --no-compile \
 	--editable '.[all]' --group quick --group lowest

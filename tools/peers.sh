@@ -34,6 +34,7 @@ command -v node >/dev/null 2>&1 || missing="$missing nodejs"
 command -v npm >/dev/null 2>&1 || missing="$missing npm"
 command -v chromium >/dev/null 2>&1 || missing="$missing chromium"
 command -v wine >/dev/null 2>&1 || missing="$missing wine wine64"
+command -v ps >/dev/null 2>&1 || missing="$missing procps"
 for shell in zsh fish; do
     command -v "$shell" >/dev/null 2>&1 || missing="$missing $shell"
 done
@@ -82,7 +83,8 @@ take_sqlite3_tests() {
 }
 take_sqlite3_tests
 
-# Helm and Docker Compose, which check what is in packaging/. Debian does not have them, conda-forge does.
+# Helm and Docker Compose, which check packaging/, and actionlint for the workflow. Debian does not
+# have them, conda-forge does.
 take_conda() {
     place=${3:-/usr/local/lib/$1}
     [ ! -x "$place/bin/$1" ] || return 0
@@ -95,6 +97,7 @@ take_conda() {
 }
 take_conda helm kubernetes-helm
 take_conda docker-compose docker-compose
+take_conda actionlint actionlint
 # Kubernetes' control plane, which keeps its data in our nodes and installs the chart.
 take_conda kube-apiserver kubernetes-server=1.34
 take_conda kubectl kubernetes-client=1.34

@@ -92,7 +92,7 @@ MUTANT_UNITS: Final = 2
 
 def all_units() -> Iterator[Unit]:
     """Return every unit, those that fail soonest first."""
-    for target in ("lint", "docs", "names", "coverage"):
+    for target in ("lint", "types-macos", "types-windows", "docs", "names", "coverage"):
         yield Unit(target, _make(target))
     for number in range(1, MUTANT_UNITS + 1):
         gate = (sys.executable, "-m", "tests.mutation.gate", "--part", f"{number}/{MUTANT_UNITS}")
@@ -104,6 +104,7 @@ def all_units() -> Iterator[Unit]:
         name = f"python{version}"
         if version != sysconfig.get_python_version():  # the other units run on this one
             yield Unit(name, (*_make(name), f"INTERPRETER={_find_python(version)}"))
+    yield Unit("like-macos", (*_make("like-macos"), f"INTERPRETER={_find_python(PYTHONS[-1])}"))
     yield Unit("lowest", (*_make("lowest"), f"INTERPRETER={_find_python(PYTHONS[0])}"))
     yield Unit("systems", _make("systems"))
 
