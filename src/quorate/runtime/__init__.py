@@ -1,1 +1,1 @@
-"""Files, sockets, clocks and threads: all access to the operating system goes through here."""
+"""Files, sockets, clocks and threads behind ports, and the hosts that run the protocols."""
