@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
 
@@ -249,7 +249,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             coro.close()
             raise RuntimeError("the process is dead")
         self._coroutines.append(coro)
-        task = asyncio.Task(coro, loop=self, name=name, context=context, **options)
+        coroutine = cast("Coroutine[Any, Any, Result]", coro)  # only Python 3.11 takes generators
+        task = asyncio.Task(coroutine, loop=self, name=name, context=context, **options)
         if self.on_task is not None:
             self.on_task(task)
         return task
