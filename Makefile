@@ -112,10 +112,13 @@ other-systems: $(VENV)/.quick
 
 # The quick tests without the calls of Linux. As on a Mac, few files may be open, and the
 # directory for temporary files is behind a link.
+AS_ON_MACOS = PYTHONPATH="$(CURDIR)/tests/platforms/macos" .venv-python$(NEWEST)/bin/python
 like-macos: .venv-python$(NEWEST)/.installed
+	@# Python only warns if the imitation fails to load.
+	$(AS_ON_MACOS) -c 'import os; assert not os.path.exists("/proc/self")'
 	root=$$(mktemp -d) && trap 'rm -rf "$$root"' EXIT && mkdir "$$root/private" \
 	&& ln -s private "$$root/var" && ulimit -Sn 256 && TMPDIR="$$root/var" \
-	PYTHONPATH="$(CURDIR)/tests/platforms/macos" $(<D)/bin/pytest $(IN_PARALLEL)
+	$(AS_ON_MACOS) -m pytest $(IN_PARALLEL)
 
 slow: $(VENV)/.tested
 	$(BIN)/pytest $(IN_PARALLEL) --durations=10 -m "(slow or peer) and not root and not soak and not heavy"

@@ -8,6 +8,7 @@ still reads /proc, in the place of what it asks macOS.
 import errno
 import fcntl
 import os
+import selectors
 import socket
 import stat
 import struct
@@ -133,8 +134,9 @@ for module, names in linux_only["NAMES"].items():
     for name in names.split():
         if found.pop(name, None) is not None and name in found.get("__all__", ()):
             found["__all__"].remove(name)
-# `socket` has imported it, and it has chosen epoll.
-sys.modules["selectors"].DefaultSelector = sys.modules["selectors"].PollSelector
+if hasattr(os, "process_cpu_count"):
+    os.process_cpu_count = os.cpu_count
+selectors.DefaultSelector = selectors.PollSelector  # it has chosen epoll already
 sys.modules.update(dict.fromkeys(linux_only["PACKAGES"]))
 for name in ("access", "readlink", "stat"):
     hide_from(name)
