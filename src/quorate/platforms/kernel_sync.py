@@ -69,4 +69,5 @@ class KernelSync:
 
     def _ended(self, done: Callable[[Any, BaseException | None], None], result: int) -> None:
         self._running -= 1
-        done(None, OSError(-result, strerror(-result)) if result < 0 else None)
+        code = -result % (1 << 64)  # before caio 1.0, the negative code of an error is unsigned
+        done(None, OSError(code, strerror(code)) if result else None)
