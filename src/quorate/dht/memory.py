@@ -139,6 +139,7 @@ class LocalRouter(Router):
         self._store = store
         self.timeout = timeout
         self.randomness = ports.randomness
+        self.clock = ports.clock
         self.scope = TaskScope(log_failure)
         self._node = _Node()
         if name := store.name:

@@ -13,6 +13,7 @@ from typing import Final
 from quorate.platforms import procfs
 
 PARENT_CHECK_SECONDS: Final = 0.05
+MACOS_OPEN_FILES: Final = 256
 OPEN_MAX: Final = 10_240
 """macOS reports no hard limit of open files, but may reject a soft one above this."""
 SEARCHED_DESCRIPTORS: Final = 65_536
@@ -84,6 +85,12 @@ def raise_open_files_limit(wanted: int) -> None:
             with suppress(ValueError, OSError):
                 if open_files_limit() < soft:
                     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def lift_small_default() -> None:
+    """Raise the limit of open files if it is macOS's default, which is gone after 30 clients."""
+    if open_files_limit() == MACOS_OPEN_FILES:
+        raise_open_files_limit(OPEN_MAX)
 
 
 def become_expendable() -> None:

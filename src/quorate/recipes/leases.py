@@ -31,6 +31,8 @@ RENEWALS_PER_TTL: Final = 3
 MARGIN: Final = 0.1
 """The part of the ttl that is not used, because two clocks may run at different speeds."""
 RETRY_SECONDS: Final = 0.1
+WAKE_SECONDS: Final = 0.2
+"""How soon after the machine has woken up a lease that ended meanwhile is given up."""
 CLOSE_SECONDS: Final = 2.0
 """How long `close` waits for the store. After that the leases end by themselves."""
 CHECKED_KEYS_MAX: Final = 100
@@ -196,6 +198,8 @@ class LeaseKeeper:
             lease.on_unused = partial(self._keep_as_spare, ttl, lease)
             self._leases[ttl] = lease
             self._scope.spawn(self._keep(ttl, lease), name="lease-keeper")
+            if getattr(self._clock, "may_jump", False):
+                self._watch_for_sleep(lease)
             return lease
 
     def living(self, ttl: float) -> SharedLease | None:
@@ -221,9 +225,21 @@ class LeaseKeeper:
     def _give_up_all(self) -> None:
         """Stop using all leases, since keys of them may be gone, or back after their deletion."""
         for lease in list(self._leases.values()):
-            lease.lost.set()
-            for hold in list(lease.holds.values()):
-                hold.end()
+            self._give_up(lease)
+
+    def _give_up(self, lease: SharedLease) -> None:
+        lease.lost.set()
+        for hold in list(lease.holds.values()):
+            hold.end()
+
+    def _watch_for_sleep(self, lease: SharedLease) -> None:
+        """Look at the clock often: the timers of `_keep` stand still while the machine sleeps."""
+        if lease.lost.is_set():
+            return
+        if lease.proven:
+            asyncio.get_running_loop().call_later(WAKE_SECONDS, self._watch_for_sleep, lease)
+        else:
+            self._give_up(lease)
 
     async def _revoke(self, lease: SharedLease) -> None:
         try:

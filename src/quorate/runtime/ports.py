@@ -232,7 +232,7 @@ class Clock(Protocol):
         """Return a time that never goes back, and that includes sleep."""
 
     def wall(self) -> int:
-        """Return the Unix time. It is for information only: no deadline depends on it."""
+        """Return the Unix time. It may be wrong, so no lease or timeout depends on it."""
 
 
 class Randomness(Protocol):

@@ -51,7 +51,7 @@ class ChangeFeed:
         self._router = router
         self._prefix = prefix
         self._number = router.randomness.bits(LISTENER_BITS)
-        self._now = asyncio.get_running_loop().time
+        self._clock = router.clock
         self._wait_ms = min(WAIT_MS, int(router.timeout * 500))
         self._copies = 1
         self._dropped = 0
@@ -60,12 +60,16 @@ class ChangeFeed:
         self._heard_upto: dict[str, float] = {}
         """By node: the time until which its changes are known."""
         self.heard_upto = NEVER
-        """The time, by the loop's clock, until which all writes that a quorum has are known."""
+        """The time, by `_now`, until which all writes that a quorum has are known."""
         self._silent: dict[str, None] = {}
         """Nodes that don't answer now."""
         self._interrupted: dict[str, None] = {}
         """Nodes that may have stored something without telling it since `missed` was called."""
         self._members_task = router.scope.spawn(self._follow_all(), "map-follow")
+
+    def _now(self) -> float:
+        """Return the time in seconds. The loop's clock would stop while the machine sleeps."""
+        return self._clock.monotonic() / 1e9
 
     def heard(self, encoded_key: bytes, found: Found) -> None:
         """Handle a change that a node stored. The other owners will tell it too, in any order."""

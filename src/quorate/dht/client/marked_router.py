@@ -21,6 +21,7 @@ class MarkedRouter(Router):
         self._router = router
         self._move = move
         self.randomness = router.randomness
+        self.clock = router.clock
         self.scope = router.scope
         self.timeout = router.timeout
 

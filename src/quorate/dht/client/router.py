@@ -17,7 +17,7 @@ from quorate.errors import QuorateError
 from quorate.kv.requests import AskMembers, AskRing
 from quorate.protocol.placement import decode_view
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
-from quorate.runtime.ports import Randomness
+from quorate.runtime.ports import Clock, Randomness
 
 ROUTES_SECONDS: Final = 30.0
 """How often a client asks for the placement of the keys."""
@@ -32,6 +32,7 @@ class Router(Protocol):
     """Gets requests about maps answered."""
 
     randomness: Randomness
+    clock: Clock
     scope: TaskScope
     """For background tasks, which end when the router is closed."""
     timeout: float
@@ -83,6 +84,7 @@ class NodeRouter(Router):
         self.scope = pool.scope
         self.timeout = pool.timeout
         self.randomness = pool.randomness
+        self.clock = pool.clock
         self._now = asyncio.get_running_loop().time
         self._routes = Routes()
         self._routes_until = 0.0

@@ -32,7 +32,7 @@ from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
 from quorate.runtime.concurrency.tasks import TaskScope
-from quorate.runtime.ports import Background, Ports, Randomness
+from quorate.runtime.ports import Background, Clock, Ports, Randomness
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (
     ANY_NODE_LOGIN,
@@ -93,6 +93,7 @@ class NodePool:
     ) -> None:
         self.timeout: float = timeout
         self.randomness: Randomness = ports.randomness
+        self.clock: Clock = ports.clock
         self.background: Callable[[str], Background] = ports.background
         self.nodes: KnownNodes = KnownNodes(seeds, ports.randomness, self._reach, self.is_silent)
         self.scope: TaskScope = TaskScope(log_failure)

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from quorate.platforms.clocks import with_sleep_ns
 from quorate.platforms.kernel_sync import KernelSync
+from quorate.platforms.processes import lift_small_default
 from quorate.runtime.ports import Background, Done, File, Ports, Table
 from quorate.runtime.real.files import ReadingFiles, RealFile, RealFiles, RealLocalFiles
 from quorate.runtime.real.network import RealDatagrams, RealNetwork
@@ -24,12 +25,15 @@ from quorate.runtime.real.network import RealDatagrams, RealNetwork
 class RealClock:
     """The machine's clocks, in nanoseconds."""
 
+    may_jump = True
+    """After the machine has slept, `monotonic` is ahead of the event loop's timers."""
+
     def monotonic(self) -> int:
         """Return a time that never goes back, and that includes sleep."""
         return with_sleep_ns()
 
     def wall(self) -> int:
-        """Return the Unix time. It is for information only: no deadline depends on it."""
+        """Return the Unix time. It may be wrong, so no lease or timeout depends on it."""
         return time.time_ns()
 
 
@@ -139,6 +143,7 @@ def _open_table(path: str, *, writes: bool = True) -> Table:
 
 def real_ports() -> Ports:
     """Return the ports to this machine's files, network and clocks."""
+    lift_small_default()
     return Ports(
         files=RealFiles(),
         network=RealNetwork(),
