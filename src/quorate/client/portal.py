@@ -333,7 +333,12 @@ async def _quietly(work: Coroutine[Any, Any, object]) -> None:
 
 
 def _run_loop(ready: Future[asyncio.AbstractEventLoop]) -> None:
-    loop = new_event_loop()
+    try:
+        loop = new_event_loop()
+    except (OSError, RuntimeError) as error:
+        reason = f"the client can't start ({error}): close other clients, or raise the limit"
+        ready.set_exception(Unavailable(f"{reason} of open files (ulimit -n)"))
+        return
     asyncio.set_event_loop(loop)
     # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
     loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
