@@ -200,3 +200,33 @@ def test_a_file_is_copied_from_standard_input(deep: Path, shared_servers: Shared
     files = (*QUORATE, "files", "--url", shared_servers.cluster())
     output_of("sh", "-c", '"$@" cp - quorate:/platforms/note <note', "sh", *files)
     assert output_of(*files, "cat", "/platforms/note") == "text"
+
+
+def test_a_copy_to_standard_output_keeps_what_its_file_has(
+    deep: Path, shared_servers: SharedServers
+) -> None:
+    with Client(shared_servers.cluster()) as client:
+        client.files.write("/platforms/line", b"new")
+    (deep / "log").write_text("old ")
+    copy = (*QUORATE, "files", "cp", "quorate:/platforms/line", "/dev/stdout")
+    output_of("sh", "-c", '"$@" >>log', "sh", *copy, "--url", shared_servers.cluster())
+    assert (deep / "log").read_text() == "old new"
+
+
+MANY_CLIENTS = """
+import os, resource, quorate
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, %d))
+clients = []
+try:
+    for _ in range(100):
+        clients.append(quorate.Client("memory:"))
+except quorate.Unavailable as error:
+    print(error, flush=True)
+os._exit(0)
+"""
+
+
+@pytest.mark.usefixtures("deep")
+def test_many_clients_fit_the_default_limit_of_files_or_are_told_about_a_hard_one() -> None:
+    assert printed(MANY_CLIENTS % 2048) == ""
+    assert "ulimit -n" in printed(MANY_CLIENTS % 256)

@@ -328,8 +328,13 @@ def _content(directory: Path, above: str, outer: frozenset[Path]) -> Iterator[It
 
 
 def _make_link(path: Path, target: str) -> None:
-    path.unlink(missing_ok=True)
-    path.symlink_to(target)
+    # Beside it first: if no link can be made, as for most users of Windows, the old file stays.
+    unfinished = path.with_name(_new_name())
+    unfinished.symlink_to(target)
+    try:
+        unfinished.replace(path)
+    finally:
+        unfinished.unlink(missing_ok=True)
 
 
 def _new_name() -> str:

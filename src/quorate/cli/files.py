@@ -41,6 +41,7 @@ from quorate.engines.cluster import ClusterStore
 from quorate.errors import FileRefused, InvalidRequest, QuorateError
 from quorate.files.client.files import Files, PathInfo, PathKind
 from quorate.files.local_copies import receive, send
+from quorate.platforms import file_names
 from quorate.store.credentials import without_password
 
 DAY_SECONDS: Final = 24 * 3600
@@ -232,7 +233,8 @@ async def _cp(files: Files, arguments: argparse.Namespace) -> None:
         async with files.writer(place.path) as writer:
             await send(parts_of_input(), writer, lambda _: None)
         return
-    places = [_place(files, source) for source in sources]
+    matches = ([each] if each.startswith(PREFIX) else file_names.expand(each) for each in sources)
+    places = [_place(files, source) for found in matches for source in found]
     if isinstance(place, LocalPath) and any(isinstance(each, LocalPath) for each in places):
         raise InvalidRequest("use your system's cp to copy files within this machine")
     with progress("bytes") as on_progress:

@@ -13,6 +13,7 @@ from typing import Any, BinaryIO, TypeAlias
 from quorate.files.client.files import FileReader
 from quorate.files.client.writers import FileWriter
 from quorate.files.requests import PIECE_BYTES
+from quorate.platforms.named_descriptors import open_file_named
 
 OnCopied: TypeAlias = Callable[[int], Any]
 """Gets the size of each part that was copied."""
@@ -51,6 +52,11 @@ async def save(reader: FileReader, target: Path, on_copied: OnCopied) -> None:
 @contextmanager
 def _replacing(target: Path) -> Iterator[BinaryIO]:
     """Open a file that gets its name at the end of the block, and is deleted after an error."""
+    if open_file_named(str(target)) is not None:
+        # Such as /dev/stdout: the file that a shell has opened for it may have content to keep.
+        with target.open("ab") as stream:
+            yield stream
+        return
     if target.exists() and not target.is_file():
         # A device or a pipe must not be replaced. A directory raises IsADirectoryError.
         with target.open("wb") as device:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import re
 import shlex
 import sys
@@ -28,6 +29,7 @@ def check(paths: Iterable[str]) -> None:
     The paths are relative, with "/" between their names.
     """
     seen: dict[str, str] = {}
+    system = "Windows" if ARE_RESTRICTED else "macOS"
     for path in paths if IGNORE_CASE else ():
         if ARE_RESTRICTED and any(re.fullmatch(_SPECIAL, name) for name in path.split("/")):
             raise InvalidRequest(
@@ -36,9 +38,17 @@ def check(paths: Iterable[str]) -> None:
         # macOS also ignores whether an accent is a character of its own.
         if (other := seen.setdefault(normalize("NFD", path).casefold(), path)) != path:
             raise InvalidRequest(
-                f"{other!r} and {path!r} are the same name on this system: copy one of them "
-                "alone, under another name"
+                f"{other!r} and {path!r} are the same name on {system}: copy one of them alone, "
+                "under another name"
             )
+
+
+def expand(argument: str) -> list[str]:
+    """Return the files that an argument matches. The shells of Windows leave that to programs."""
+    if not ARE_RESTRICTED or not re.search(r"[*?]", argument):
+        return [argument]
+    pattern = argument.replace("[", "[[]")  # brackets are not special there
+    return sorted(glob.glob(pattern)) or [argument]  # noqa: PTH207  it can be absolute
 
 
 def split_words(line: str) -> list[str]:

@@ -136,6 +136,8 @@ def test_a_directory_is_copied_up_and_down(run, tmp_path: Path) -> None:
     for _ in range(2):
         run("files", "cp", "-r", f"quorate:{top}/inner", f"{tmp_path}\\down\\")
     assert Path("down/inner", TEXT).read_bytes() == BINARY
+    run("files", "cp", "up\\inner\\gr*", f"quorate:{top}/matched/")
+    assert TEXT in run("files", "ls", f"{top}/matched")
 
 
 @on("cluster")
