@@ -18,6 +18,7 @@ import msgspec
 import pytest
 
 from quorate import Client, InvalidRequest
+from quorate.cli.worker_program import load_program
 from quorate.ledger.records import TYPED, Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.runtime.concurrency.tasks import TaskScope
@@ -245,3 +246,12 @@ def test_a_handled_error_is_not_reported_because_its_caller_was_cancelled() -> N
 
     asyncio.run(main())
     assert (handled, uncaught) == (["work"], [])
+
+
+def test_a_worker_finds_an_engine_that_is_imported_lazily(tmp_path: Path, monkeypatch) -> None:
+    engine = "import sqlalchemy\nengine = sqlalchemy.create_engine('sqlite://')"
+    (tmp_path / "lazy_engine.py").write_text(engine)
+    keyword = "lazy " if sys.version_info >= (3, 15) else ""
+    (tmp_path / "lazy_shop.py").write_text(f"{keyword}from lazy_engine import engine")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert load_program(["lazy_shop"]) == [sys.modules["lazy_engine"].engine]

@@ -5,12 +5,15 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from pathlib import Path
+from pathlib import Path, PurePath, PureWindowsPath
 
+import msgspec
 import pytest
 
+from quorate.cli import file_copies
 from quorate.platforms import files, procfs, syncs
 from quorate.platforms.file_locks import holder_of, open_locked
+from quorate.transactions.encoding import values
 
 F_FULLFSYNC = 51
 
@@ -83,3 +86,23 @@ def test_a_lock_is_seen_until_its_file_is_closed(tmp_path: Path) -> None:
         open_locked(path, os.O_RDONLY, shared=True)
     os.close(held)
     assert holder_of(path) is None
+
+
+def test_a_file_stays_if_no_link_can_take_its_place(tmp_path: Path, monkeypatch) -> None:
+    def not_allowed(*_: object) -> None:
+        raise PermissionError("a required privilege is not held by the client")
+
+    (tmp_path / "file").write_text("kept")
+    monkeypatch.setattr(os, "symlink", not_allowed)
+    with pytest.raises(PermissionError):
+        file_copies._make_link(tmp_path / "file", "elsewhere")
+    assert (tmp_path / "file").read_text() == "kept"
+
+
+@pytest.mark.parametrize(
+    ("sent", "received"),
+    [("reports\\may.csv", Path("reports/may.csv")), ("C:\\may.csv", PureWindowsPath("C:/may.csv"))],
+)
+def test_a_worker_reads_a_path_that_windows_has_recorded(sent: str, received: PurePath) -> None:
+    stored = msgspec.msgpack.encode(["pathlib:WindowsPath", sent])
+    assert values._unpack(msgspec.msgpack.encode(msgspec.msgpack.Ext(0, stored))) == received

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+import types
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
@@ -30,10 +32,20 @@ def load_program(modules: Sequence[str]) -> list[object]:
             import_module("django").setup()
             found += django_support().aliases()
         for name in modules:
-            found += _resources(list(vars(import_module(name)).values()))
+            found += _resources(list(_variables(import_module(name))))
     except ImportError as error:
         raise InvalidRequest(f"the module {name!r} can't be imported: {error}") from error
     return found
+
+
+def _variables(module: types.ModuleType) -> Iterator[object]:
+    """Iterate over the values of a module's names, also those that it has imported with `lazy`."""
+    for name, value in list(vars(module).items()):
+        if type(value) is not getattr(types, "LazyImportType", None):
+            yield value
+            continue
+        with suppress(ImportError):  # the program may never use it
+            yield getattr(module, name)
 
 
 def _resources(values: Sequence[Any], *, is_nested: bool = False) -> Iterator[object]:

@@ -17,7 +17,7 @@ from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from fractions import Fraction
 from functools import lru_cache
-from pathlib import PurePath
+from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Final, NamedTuple, is_typeddict
 from uuid import UUID
 
@@ -314,6 +314,14 @@ def _model(cls: Any, state: dict[str, Any]) -> Any:
     return value
 
 
+def _path(cls: Any, text: str) -> Any:
+    """Build a path, also one of the other system: a relative one works here, others are names."""
+    pure = {PosixPath: PurePosixPath, WindowsPath: PureWindowsPath}.get(cls)
+    if pure is None or cls is type(Path()):
+        return cls(text)
+    return pure(text) if pure(text).anchor else Path(*pure(text).parts)
+
+
 def _pairs(value: Any) -> list[Any]:
     return [list(pair) for pair in value.items()]
 
@@ -334,7 +342,8 @@ _KINDS: Final = (
     _Kind(_one_of(deque), lambda value: [list(value), value.maxlen], lambda cls, its: cls(*its)),
     _Kind(_one_of(bytearray), bytes),
     _Kind(_one_of(int), hex, lambda _, state: int(state, 16)),
-    _Kind(lambda cls: cls in _AS_TEXT or issubclass(cls, UUID | PurePath), str),
+    _Kind(lambda cls: cls in _AS_TEXT or issubclass(cls, UUID), str),
+    _Kind(lambda cls: issubclass(cls, PurePath), str, _path),
     _Kind(_one_of(datetime, time), _clock_state, _clock),
     _Kind(_one_of(date), date.toordinal, lambda cls, state: cls.fromordinal(state)),
     _Kind(
