@@ -230,3 +230,15 @@ os._exit(0)
 def test_many_clients_fit_the_default_limit_of_files_or_are_told_about_a_hard_one() -> None:
     assert printed(MANY_CLIENTS % 2048) == ""
     assert "ulimit -n" in printed(MANY_CLIENTS % 256)
+
+
+def test_a_sort_sees_the_end_of_a_named_pipe_that_poll_would_miss(deep: Path) -> None:
+    program = """
+import os, selectors, threading, quorate
+selectors.PollSelector.select = None
+os.mkfifo("pipe")
+threading.Thread(target=lambda: open("pipe", "wb", buffering=0).write(b"b\\na\\n")).start()
+quorate.sort("pipe", "sorted")
+"""
+    printed(program)
+    assert (deep / "sorted").read_text() == "a\nb\n"

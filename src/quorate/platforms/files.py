@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import struct
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Final, cast
 
 from quorate.platforms import syncs
 
 COPY_BYTES: Final = 1 << 20
+_SELECT_DESCRIPTORS: Final = 1_024
 _BINARY: Final[int] = getattr(os, "O_BINARY", 0)
 _KEEP_SIZE: Final = 1
 _PUNCH_HOLE: Final = 2
@@ -122,6 +124,16 @@ def punch_hole(descriptor: int, offset: int, size: int) -> None:
         fallocate = ctypes.CDLL(None).fallocate
         fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
         fallocate(descriptor, _KEEP_SIZE | _PUNCH_HOLE, offset, size)
+
+
+def wait_until_readable(descriptors: Sequence[int]) -> Collection[int]:
+    """Wait until one of some pipes, sockets or terminals has data or has ended; return those."""
+    # macOS's `poll` misses the end of a named pipe (golang/go#24164), and takes no terminal.
+    if hasattr(select, "epoll") or max(descriptors) >= _SELECT_DESCRIPTORS:
+        from multiprocessing.connection import wait
+
+        return cast("list[int]", wait(descriptors))
+    return select.select(descriptors, [], [])[0]
 
 
 def hand_over(path: str | os.PathLike[str]) -> None:

@@ -83,10 +83,18 @@ def _matching_files(name: str) -> list[str]:
     return sorted(path for path in found if presence.is_file(path))
 
 
-def _place(name: str) -> str:
-    """Return the same text for all names of a file."""
+def _place(name: str) -> object:
+    """Return the same value for all names of a file."""
     local = name.removeprefix("file://")
-    return name if is_address(local) else os.path.realpath(local)
+    if is_address(local):
+        return name
+    real = Path(os.path.realpath(local))
+    try:
+        # Not the path alone: on macOS, it keeps the case in which it was typed.
+        found, above = real.stat(), real.parent.stat()
+    except OSError:
+        return real
+    return found.st_dev, found.st_ino, above.st_ino, real.name.casefold()
 
 
 def is_stream(path: str) -> bool:

@@ -22,6 +22,7 @@ from typing import Final, Generic, Self, TypeVar
 import msgspec
 
 from quorate.errors import DiskFull, InvalidRequest, QuorateError, SortFailed
+from quorate.platforms.files import wait_until_readable
 from quorate.sorting.workers.tasks import Answer, Assignment, Reason, Task, TaskFailed
 
 ATTEMPTS: Final = 3
@@ -158,7 +159,8 @@ class Pool:
 
     def wait_for(self, source: int) -> None:
         """Wait until there is something to read. Raises StoppedError if the sort has to stop."""
-        if self._stop in wait([source, *([self._stop] if self._stop else [])]):
+        stop = [] if self._stop is None else [self._stop.fileno()]
+        if any(each in stop for each in wait_until_readable([source, *stop])):
             raise StoppedError
 
     def _start(self) -> Connection:
