@@ -5,14 +5,18 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+from contextlib import closing
 from pathlib import Path, PurePath, PureWindowsPath
 
+import fsspec
 import msgspec
 import pytest
 
+from quorate import InvalidRequest
 from quorate.cli import file_copies
-from quorate.platforms import files, procfs, syncs
+from quorate.platforms import file_names, files, procfs, syncs
 from quorate.platforms.file_locks import holder_of, open_locked
+from quorate.sorting.files.sources import expand
 from quorate.transactions.encoding import values
 
 F_FULLFSYNC = 51
@@ -106,3 +110,26 @@ def test_a_file_stays_if_no_link_can_take_its_place(tmp_path: Path, monkeypatch)
 def test_a_worker_reads_a_path_that_windows_has_recorded(sent: str, received: PurePath) -> None:
     stored = msgspec.msgpack.encode(["pathlib:WindowsPath", sent])
     assert values._unpack(msgspec.msgpack.encode(msgspec.msgpack.Ext(0, stored))) == received
+
+
+def test_fsspec_does_not_flatten_two_spellings_into_one_file(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(file_names, "IGNORE_CASE", True)
+    names = ["jan/Report.csv", "feb/report.csv"]
+    cluster = fsspec.filesystem("quorate", cluster="memory:spellings", skip_instance_cache=True)
+    with closing(cluster):
+        cluster.pipe(dict.fromkeys(names, b"rows"))
+        with pytest.raises(InvalidRequest, match="same name"):
+            cluster.get(names, f"{tmp_path}/")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_sort_knows_its_old_output_by_another_spelling(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "Data").mkdir()
+    (tmp_path / "data").mkdir(exist_ok=True)
+    for name in ("in", "out"):
+        (tmp_path / "Data" / name).touch()
+    if not (tmp_path / "data/in").exists():  # as if the case were ignored
+        (tmp_path / "data").rmdir()
+        (tmp_path / "data").symlink_to("Data")
+        monkeypatch.setattr(os.path, "realpath", os.path.abspath)
+    assert expand([f"{tmp_path}/Data/*"], f"{tmp_path}/data/out") == (f"{tmp_path}/Data/in",)

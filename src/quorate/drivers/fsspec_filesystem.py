@@ -297,7 +297,9 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             )
             if is_directory or found[0] != self._strip_protocol(rpath):
                 above = posixpath.dirname(above)
-            file_names.check(each.removeprefix(above).strip("/") for each in found)
+            names = (each.removeprefix(above).strip("/") for each in found)
+            # fsspec puts all that a list names directly into the target.
+            file_names.check(map(posixpath.basename, names) if isinstance(rpath, list) else names)
         return await super()._get(rpath, lpath, recursive, *more, **options)
 
     async def _get_file(
