@@ -13,6 +13,7 @@ from tests.documents.blocks import block_with
 
 from quorate.cli import main
 from quorate.platforms import watched_sockets
+from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.large_frame import LargeFrame
 
 EVERYTHING = """
@@ -89,3 +90,30 @@ def test_bytes_that_are_fed_beyond_a_large_frame_go_to_the_connection() -> None:
     with other:
         asyncio.run(feed(one))
     assert received == [b"begin", b"next"]
+
+
+def test_a_silent_first_address_of_a_host_does_not_hide_the_second() -> None:
+    """Windows takes two seconds to refuse ::1, which is longer than a client waits for a node."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        async def getaddrinfo(self, _host, port, **_):
+            kind = (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
+            return [(*kind, ("127.0.0.1", each)) for each in (0, port)]
+
+        async def sock_connect(self, sock, address):
+            await (super().sock_connect(sock, address) if address[1] else self.create_future())
+
+    async def connect(port: int) -> None:
+        class Closing(asyncio.Protocol):
+            def connection_made(self, transport) -> None:
+                transport.close()
+
+        async with asyncio.timeout(60):
+            await RealNetwork().connect(Closing, "localhost", port, None)
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as node,
+        asyncio.Runner(loop_factory=Loop) as runner,
+    ):
+        runner.run(connect(node.getsockname()[1]))
+        node.accept()[0].close()

@@ -22,7 +22,7 @@ from quorate.errors import ConfigurationError, QuorateError, Unavailable
 from quorate.gateways.table import GATEWAYS, Gateway
 from quorate.kv.requests import Status
 from quorate.node.disk.identity import load_identity
-from quorate.platforms.sockets import is_port_free, outgoing_ports
+from quorate.platforms.sockets import SHOW_LISTENERS, is_port_free, outgoing_ports
 from quorate.runtime.real.files import RealFiles
 
 HTTP_OFFSET: Final = 100
@@ -248,7 +248,7 @@ class LocalCluster:
             others += f" and a new --data-dir: the cluster in {self._directory} keeps its ports"
         raise ConfigurationError(
             f"127.0.0.1:{taken} is in use by another program, perhaps another dev cluster: stop "
-            f"it (ss -tanp shows it), or {others}"
+            f"it ({SHOW_LISTENERS} shows it), or {others}"
         )
 
     def _taken(self) -> int | None:

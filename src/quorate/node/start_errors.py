@@ -12,6 +12,7 @@ import os
 import socket
 from typing import Final
 
+from quorate.platforms.sockets import SHOW_LISTENERS
 from quorate.runtime.ports import NO_SPACE
 
 PRIVILEGED: Final = 1024
@@ -24,7 +25,8 @@ def address_error(address: str, setting: str, error: OSError) -> OSError:
     match error.errno:
         case errno.EADDRINUSE:
             text = (
-                f"{address} is in use by another program: stop it (ss -tanp shows it), or {another}"
+                f"{address} is in use by another program: stop it ({SHOW_LISTENERS} shows it), "
+                f"or {another}"
             )
         case errno.EADDRNOTAVAIL:
             text = f"this machine has no address {address}: {another}"

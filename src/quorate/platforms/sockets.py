@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import select
 import socket
 import struct
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from quorate.platforms import procfs
 
+NEXT_ADDRESS_SECONDS: Final = 0.25
+"""How long to wait for one address of a host before the next is tried too (RFC 8305)."""
+SHOW_LISTENERS: Final = "lsof -nP -iTCP" if sys.platform == "darwin" else "ss -tanp"
+"""The command that shows which program has a port."""
 _IDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
 """The second is macOS's name for it."""
 # Fields of Linux's `struct tcp_info` (include/uapi/linux/tcp.h): tcpi_retransmits, tcpi_probes
@@ -59,6 +65,18 @@ def configure(one: socket.socket, idle_seconds: int, tries: int) -> None:
     ):
         with suppress(AttributeError, OSError):
             one.setsockopt(level, getattr(socket, name), value)
+
+
+def connect_options(loop: asyncio.AbstractEventLoop, host: str) -> dict[str, Any]:
+    """Return arguments for `create_connection`, so that one silent address does not hide the next.
+
+    On Windows, `localhost` is ::1 first, whose refusal takes two seconds. uvloop lacks the option.
+    """
+    with suppress(ValueError):
+        ip_address(host)
+        return {}
+    is_stock = isinstance(loop, asyncio.BaseEventLoop)
+    return {"happy_eyeballs_delay": NEXT_ADDRESS_SECONDS} if is_stock else {}
 
 
 def allow_rebinding(listener: socket.socket) -> None:

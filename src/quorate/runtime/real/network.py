@@ -58,6 +58,7 @@ class RealNetwork:
                 port,
                 ssl=tls,
                 ssl_handshake_timeout=None if tls is None else TLS_HANDSHAKE_SECONDS,
+                **sockets.connect_options(loop, host),
             )
         )
         try:
