@@ -10,6 +10,7 @@ from pathlib import Path
 
 import apsw
 import pytest
+from tests.waiting import until
 
 from quorate.errors import StatementFailed
 from quorate.kv.refusals import error_of
@@ -227,7 +228,15 @@ def test_a_timeout_at_any_point_of_a_write_stops_only_that_write(tmp_path: Path,
             if (left := left - 1) == 0:
                 writer.interrupt()
 
-        writer._shared.sqlite.trace_v2(apsw.SQLITE_TRACE_STMT, statement_begins, id="test")
+        def is_traced() -> bool:
+            try:
+                writer._shared.sqlite.trace_v2(apsw.SQLITE_TRACE_STMT, statement_begins, id="test")
+            except apsw.ThreadingViolationError:  # the table's commit follows its answer
+                return False
+            return True
+
+        await client.run("SELECT count(*) FROM t")
+        until(is_traced)
         for point in itertools.count(1):
             left = point
             try:
