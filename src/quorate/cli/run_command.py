@@ -85,9 +85,9 @@ class SupervisedCommand:
                     stack.callback(loop.remove_signal_handler, number)
             if self._hold is not None:
                 stack.callback(asyncio.ensure_future(self._watch(self._hold)).cancel)
-            # If the supervisor is killed, its orphans come here.
+            # If the supervisor is killed, its orphans come here, or else the marker finds them.
             others = supervisor.descendants()
-            supervisor.adopt_orphans(enabled=True)
+            supervisor.adopt_orphans(enabled=not self._marker)
             stack.callback(supervisor.adopt_orphans, enabled=False)
             code = await self._supervise(orders, given)
             if code < 0:
