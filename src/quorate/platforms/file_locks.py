@@ -7,6 +7,7 @@ import os
 import re
 import sys
 import time
+from pathlib import Path
 from typing import Final
 
 from quorate.platforms import procfs
@@ -45,7 +46,7 @@ def holder_of(path: str | os.PathLike[str]) -> int | None:
     try:
         if procfs.exists():
             # Not the device: on Btrfs, a file reports another one.
-            line = rf"FLOCK\s+\S+\s+WRITE\s+(\d+)\s+\S+:{os.stat(path).st_ino}\s"  # noqa: PTH116
+            line = rf"FLOCK\s+\S+\s+WRITE\s+(\d+)\s+\S+:{Path(path).stat().st_ino}\s"
             found = re.search(line, procfs.read("locks"))
             return int(found[1]) if found else None
         os.close(open_locked(path, os.O_RDONLY, shared=True))

@@ -54,7 +54,7 @@ def end_with_parent(parent: int, signal: int) -> None:
 def descriptors() -> Sequence[int]:
     """Return the open descriptors of this process."""
     try:
-        listed: Sequence[int] = [int(name) for name in os.listdir("/dev/fd")]  # noqa: PTH208
+        listed: Sequence[int] = [int(name) for name in os.listdir("/dev/fd")]  # noqa: PTH208  pathlib loads slowly
     except OSError:
         listed = range(min(open_files_limit(), SEARCHED_DESCRIPTORS))
     return list(filter(_is_open, listed))  # that of the listing is not
@@ -95,7 +95,7 @@ def lift_small_default() -> None:
 
 def become_expendable() -> None:
     """Ask Linux to kill this process before others, if memory runs out."""
-    with suppress(OSError), open(f"{procfs.ROOT}/self/oom_score_adj", "wb") as file:  # noqa: PTH123
+    with suppress(OSError), open(f"{procfs.ROOT}/self/oom_score_adj", "wb") as file:  # noqa: PTH123  pathlib loads slowly
         file.write(b"500")
 
 

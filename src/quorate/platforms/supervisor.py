@@ -114,7 +114,7 @@ class Family:
         # The end of `ps` wakes the supervisor, which may ask again.
         time.sleep(max(self.listed_at + POLL_SECONDS - time.monotonic(), 0))
         try:
-            table = subprocess.run(PS, capture_output=True, check=True, env={}).stdout  # noqa: S603
+            table = subprocess.run(PS, capture_output=True, check=True, env={}).stdout  # noqa: S603  a constant
         except (OSError, subprocess.CalledProcessError):
             return self._without_ps()
         finally:
@@ -263,7 +263,7 @@ def _become(command: list[str], group: int, mask: Collection[int], parent: int) 
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             _execute(command)
     except (OSError, ValueError) as error:
-        print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr, flush=True)  # noqa: T201
+        print(f"quorate: can't run {command[0]}: {error}", file=sys.stderr, flush=True)  # noqa: T201  the command's stderr
         code = EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_RUN
     finally:
         os._exit(code)

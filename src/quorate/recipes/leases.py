@@ -287,10 +287,8 @@ class LeaseKeeper:
                 else:
                     return
         finally:
-            lease.lost.set()
             self._forget(ttl, lease)
-            for hold in list(lease.holds.values()):
-                hold.end()
+            self._give_up(lease)
 
     def _forget(self, ttl: float, lease: SharedLease) -> None:
         if self._leases.get(ttl) is lease:
