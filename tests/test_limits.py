@@ -53,7 +53,8 @@ from quorate.kv.scans import WRITE_VISITS_MAX
 from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
-from quorate.recipes import claim, queues
+from quorate.recipes import queues
+from quorate.recipes.turns import QUEUED_MAX
 from quorate.runtime.connections import silences, stalls
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HANDSHAKES
 from quorate.sorting.guessing import header
@@ -237,7 +238,7 @@ WRITTEN: Final = {
     ],
     "default retention": [s3.locks.YEARS_MAX],
     "CORS rules": [s3.cors.RULES_MAX, s3.cors.BYTES_MAX],
-    "one client's tasks queued for a semaphore or read-write lock": [claim.QUEUED_MAX],
+    "one client's tasks queued for a semaphore or read-write lock": [QUEUED_MAX],
     "retries while others change the same names": [tree.TRIES, turns.CLAIM_SECONDS],
     "failures of a queued job": [queues.TRIES],
     "pause of a running backup": [save.TTL_SECONDS, repository.SILENT_MS / 60_000],

@@ -38,7 +38,7 @@ PACKAGE: Final = Path(__file__).parents[1] / "src" / "quorate"
 BY_HAND_MODULES: Final = (
     *("client.portal", "client.sync_mixins", "client.map_mixins", "client.database_mixins"),
     *("client.transaction_mixins", "client.file_mixins", "client.topic_mixins"),
-    "client.kv_mixins",
+    *("client.kv_mixins", "client.lock_mixins"),
 )
 MODULES: Final = {
     "client.sync_recipes": Module(
@@ -49,7 +49,7 @@ MODULES: Final = {
             "recipes.registry",
         ),
         {
-            "SyncClaim": "Claim | ReentrantLock",
+            "SyncClaim": "Claim",
             "SyncSemaphore": "Semaphore",
             "SyncElection": "Election",
             "SyncCounter": "Counter",
@@ -127,13 +127,15 @@ TYPES: Final = {
         for blocking, wrapped in module.classes.items()
         for name in re.findall(r"\w+", wrapped.partition("[")[0])
     },
-    **dict.fromkeys(("Lock", "ReadLock", "WriteLock", "SharedClaim"), "SyncClaim"),
+    **dict.fromkeys(("Lock", "ReentrantLock", "ReadLock", "WriteLock", "SharedClaim"), "SyncClaim"),
     "EventStream": "Events",
+    "Element": "SyncElement",
 }
 """The blocking class for each async one."""
 MIXINS: Final = {
     "KV": "KVBody",
     "SyncClaim": "ClaimBody",
+    "SyncElection": "ElectionBody",
     "SyncMap": "MapBrackets[KeyT, Value]",
     "SyncDatabase": "DatabaseBody[SyncTransaction]",
     "SyncTransaction": "TransactionBody",
@@ -147,7 +149,7 @@ MIXINS: Final = {
 FORMER_NAMES: Final = {"KV": "kv", "SyncClaim": "lock"}
 """What the constructors of these exported classes also call their parameter `wrapped`."""
 ASYNC_ONLY: Final = {
-    *("store", "maps", "atlas", "held", "follow", "tree", "reader_of"),
+    *("store", "maps", "atlas", "follow", "tree", "reader_of"),
     *("pages", "found_pages", "change_pages", "keys", "values", "batches", "all_pages"),
     *("stream_parts", "pieces", "publish_as", "refresh", "shown", "begin", "is_in", "is_in_body"),
     *("open_transaction", "snapshot", "streams", "poll_changes", "identity", "router", "next_edge"),
@@ -158,6 +160,8 @@ LOADED_WHEN_USED: Final = frozenset(
     each for each, home in HOMES.items() if home not in ("client.sync_base", "client.sync_recipes")
 )
 BY_HAND: Final = {
+    *(("SyncClaim", each) for each in ("held", "locked", "acquire", "try_acquire", "release")),
+    ("SyncElection", "proclaim"),
     ("SyncDatabase", "run"),
     ("SyncDatabase", "timeout"),
     ("SyncTopic", "producer"),
@@ -188,12 +192,10 @@ THREAD_SAFE: Final = {"SyncMergingValues"}
 """Classes whose plain methods need not run on the loop."""
 ONLY_NAMING: Final = {"lock", "reentrant_lock", "read_lock", "write_lock", "semaphore", "counter"}
 """The same for methods of the client, which make an object and touch nothing else."""
-UNDONE: Final = {("SyncClaim", "acquire"), ("SyncClaim", "try_acquire")}
-"""Methods that are undone, by `_undo`, if the thread was interrupted before it got the result."""
-BLOCKING_CHECK: Final = "Callable[[], bool]"
-"""The type of a parameter `check`, which is a function for a thread instead of an async one."""
+BLOCKING_CHECK: Final = "Callable[[], bool | Awaitable[bool]]"
+"""The type of a parameter `check`, which runs in a thread."""
 DOCSTRINGS: Final = {
-    "SyncClaim": """A lock: take it with `with lock as held:`, or with `acquire` and `release`.
+    "SyncClaim": """A lock: take it with `with lock as held:`, as a decorator, or with `acquire`.
 
 A thread can't be cancelled when the lock is lost, so check `held.lost`.""",
     "ClientBase": "The methods of `Client`.",
@@ -360,8 +362,6 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
     target = f"self._wrapped.{called}"
     call = f"{target}({', '.join(_arguments(method.args))})"
     work = target if call.endswith("()") else f"lambda: {call}"
-    if (owner, method.name) in UNDONE:
-        work += ", self._undo"
     run = "call" if isinstance(method, ast.AsyncFunctionDef) else "run"
     kind = re.split(r"\W", returns)[0]
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
@@ -415,7 +415,8 @@ def _translate(annotation: ast.expr) -> str:
 def _wrap(value: str, kind: str) -> str:
     """Return the expression that makes a blocking object of an async one; others stay."""
     name = re.split(r"\W", kind)[0]
-    return f"{name}(self._portal, {value})" if name in TYPES.values() else value
+    make = "blocking_element" if name == "SyncElement" else name
+    return f"{make}(self._portal, {value})" if name in TYPES.values() else value
 
 
 def _docstring(node: ast.ClassDef | Function, name: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import builtins
 import json
 import math
+import re
 import subprocess
 import sys
 import tempfile
@@ -24,6 +25,9 @@ NEVER_PUBLIC: Final = {
     # It led to the layer below maps. No release exported or documented it, or its class.
     "quorate.AsyncClient.atlas().cells",
 }
+NOW_BLOCKING: Final = {"wait_lost"}
+"""Methods for which the blocking client gave a coroutine, which only its own loop could await."""
+BLOCKING_PATHS: Final = r"quorate\.(client\.)?(Client|Sync)"
 NEW_DEFAULTS: Final[set[str]] = set()
 """Defaults that were changed on purpose since the newest release. The changelog names each."""
 VALUES: Final = {None: (1, 1), "?": (0, 1), "*": (0, math.inf), "...": (0, math.inf)}
@@ -117,7 +121,8 @@ class _Comparison:
                 yield from min(found, key=len)
             if after is None:
                 continue
-            if before.get("is_async", False) != after.get("is_async", False):
+            is_corrected = name in NOW_BLOCKING and re.match(BLOCKING_PATHS, path)
+            if before.get("is_async", False) != after.get("is_async", False) and not is_corrected:
                 yield f"{path}: only one of the two is a coroutine function"
             if "class" in before and "class" in after:
                 self._classes.setdefault((before["class"], after["class"]), path)

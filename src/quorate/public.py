@@ -97,6 +97,7 @@ if TYPE_CHECKING:
     from quorate.backup.backups import Backups
     from quorate.backup.manifest import BackupContent, BackupInfo
     from quorate.client.event_stream import EventStream
+    from quorate.client.lock_mixins import SyncElement, SyncHeldLock
     from quorate.client.sync_backups import SyncBackups
     from quorate.client.sync_base import SyncAccounts
     from quorate.client.sync_database import SyncDatabase, SyncTransaction
@@ -322,12 +323,14 @@ __all__ = [
     "SyncDistributedTransaction",
     "SyncDoubleBarrier",
     "SyncElection",
+    "SyncElement",
     "SyncFileEditor",
     "SyncFileReader",
     "SyncFileTransaction",
     "SyncFileWriter",
     "SyncFiles",
     "SyncGroup",
+    "SyncHeldLock",
     "SyncInstanceView",
     "SyncLatch",
     "SyncMap",
@@ -396,6 +399,7 @@ _NAMES_BY_MODULE: Final = {
         "SyncMap SyncMergingCounter SyncMergingFields SyncMergingMap SyncMergingRegister "
         "SyncMergingSet SyncMergingSiblings "
     ),
+    LazyModule("quorate.client.lock_mixins"): "SyncElement SyncHeldLock",
     LazyModule("quorate.client.sync_mixins"): "Events",
     LazyModule("quorate.client.sync_recipes"): (
         "SyncBarrier SyncConfig SyncCounter SyncDoubleBarrier SyncElection SyncGroup "

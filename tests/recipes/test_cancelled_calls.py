@@ -18,7 +18,7 @@ from quorate.engines.memory import MemoryStore
 from quorate.errors import LockTimeout
 from quorate.recipes import Election, Group, Lock, Queue, ReadLock, Semaphore, WriteLock
 from quorate.recipes.barriers import DoubleBarrier
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.context import ClaimContext
 from quorate.store.types import CommitResult, Compare, Operation, Range, RangeResult
 
 from .test_lost_moments import workshop_on

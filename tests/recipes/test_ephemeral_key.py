@@ -11,9 +11,10 @@ import pytest
 from quorate.engines.memory import MemoryStore
 from quorate.errors import LeaseNotFound, Unavailable
 from quorate.recipes.barriers import DoubleBarrier
-from quorate.recipes.claim import ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.groups import Group
 from quorate.recipes.leases import LeaseKeeper
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.ports import RealClock
 from quorate.store.types import DeleteResult, Range, prefix_end

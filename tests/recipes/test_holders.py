@@ -28,15 +28,6 @@ def test_a_lock_whose_object_is_gone_is_free_after_its_ttl() -> None:
         client.lock("a").acquire(timeout=10 * TTL)
 
 
-def test_a_lock_whose_thread_has_ended_is_free_after_its_ttl() -> None:
-    with quorate.Client("memory:") as client:
-        lock = client.lock("a", ttl=TTL)
-        thread = threading.Thread(target=lock.acquire)
-        thread.start()
-        thread.join()
-        lock.acquire(timeout=60)
-
-
 def test_a_holder_notices_that_its_key_was_deleted() -> None:
     async def body() -> None:
         async with quorate.AsyncClient("memory:") as client:
@@ -116,3 +107,23 @@ def test_an_unused_lease_ends() -> None:
                     await asyncio.sleep(0.05)
 
     asyncio.run(body())
+
+
+@pytest.mark.parametrize("kind", ["lock", "reentrant_lock", "read_lock", "write_lock", "election"])
+def test_a_lock_and_its_release_cost_one_request_each(kind: str, monkeypatch) -> None:
+    requests = []
+
+    def counted(name: str, method):
+        return lambda *arguments, **named: requests.append(name) or method(*arguments, **named)
+
+    with quorate.Client("memory:") as client:
+        lock = getattr(client, kind)("a", ttl=600)
+        with lock:  # the first one also creates the lease
+            store = client._wrapped.store
+        for name in ("get", "put", "delete", "range", "commit", "watch", "grant", "time_to_live"):
+            monkeypatch.setattr(store, name, counted(name, getattr(store, name)))
+        with lock:
+            pass
+        lock.acquire()
+        lock.release()
+        assert requests == ["commit"] * 4

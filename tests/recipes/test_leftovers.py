@@ -14,7 +14,7 @@ from quorate.engines.memory import MemoryStore
 from quorate.errors import LockTimeout
 from quorate.recipes import Group, Lock, Queue, Registry, Semaphore, queues
 from quorate.recipes.barriers import DoubleBarrier
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.context import ClaimContext
 from quorate.runtime.real.ports import RealRandomness
 
 from .virtual_clients import context_on

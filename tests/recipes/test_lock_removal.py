@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 import pytest
+from tests.engines.virtual_time import VirtualClock, run
 
 from quorate.engines.memory import MemoryStore
 from quorate.errors import Unavailable
 from quorate.recipes import claim
-from quorate.recipes.claim import ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import LeaseKeeper
 from quorate.recipes.locks import Lock, Semaphore
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.ports import RealClock
-from quorate.store.types import CommitResult, Compare, DeleteResult, Operation, Range, prefix_end
+from quorate.store.types import CommitResult, Compare, Delete, Operation, Range, prefix_end
 
 QUEUE = Range(b"orders/", prefix_end(b"orders/"))
 
@@ -29,6 +32,9 @@ class RoughStore(MemoryStore):
         self.open.set()
         self.began = asyncio.Event()
         self.deletes = asyncio.Event()
+        self.may_delete = asyncio.Event()
+        self.may_delete.set()
+        self.deletions = []
         self.failures = 0
 
     async def commit(
@@ -39,16 +45,14 @@ class RoughStore(MemoryStore):
         otherwise: Sequence[Operation] = (),
     ) -> CommitResult:
         self.began.set()
-        await self.open.wait()
+        is_deletion = any(isinstance(each, Delete) for each in then)
+        await (self.may_delete if is_deletion else self.open).wait()
         self._may_fail()
-        return await super().commit(when=when, then=then, otherwise=otherwise)
-
-    async def delete(self, key: bytes) -> DeleteResult:
-        self._may_fail()
-        try:
-            return await super().delete(key)
-        finally:
+        result = await super().commit(when=when, then=then, otherwise=otherwise)
+        if is_deletion:
+            self.deletions.append((when, then))
             self.deletes.set()
+        return result
 
     def _may_fail(self) -> None:
         if self.failures:
@@ -59,10 +63,10 @@ class RoughStore(MemoryStore):
         return len((await self.range(QUEUE)).items)
 
 
-def context_of(store: RoughStore) -> ClaimContext:
+def context_of(store: RoughStore, clock=None) -> ClaimContext:
     errors: list[BaseException] = []
     scope = TaskScope(lambda _, error: errors.append(error))
-    clock = RealClock()
+    clock = clock or RealClock()
     return ClaimContext(store, LeaseKeeper(store, clock, scope), LocalTurns(), scope, clock)
 
 
@@ -70,24 +74,18 @@ def maker(store: RoughStore) -> Lock:
     return Lock(context_of(store), "orders", ttl=60)
 
 
-def test_a_failed_try_does_not_take_the_permit_of_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_try_does_not_take_the_permit_of_the_next() -> None:
     async def body() -> None:
         store = RoughStore()
         holder, other = (Semaphore(context_of(store), "orders", 1) for _ in range(2))
-        delete, may_delete = store.delete, asyncio.Event()
-
-        async def delete_late(key: bytes) -> DeleteResult:
-            await may_delete.wait()
-            return await delete(key)
-
-        monkeypatch.setattr(store, "delete", delete_late)
         await holder.acquire()
+        store.may_delete.clear()
         assert await other.try_acquire() is None
-        await holder.release()
+        await store.delete(holder.held.key)
         assert await other.try_acquire() is not None
         assert await store.waiting() == 2
-        assert await holder.try_acquire() is None
-        may_delete.set()
+        assert await Semaphore(holder._context, "orders", 1).try_acquire() is None
+        store.may_delete.set()
 
     asyncio.run(body())
 
@@ -147,3 +145,30 @@ def test_a_failed_release_is_repeated_while_the_lease_lives() -> None:
         assert second.token > first.token
 
     asyncio.run(body())
+
+
+@pytest.mark.parametrize("how", ["released", "cancelled", "release failed", "dropped"])
+def test_a_deletion_that_arrives_again_does_not_end_the_next_hold(how: str) -> None:
+    async def body(clock: VirtualClock) -> None:
+        store = RoughStore()
+        context = context_of(store, clock)
+        first = asyncio.ensure_future(Lock(context, "orders").acquire())
+        await store.began.wait()
+        if how == "cancelled":
+            first.cancel()
+        elif how == "dropped":
+            await first
+        else:
+            held = await first
+            store.failures = int(how == "release failed")
+            with suppress(Unavailable):
+                await held.release()
+        del first
+        await store.deletes.wait()
+        held = await Lock(context, "orders").acquire()
+        for when, then in list(store.deletions):
+            await store.commit(when=when, then=then)
+        assert (await store.get(held.key)).create_revision == held.token
+        await held.release()
+
+    run(body)

@@ -9,7 +9,8 @@ import pytest
 
 from quorate.engines.memory import MemoryStore
 from quorate.recipes import Group, LeaseKeeper, Queue, queues
-from quorate.recipes.claim import ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.ports import RealClock
 from quorate.store.types import (

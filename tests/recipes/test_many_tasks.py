@@ -8,7 +8,7 @@ import pytest
 from tests.conformance.cluster import Cluster, within
 
 from quorate.errors import LockError, LockTimeout, OutcomeUnknown, Unavailable, WaitTimeout
-from quorate.recipes.claim import QUEUED_MAX
+from quorate.recipes.turns import QUEUED_MAX
 
 
 def test_tasks_that_wait_for_a_counter_fail_together_in_an_outage() -> None:

@@ -10,9 +10,10 @@ from tests.engines.virtual_time import VirtualClock, run
 
 from quorate.errors import Unavailable
 from quorate.recipes import Queue
-from quorate.recipes.claim import ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.counters import Counter
 from quorate.recipes.locks import ReadLock, WriteLock
+from quorate.recipes.turns import LocalTurns
 
 from .virtual_clients import context_on
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from tests.engines.virtual_time import VirtualClock
 
 from quorate.engines.memory import MemoryStore
-from quorate.recipes.claim import ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import LeaseKeeper
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 
 

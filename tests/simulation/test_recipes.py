@@ -34,8 +34,8 @@ from quorate.recipes.config import Version
 from quorate.recipes.counters import _Reservation
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.recipes.groups import ChangeKind, Member, MemberChange
+from quorate.recipes.held_lock import Tenure
 from quorate.recipes.leases import Hold
-from quorate.recipes.locks import _CountedLock
 from quorate.recipes.registry import KeptRegistration
 from quorate.simulation.history import Outcome, RunHistory
 from quorate.simulation.plan import draw_plan
@@ -202,9 +202,12 @@ async def stays_for_ever(_self: Any) -> None:
     return
 
 
-async def gives_back_the_first(self: Any, held: Any) -> None:
-    self.times = 0
-    await super(_CountedLock, self)._release(held)
+let_go = Tenure.let_go
+
+
+def gives_back_the_first(self: Any, held: Any, by: Any) -> bool:
+    self.depth = 1
+    return let_go(self, held, by)
 
 
 async def takes_blindly(self: Any, tokens: int, _patience: int | None) -> _Reservation:
@@ -283,8 +286,8 @@ BROKEN: dict[str, tuple[str, type, str, Callable[..., Any], str]] = {
     ),
     "an inner release is one": (
         "presence",
-        _CountedLock,
-        "_release",
+        Tenure,
+        "let_go",
         gives_back_the_first,
         "shared claims",
     ),

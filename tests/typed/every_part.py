@@ -21,7 +21,9 @@ class Order:
 def coordinate(client: quorate.Client) -> None:
     assert_type(client.kv.get("key"), quorate.KeyValue | None)
     with client.lock("lock") as held:
-        assert_type(held, HeldLock)
+        assert_type(held, quorate.SyncHeldLock)
+        fenced: HeldLock = held
+        fenced.check()
     assert_type(client.counter("visits").add(), int)
     queue: quorate.SyncQueue = client.queue("jobs")
     try:

@@ -33,15 +33,18 @@ from quorate.errors import (
     UnsupportedByEngine,
 )
 from quorate.recipes.barriers import Barrier, DoubleBarrier
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext, LocalTurns
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Config, Value
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.counters import BATCH, Counter, Latch, RateLimiter, Sequence
 from quorate.recipes.election import Election
 from quorate.recipes.groups import Group
+from quorate.recipes.holders import Holds
 from quorate.recipes.leases import LeaseKeeper
-from quorate.recipes.locks import Holds, Lock, ReadLock, ReentrantLock, Semaphore, WriteLock
+from quorate.recipes.locks import Lock, ReadLock, ReentrantLock, Semaphore, WriteLock
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
@@ -182,32 +185,55 @@ class AsyncClient:
         if isinstance(self._store, HasConnection):
             self._store.connection.follow(listener)
 
-    def lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> Lock:
-        """Return a lock. If its holder dies, the next one gets it after `ttl` seconds."""
-        return Lock(self._context, name, ttl=ttl)
+    def lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> Lock:
+        """Return a lock. If its holder dies, the next one gets it after `ttl` seconds.
 
-    def reentrant_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> ReentrantLock:
+        With a `timeout`, a block or a decorated function raises LockTimeout after waiting so long.
+        """
+        return Lock(self._context, name, ttl=ttl, timeout=timeout)
+
+    def reentrant_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> ReentrantLock:
         """Return a lock that its holder may take again. It is the same lock as `lock(name)`."""
-        return ReentrantLock(self._context, self._holds, name, ttl=ttl)
+        return ReentrantLock(self._context, self._holds, name, ttl=ttl, timeout=timeout)
 
-    def semaphore(self, name: str, permits: int, *, ttl: float = DEFAULT_TTL_SECONDS) -> Semaphore:
+    def semaphore(
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
+    ) -> Semaphore:
         """Return a semaphore. Up to `permits` clients hold it at once, unless it was resized."""
-        return Semaphore(self._context, name, permits, ttl=ttl)
+        return Semaphore(self._context, name, permits, ttl=ttl, timeout=timeout)
 
-    def read_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> ReadLock:
+    def read_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> ReadLock:
         """Return the read side of a read-write lock, which many readers can hold at once."""
-        return ReadLock(self._context, name, ttl=ttl)
+        return ReadLock(self._context, name, ttl=ttl, timeout=timeout)
 
-    def write_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> WriteLock:
+    def write_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> WriteLock:
         """Return the write side of a read-write lock, which excludes all other holders."""
-        return WriteLock(self._context, name, ttl=ttl)
+        return WriteLock(self._context, name, ttl=ttl, timeout=timeout)
 
     def election(
-        self, name: str, value: bytes | str = b"", *, ttl: float = DEFAULT_TTL_SECONDS
+        self,
+        name: str,
+        value: bytes | str = b"",
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> Election:
         """Return a leader election. Any client can read the leader's `value`."""
         text = value.encode() if isinstance(value, str) else value
-        return Election(self._context, name, ttl=ttl, value=text)
+        return Election(self._context, name, ttl=ttl, value=text, timeout=timeout)
 
     def counter(self, name: str) -> Counter:
         """Return a shared counter."""

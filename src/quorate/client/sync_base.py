@@ -280,38 +280,61 @@ class ClientBase:
         """
         self._portal.run(lambda: self._wrapped.follow_connection(listener))
 
-    def lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
-        """Return a lock. If its holder dies, the next one gets it after `ttl` seconds."""
-        made = self._wrapped.lock(name, ttl=ttl)
+    def lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> SyncClaim:
+        """Return a lock. If its holder dies, the next one gets it after `ttl` seconds.
+
+        With a `timeout`, a block or a decorated function raises LockTimeout after waiting so long.
+        """
+        made = self._wrapped.lock(name, ttl=ttl, timeout=timeout)
         return SyncClaim(self._portal, made)
 
-    def reentrant_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
+    def reentrant_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> SyncClaim:
         """Return a lock that its holder may take again. It is the same lock as `lock(name)`."""
-        made = self._wrapped.reentrant_lock(name, ttl=ttl)
+        made = self._wrapped.reentrant_lock(name, ttl=ttl, timeout=timeout)
         return SyncClaim(self._portal, made)
 
     def semaphore(
-        self, name: str, permits: int, *, ttl: float = DEFAULT_TTL_SECONDS
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> SyncSemaphore:
         """Return a semaphore. Up to `permits` clients hold it at once, unless it was resized."""
-        made = self._wrapped.semaphore(name, permits, ttl=ttl)
+        made = self._wrapped.semaphore(name, permits, ttl=ttl, timeout=timeout)
         return SyncSemaphore(self._portal, made)
 
-    def read_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
+    def read_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> SyncClaim:
         """Return the read side of a read-write lock, which many readers can hold at once."""
-        made = self._wrapped.read_lock(name, ttl=ttl)
+        made = self._wrapped.read_lock(name, ttl=ttl, timeout=timeout)
         return SyncClaim(self._portal, made)
 
-    def write_lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> SyncClaim:
+    def write_lock(
+        self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS, timeout: float | None = None
+    ) -> SyncClaim:
         """Return the write side of a read-write lock, which excludes all other holders."""
-        made = self._wrapped.write_lock(name, ttl=ttl)
+        made = self._wrapped.write_lock(name, ttl=ttl, timeout=timeout)
         return SyncClaim(self._portal, made)
 
     def election(
-        self, name: str, value: bytes | str = b"", *, ttl: float = DEFAULT_TTL_SECONDS
+        self,
+        name: str,
+        value: bytes | str = b"",
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> SyncElection:
         """Return a leader election. Any client can read the leader's `value`."""
-        made = self._portal.run(lambda: self._wrapped.election(name, value, ttl=ttl))
+        made = self._portal.run(
+            lambda: self._wrapped.election(name, value, ttl=ttl, timeout=timeout)
+        )
         return SyncElection(self._portal, made)
 
     def counter(self, name: str) -> SyncCounter:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from quorate.client.event_stream import EventStream
 from quorate.client.portal import Portal
-from quorate.errors import LockLost, QuorateError
-from quorate.recipes.claim import Claim, HeldLock
-from quorate.recipes.locks import ReentrantLock
+from quorate.recipes.registry import verdict_of
 from quorate.store.types import Event
 
 
@@ -61,48 +60,16 @@ class Events:
         self._portal.call(self._stream.close)
 
 
-class ClaimBody:
-    """Holds a lock while the body of a `with` runs.
+def in_thread(check: Callable[[], object] | None) -> Callable[[], Awaitable[bool]] | None:
+    """Return an async function that runs a health check in a thread, also an async one.
 
-    A thread can't be cancelled, so a lost lock raises an error only at the end.
+    On the client's own loop, a check that blocks would hold up the renewal of all leases.
     """
+    if check is None:
+        return None
 
-    _portal: Portal
-    _wrapped: Claim | ReentrantLock
+    def run() -> Any:
+        result = check()
+        return asyncio.run(verdict_of(result)) if inspect.isawaitable(result) else result
 
-    def __enter__(self) -> HeldLock:
-        return self._portal.call(self._wrapped.acquire, self._undo)
-
-    async def _undo(self, held: HeldLock | None) -> None:
-        """Release a lock whose caller was interrupted before it got it."""
-        if held is not None:
-            await self._wrapped.release()
-
-    async def _release(self) -> HeldLock | None:
-        held = self._wrapped.held
-        await self._wrapped.release()
-        return held
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        held = None
-        try:
-            held = self._portal.finish(self._release)
-        except QuorateError:
-            # The lease ends by itself, so an error of the body is more important.
-            if error is None:
-                raise
-        if held is not None and held.lost and error is None:
-            raise LockLost(
-                f"the lock {held.name!r} (token {held.token}) was lost before the block finished: "
-                "another client may have held it in the meantime"
-            )
-
-
-def in_thread(check: Callable[[], bool] | None) -> Callable[[], Awaitable[bool]] | None:
-    """Return an async function that runs a blocking check in a thread."""
-    return None if check is None else functools.partial(asyncio.to_thread, check)
+    return functools.partial(asyncio.to_thread, run)

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.errors import PermissionDenied, QuorateError
 from quorate.kv.scopes.transaction_rules import owners_of
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.store.accounts import HasAccounts
 from quorate.store.transaction_keys import OWNERS

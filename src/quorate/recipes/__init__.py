@@ -1,12 +1,13 @@
 """Locks, elections, counters, barriers, queues, groups and a service registry, for every engine."""
 
 from quorate.recipes.barriers import Barrier, DoubleBarrier
-from quorate.recipes.claim import Claim, HeldLock
+from quorate.recipes.claim import Claim
 from quorate.recipes.config import Config, Version
 from quorate.recipes.counters import Counter, Latch, RateLimiter, Sequence
 from quorate.recipes.election import Election, Leader
 from quorate.recipes.groups import ChangeKind, Group, Member, MemberChange, Membership, View
-from quorate.recipes.leases import LeaseKeeper, SharedLease
+from quorate.recipes.held_lock import HeldLock
+from quorate.recipes.leases import HoldState, LeaseKeeper, SharedLease
 from quorate.recipes.locks import Lock, ReadLock, ReentrantLock, Semaphore, WriteLock
 from quorate.recipes.queues import Element, Queue
 from quorate.recipes.registry import Instance, InstanceChange, InstanceView, Registration, Registry
@@ -22,6 +23,7 @@ __all__ = [
     "Element",
     "Group",
     "HeldLock",
+    "HoldState",
     "Instance",
     "InstanceChange",
     "InstanceView",

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable
 
 from quorate.errors import Compacted, InvalidRequest, LockLost
 from quorate.recipes.changes import deadline, in_time, read_key, read_range, wait_for_change
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision, version
@@ -77,7 +78,7 @@ class DoubleBarrier:
         self._ready = f"{name}/ready".encode()
         self._parties = parties
         self._own = EphemeralKey(workshop, self._prefix, ttl)
-        self._is_entering = False
+        self._is_entering = self._is_inside = False
 
     async def enter(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have arrived.
@@ -90,9 +91,10 @@ class DoubleBarrier:
             raise InvalidRequest(
                 "this party is already entering: call double_barrier() once for each party"
             )
-        self._is_entering = True
+        self._is_entering, self._is_inside = True, False
         try:
             await self._enter(timeout)
+            self._is_inside = True
         finally:
             self._is_entering = False
 
@@ -107,8 +109,13 @@ class DoubleBarrier:
     async def leave(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
         """Wait until all parties have left.
 
-        Raises WaitTimeout if that takes more than `timeout` seconds. This party has left even then.
+        Raises WaitTimeout if that takes more than `timeout` seconds, and LockLost if the others may
+        have left without this party, because its lease had ended. It has left in both cases.
         """
+        was_lost, self._is_inside = self._is_inside and not self._own.proven, False
+        if was_lost:
+            self._own.remove_later()
+            raise LockLost("this party's lease had ended: the others may have left without it")
         await self._own.remove()
         await in_time(self._until_empty(), deadline(timeout), "not all parties left")
 

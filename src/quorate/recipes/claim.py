@@ -1,4 +1,4 @@
-"""The common part of locks, semaphores and elections: queueing, holding, and noticing the loss.
+"""The common part of locks, semaphores and elections: their methods, and the queue in the store.
 
 Each client creates a key under the common prefix, attached to its lease. The order of creation
 decides who holds the lock, and the revision that created the key is the fencing token. The
@@ -9,16 +9,11 @@ from __future__ import annotations
 
 import abc
 import asyncio
-import itertools
-import logging
-import math
-import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
-from functools import partial
+import inspect
+from collections.abc import Awaitable, Callable, Generator
+from functools import wraps
 from types import TracebackType
-from typing import ClassVar, Final, NamedTuple, TypeAlias, TypeVar
-from weakref import WeakValueDictionary, ref
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -28,27 +23,26 @@ from quorate.errors import (
     LeaseNotFound,
     LockError,
     LockLost,
-    LockNotHeld,
     LockTimeout,
     OutcomeUnknown,
     QuorateError,
     Unavailable,
 )
+from quorate.recipes.blocks import Block, BodyCanceller, exit_of_block, new_block
+from quorate.recipes.callers import Caller, asking_task, calling_task, knows_callers
 from quorate.recipes.changes import deadline, in_time, read_range
-from quorate.recipes.leases import RETRY_SECONDS, Hold, LeaseKeeper, SharedLease
-from quorate.runtime.concurrency.tasks import TaskScope, current_owner, shielded
-from quorate.runtime.ports import Clock
-from quorate.store.arguments import checked
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, tenure_of
+from quorate.recipes.holders import Holders
+from quorate.recipes.leases import SharedLease
+from quorate.store.arguments import checked, checked_method
 from quorate.store.compare import create_revision
-from quorate.store.optional import is_lost
-from quorate.store.port import Store
 from quorate.store.types import (
     Commit,
     CommitResult,
     Compare,
     CompareOperator,
     CompareTarget,
-    Delete,
     Get,
     KeyValue,
     Put,
@@ -63,36 +57,9 @@ HOLDER: Final = b"s-"
 """How the keys of read locks, write locks and semaphores begin."""
 ANSWER_SECONDS: Final = 2.0
 """How long a store may take to tell if a lock is free, also if the caller's timeout is shorter."""
-LOSSES_MIN: Final = 100
-"""So often a conditional change is tried, however slow the store is."""
-QUEUED_MAX: Final = 32
-"""So many tasks of one client wait for a shared lock in the store. Each follows all others."""
 
-Owner: TypeAlias = Callable[[], object]
-"""A weak reference to a task or thread."""
 Result = TypeVar("Result")
-
-logger: logging.Logger = logging.getLogger("quorate.client")
-
-
-class HeldLock(Hold):
-    """A lock that is held: its fencing token, and whether it was lost."""
-
-    def __init__(self, name: str, key: bytes, token: int, lease: SharedLease) -> None:
-        super().__init__(key, token, lease)
-        self.name = name
-
-    def check(self) -> None:
-        """Raise LockLost if the lock may have been lost.
-
-        After a release, this raises only once the lease has ended: it is up to a fence to reject
-        the old token.
-        """
-        if self.lost or not self.lease.proven:
-            raise LockLost(
-                f"the lease of the lock {self.name!r} (token {self.token}) may have expired: stop "
-                "writing, because another client may hold it"
-            )
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Claimant(NamedTuple):
@@ -124,176 +91,27 @@ class Queued(msgspec.Struct, frozen=True, gc=False):
     """Whether the queue was empty before."""
 
 
-class BucketRead(NamedTuple):
-    """What a client's reads of a rate limit tell about its last write, in monotonic ns."""
+class _Answer(Awaitable[bool]):
+    """The result of `locked()`. `if lock.locked():`, as with an `asyncio.Lock`, would be true."""
 
-    revision: int
-    written_after: int | None
-    """The last read that did not see this revision, if there was one."""
-    written_before: int
-    """The first read that saw it."""
-    read_at: int
+    def __init__(self, ask: Callable[[], Awaitable[bool]]) -> None:
+        self._ask = ask
 
+    def __await__(self) -> Generator[Any, None, bool]:
+        return self._ask().__await__()
 
-class LocalTurns:
-    """Makes the tasks of one client take turns when they use the same key for a lock."""
-
-    def __init__(self, timeout: float = math.inf) -> None:
-        self._timeout = timeout
-        self._waiting: dict[bytes, dict[asyncio.Future[None], None]] = {}
-        """For each key that a task uses, the tasks that wait for it."""
-        self._ending: set[bytes] = set()
-        self._gates: WeakValueDictionary[bytes, asyncio.Semaphore] = WeakValueDictionary()
-        self._numbers = itertools.count(1)
-        self.read_write: dict[bytes, tuple[bytes, object]] = {}
-        """The key of each held read or write lock, with what it locks and its owner."""
-
-        self.buckets: dict[bytes, BucketRead] = {}
-        """The last read of each rate limit."""
-
-    def number(self) -> int:
-        """Return a number that is unique within this client."""
-        return next(self._numbers)
-
-    def begin(self, key: bytes) -> bool:
-        """Begin the caller's turn if no other task uses the key. Return whether it did."""
-        if key in self._waiting:
-            return False
-        self._waiting[key] = {}
-        return True
-
-    async def enter(self, key: bytes) -> None:
-        """Wait for the caller's turn."""
-        if self.begin(key):
-            return
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting[key][turn] = None
-        try:
-            await turn
-        except asyncio.CancelledError:
-            if turn.cancelled():
-                self._waiting.get(key, {}).pop(turn, None)
-            elif turn.exception() is None:
-                self.exit(key)
-            raise
-
-    def exit(self, key: bytes) -> None:
-        """End the turn, so that the next task continues."""
-        self.read_write.pop(key, None)
-        self._ending.discard(key)
-        waiting = self._waiting[key]
-        for turn in waiting:
-            if not turn.done():
-                del waiting[turn]
-                turn.set_result(None)
-                return
-        del self._waiting[key]
-
-    async def win(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
-        """Repeat a conditional change of a key until it returns something.
-
-        Tasks that have lost take turns: else each change would make all the others try again.
-        Raises Unavailable if other clients were faster each time, for as long as the timeout.
-        """
-        if key not in self._waiting and (result := await attempt()) is not None:
-            return result
-        await self.enter(key)
-        try:
-            return await self._repeat(key, attempt)
-        except (Unavailable, OutcomeUnknown) as error:
-            # Else each would wait for its own timeout, one after the other.
-            for turn in (each for each in self._waiting[key] if not each.done()):
-                turn.set_exception(Unavailable(f"nothing was changed: {error}"))
-            raise
-        finally:
-            self.exit(key)
-
-    async def _repeat(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
-        now = asyncio.get_running_loop().time
-        until, losses = now() + self._timeout, 0
-        while (result := await attempt()) is None:
-            losses += 1
-            if losses >= LOSSES_MIN and now() > until:
-                raise Unavailable(
-                    f"other clients changed {key.decode(errors='replace')!r} first, {losses} "
-                    "times in a row: there is too much contention for a client with this much "
-                    "latency"
-                )
-        return result
-
-    @asynccontextmanager
-    async def admitted(self, name: bytes, until: float | None) -> AsyncIterator[float | None]:
-        """Let `QUEUED_MAX` tasks into the body, and each other one at its deadline.
-
-        Gives the seconds that are left after a wait, or else None.
-        """
-        gate = self._gates.setdefault(name, asyncio.Semaphore(QUEUED_MAX))
-        has_waited, is_counted = gate.locked(), False
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(until if has_waited else None):
-                is_counted = await gate.acquire()
-        now = asyncio.get_running_loop().time()
-        try:
-            yield max(until - now, 0) if has_waited and until is not None else None
-        finally:
-            if is_counted:
-                gate.release()
-
-    def end(self, key: bytes) -> None:
-        """Note that the current task only removes its old key."""
-        self.read_write.pop(key, None)
-        self._ending.add(key)
-
-    def ending(self) -> frozenset[bytes]:
-        """Return the keys that this client has given up, and is still removing."""
-        return frozenset(self._ending)
-
-    def taken(self, key: bytes) -> bool:
-        """Return whether a task uses the key or waits for it, except to remove it."""
-        waiting = self._waiting.get(key)
-        return waiting is not None and (bool(waiting) or key not in self._ending)
+    def __bool__(self) -> bool:
+        raise TypeError("locked() has to ask the store: write `await lock.locked()`")
 
 
-class ClaimContext(NamedTuple):
-    """The objects that all recipes of one client share."""
-
-    store: Store
-    keeper: LeaseKeeper
-    turns: LocalTurns
-    scope: TaskScope
-    clock: Clock
-    client: bytes = b""
-    """What others see of this client: its host and process id."""
-
-
-class _Body:
-    """The body of an `async with`, which is cancelled if the lock is lost."""
-
-    def __init__(self, held: HeldLock, task: asyncio.Task[object]) -> None:
-        self.held = held
-        self.task = task
-        self.cancelled = False
-        held.on_end = self._cancel_if_lost
-
-    def end(self) -> bool:
-        """Stop watching. Return True if the body was cancelled."""
-        self.held.on_end = None
-        if self.cancelled:
-            self.task.uncancel()
-        return self.cancelled
-
-    def _cancel_if_lost(self) -> None:
-        if self.held.lost and not self.held.released and not self.cancelled:
-            self.cancelled = True
-            self.task.cancel()
-
-
+@knows_callers("acquire", "try_acquire", "release")
 @checked
 class Claim(abc.ABC):
     """The base class of locks. `async with` cancels its body if the lock is lost.
 
     Any number of tasks and threads may use one object: each acquires the lock for itself. `ttl`
-    (seconds) is how long others wait if the holder dies. The lock's key holds `value`, which
+    (seconds) is how long others wait if the holder dies. `timeout` limits the wait of a block or a
+    decorated function, and is the default of `acquire`. The lock's key holds `value`, which
     defaults to the client's host and process id.
     """
 
@@ -309,6 +127,7 @@ class Claim(abc.ABC):
         *,
         ttl: float = DEFAULT_TTL_SECONDS,
         value: bytes | None = None,
+        timeout: float | None = None,
     ) -> None:
         if not name:
             raise InvalidRequest(f"the name of a {self.kind} can't be empty")
@@ -321,9 +140,9 @@ class Claim(abc.ABC):
         self._prefix = name.encode() + b"/"
         self._start, self._end = self._prefix + self.span[0], self._prefix + self.span[1]
         self._ttl = ttl
-        self._holds: list[tuple[Owner, HeldLock]] = []
-        """What tasks and threads hold through this object."""
-        self._bodies: list[_Body] = []
+        self._timeout = timeout
+        self._title = f"the {self.kind} {name!r}"
+        self._holders = Holders(self._title)
         self._creations: dict[bytes, asyncio.Task[None]] = {}
 
     @abc.abstractmethod
@@ -351,58 +170,39 @@ class Claim(abc.ABC):
 
     @property
     def held(self) -> HeldLock | None:
-        """The lock that the caller holds, else one that another task holds, or None."""
-        holds = self._holds  # other threads read this while a release replaces the list
-        for by, held in holds[:-1]:
-            if by() is current_owner():
-                return held
-        return holds[-1][1] if holds else None
+        """The caller's hold, or else another task's (unless the lock is re-entrant), or None."""
+        return self._holders.shown_to(asking_task())
+
+    def locked(self) -> Awaitable[bool]:
+        """Ask whether any client holds the lock, or all permits of a semaphore. Await it."""
+        return _Answer(self._is_locked)
 
     async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  a deadline of the claim, with an error of its own
         """Wait for the lock and return it.
 
         Raises LockTimeout if it is not free within `timeout` seconds; with 0 it tries only once.
-        Raises Unavailable if the store does not answer. If the call fails or is cancelled, its
-        place in the queue is removed.
+        Raises Unavailable if the store does not answer, and LockError if the caller would wait for
+        itself. If the call fails or is cancelled, its place in the queue is removed.
         """
-        self._check_free()
-        until = deadline(timeout)
-        while True:
-            lease = self._keeper.living(self._ttl)
-            if lease is None:
-                lease = await self._answer_of(self._keeper.lease(self._ttl), until)
-            key = self._key(lease)
-            with lease:
-                if not self._turns.begin(key):
-                    wait = self._in_time if self._turns.taken(key) else self._answer_of
-                    await wait(self._turns.enter(key), until)
-                try:
-                    held = await self._acquire_with(key, lease, until)
-                except BaseException:
-                    self._give_up(key, lease)
-                    raise
-            if held is not None:
-                return held
-            self._turns.exit(key)
+        return await self._acquire_for(calling_task(), timeout)
 
     async def try_acquire(self) -> HeldLock | None:
         """Return the lock if it is free now, else None. Does not wait for others."""
         try:
-            return await self.acquire(timeout=0)
+            return await self._acquire_for(calling_task(), 0)
         except LockTimeout:
             return None
 
     async def release(self) -> None:
-        """Release the lock. Raises LockNotHeld if nobody holds it through this object.
+        """Release the caller's hold. Raises LockNotHeld if nobody holds it through this object.
 
-        As with a `threading.Lock`, a task other than the holder may release it. Raises LockLost if
-        the store has lost the grant in a failover. If another error is raised, the lock may still
-        be held. It is then released in the background, or when its lease ends.
+        As with an `asyncio.Lock`, another task may release it, unless it is re-entrant. A holder
+        that is still running has then lost it. `held.release()` names the hold to release.
+
+        Raises LockLost if the store has lost the grant in a failover. If another error is raised,
+        the lock may still be held. It is then released in the background, or when its lease ends.
         """
-        held = self.held
-        if held is None:
-            raise LockNotHeld(f"the {self.kind} {self._name!r} is not held by this object")
-        await self._release(held)
+        await self._holders.release(asking_task())
 
     async def holder(self) -> Claimant | None:
         """Return the client that holds the lock, or None. If there are several, the first."""
@@ -415,52 +215,86 @@ class Claim(abc.ABC):
         claims = sorted(filter(self._is_claim, items), key=lambda item: item.create_revision)
         return [claimant_of(item) for item in claims]
 
+    @checked_method
     async def __aenter__(self) -> HeldLock:
-        held = await self.acquire()
-        task = asyncio.current_task()
-        assert task is not None
-        self._bodies.append(_Body(held, task))
+        block = new_block(self)
+        held = await self._acquire_for(calling_task(), None, block)
+        block.canceller = BodyCanceller(held, inspect.currentframe())
         return held
 
+    @exit_of_block
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
+        *,
+        block: Block | None = None,
     ) -> None:
-        body = self._own_body()
-        self._bodies.remove(body)
-        lost, held = body.end(), body.held
-        if not held.released:
-            try:
-                await self._release(held)
-            except QuorateError:
-                # The lease ends by itself, so an error of the body is more important.
-                if error is None and not held.lost:
-                    raise
-        if lost and (error is None or isinstance(error, asyncio.CancelledError)):
-            raise LockLost(
-                f"the {self.kind} {self._name!r} (token {held.token}) was lost while it was held: "
-                "the block was cancelled, because another client may hold it"
-            ) from error
+        await self._holders.end(block, asking_task(), error, strict=self._holders.is_reentrant)
 
-    def _own_body(self) -> _Body:
-        """Return the caller's body, else the last: some frameworks leave it in another task."""
-        for body in self._bodies[:-1]:
-            if body.task is asyncio.current_task():
-                return body
-        return self._bodies[-1]
+    def __call__(self, function: Function) -> Function:
+        """Decorate an async function, so that each call holds the lock."""
+        if not inspect.iscoroutinefunction(function):
+            raise InvalidRequest(
+                f"a lock of AsyncClient can only decorate an `async def` without `yield`, not "
+                f"{function!r}: use `async with` in it, or a lock of the blocking Client"
+            )
 
-    def _check_free(self) -> None:
+        @wraps(function)
+        async def call(*arguments: Any, **named: Any) -> Any:
+            async with self:
+                return await function(*arguments, **named)
+
+        return cast("Function", call)
+
+    async def _acquire_for(
+        self, caller: Caller, seconds: float | None, block: Block | None = None
+    ) -> HeldLock:
+        held = self._holders.of(caller) if self._holders.is_reentrant else None
+        if held is None:
+            self._check_free(caller)
+            held = await self._take(caller, self._timeout if seconds is None else seconds)
+        else:
+            held.check()
+            tenure_of(held).depth += 1
+        self._holders.add(held, block)
+        return held
+
+    async def _take(self, caller: Caller, timeout: float | None) -> HeldLock:  # noqa: ASYNC109  as in `acquire`
+        """Queue in the store, and wait until the lock is this client's."""
+        until = deadline(timeout)
+        while True:
+            lease = self._keeper.living(self._ttl)
+            if lease is None:
+                lease = await self._answer_of(self._keeper.lease(self._ttl), until)
+            key = self._key(lease)
+            with lease:
+                if not self._turns.begin(key):
+                    wait = self._in_time if self._turns.taken(key) else self._answer_of
+                    await wait(self._turns.enter(key), until)
+                if token := await self._take_with(key, lease, until):
+                    return self._hold(Ticket(self._context, key, token, lease), caller)
+            self._turns.exit(key)
+
+    @checked_method
+    async def _is_locked(self) -> bool:
+        items, _ = await read_range(self._store, Range(self._start, self._end))
+        given_up = self._turns.ending()
+        claims = sum(self._is_claim(item) and item.key not in given_up for item in items)
+        return claims >= self._capacity(items)
+
+    def _capacity(self, _items: list[KeyValue]) -> int:
+        """Return how many keys in the queue make the lock count as locked."""
+        return 1
+
+    def _check_free(self, caller: Caller) -> None:
         """Raise LockError if the caller would wait for itself."""
-        for by, _ in self._holds:
-            holder = by()
-            ended = holder is None or (isinstance(holder, asyncio.Task) and holder.done())
-            if ended or holder is current_owner():
-                raise LockError(
-                    f"this object already holds the {self.kind} {self._name!r}: create a new "
-                    "object for each use"
-                )
+        if self._holders.of(caller) is not None:
+            raise LockError(
+                f"the caller already holds {self._title} through this object: release it first, "
+                "or use a re-entrant lock"
+            )
 
     async def _answer_of(self, request: Awaitable[Result], until: float | None) -> Result:
         """Wait for a request, also if that takes a bit longer than the caller wants to wait.
@@ -475,65 +309,38 @@ class Claim(abc.ABC):
                 return await request
         except TimeoutError as error:
             raise Unavailable(
-                f"the store did not answer in time, so it is unknown who holds the {self.kind} "
-                f"{self._name!r}"
+                f"the store did not answer in time, so it is unknown who holds {self._title}"
             ) from error
 
     async def _in_time(self, waiting: Awaitable[Result], until: float | None) -> Result:
         """Wait for other holders. Raises LockTimeout."""
-        what = f"the {self.kind} {self._name!r} was not free"
-        return await in_time(waiting, until, what, LockTimeout)
+        return await in_time(waiting, until, f"{self._title} was not free", LockTimeout)
 
-    async def _acquire_with(
-        self, key: bytes, lease: SharedLease, until: float | None
-    ) -> HeldLock | None:
-        """Queue, wait, and take the lock.
+    async def _take_with(self, key: bytes, lease: SharedLease, until: float | None) -> int:
+        """Create the key, wait, and return its token. If this fails, the key is removed.
 
-        Returns None if the lease ended meanwhile: then start again.
+        Returns 0 if the lease or the key ended meanwhile: then start again.
         """
+        token = 0
         try:
             joining = self._join(key, lease)
             place = await (joining if until is None else self._answer_of(joining, until))
-        except LeaseNotFound:
-            lease.lost.set()
-            return None
-        try:
+            token = place.token
             if not self._is_enough(place):
-                place = await self._in_time(self._reach(key, place), until)
+                await self._in_time(self._reach(key, place), until)
+        except LeaseNotFound:
+            self._creations.pop(key, None)
+            lease.lost.set()
         except LockLost:
-            return None
-        if not lease.proven:
-            return None
-        return self._hold(key, place.token, lease)
+            return 0
+        except BaseException:
+            Ticket(self._context, key, token, lease).give_up(self._creations.pop(key, None))
+            raise
+        return token if lease.proven else 0
 
-    def _hold(self, key: bytes, token: int, lease: SharedLease) -> HeldLock:
-        held = HeldLock(self._name, key, token, lease)
-        owner = current_owner()
-        if isinstance(owner, threading.Thread):
-            held.thread = owner
-        loop = asyncio.get_running_loop()
-        held.abandoned = partial(_abandon, loop, self._context, self.kind, self._name, key, lease)
-        self._holds.append((ref(owner), held))
-        return held
-
-    async def _release(self, held: HeldLock) -> None:
-        self._holds = [each for each in self._holds if each[1] is not held]
-        held.release()
-        if held.lost:
-            # The store may be unreachable, and the end of the lease releases the lock anyway.
-            self._give_up(held.key, held.lease)
-        else:
-            try:
-                await self._withdraw(held.key, held.token)
-            except BaseException:
-                self._give_up(held.key, held.lease)
-                raise
-            self._turns.exit(held.key)
-        if is_lost(self._store, held.token):
-            raise LockLost(
-                f"the {self.kind} {self._name!r} (token {held.token}) was lost in a failover of "
-                "the store while it was held: another client may have held it, too"
-            )
+    def _hold(self, ticket: Ticket, caller: Caller) -> HeldLock:
+        tenure = Tenure(self._title, ticket, caller, is_reentrant=self._holders.is_reentrant)
+        return tenure.hold(self._name)
 
     async def _create(self, key: bytes, lease: SharedLease, look: Range) -> Queued:
         """Create the key. If the engine can, read the queue in the same step.
@@ -604,74 +411,6 @@ class Claim(abc.ABC):
             return Queued(result.revision, result.revision, None)
         own = await self._store.get(put.key)
         return None if own is None else Queued(own.create_revision, result.revision, None)
-
-    async def _withdraw(self, key: bytes, revision: int) -> None:
-        """Delete this claim's key, but not a newer key with the same name."""
-        same = Compare(key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, revision)
-        await self._store.commit(when=(same,), then=(Delete(key),))
-
-    def _give_up(self, key: bytes, lease: SharedLease) -> None:
-        """Remove this claim's key in the background, while the caller's cancellation continues.
-
-        The local turn ends only after that, so that the next task does not find the old key.
-        """
-        self._turns.end(key)
-        removal = _remove(self._context, key, lease, self._creations.pop(key, None))
-        if not self._scope.clean_up(removal, name="claim-withdraw"):
-            # The client was closed, which has ended its leases and deleted their keys.
-            self._turns.exit(key)
-
-
-async def _remove(
-    context: ClaimContext, key: bytes, lease: SharedLease, creation: asyncio.Task[object] | None
-) -> None:
-    """Delete a claim's key, and repeat this until it succeeds or the lease has ended.
-
-    It must wait for the key's creation, because a deletion could overtake it.
-    """
-    try:
-        if creation is not None:
-            await shielded(creation)
-        while not await _deleted(context.store, key) and lease.proven:  # noqa: ASYNC110  it asks the store
-            await asyncio.sleep(RETRY_SECONDS)
-    finally:
-        context.turns.exit(key)
-
-
-async def _deleted(store: Store, key: bytes) -> bool:
-    try:
-        await store.delete(key)
-    except QuorateError:
-        return False
-    return True
-
-
-def _abandon(
-    loop: asyncio.AbstractEventLoop,
-    context: ClaimContext,
-    kind: str,
-    name: str,
-    key: bytes,
-    lease: SharedLease,
-) -> None:
-    """Free a lock that nobody will release. Until its ttl is over, the program may still use it."""
-
-    def begin() -> None:
-        context.scope.clean_up(free(), name="claim-abandoned")
-
-    async def free() -> None:
-        await asyncio.sleep(lease.ttl)
-        await _remove(context, key, lease, None)
-
-    if lease.proven:
-        logger.warning(
-            "the %s %r was not released before its holder exited: others must wait for its ttl to "
-            "expire",
-            kind,
-            name,
-        )
-        with suppress(RuntimeError):  # the event loop has been closed
-            loop.call_soon_threadsafe(begin)
 
 
 def claimant_of(item: KeyValue) -> Claimant:

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from quorate.errors import InvalidRequest, QuorateError, WaitTimeout
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
-from quorate.recipes.claim import BucketRead, ClaimContext, LocalTurns
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.turns import BucketRead, LocalTurns
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store

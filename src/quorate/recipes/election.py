@@ -12,8 +12,11 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.errors import LockLost, LockNotHeld
+from quorate.recipes.callers import knows_callers
 from quorate.recipes.changes import wait_for_change
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.held_lock import HeldLock
 from quorate.recipes.locks import PAGE, Lock
 from quorate.runtime.concurrency.changes import Changes, singly
 from quorate.store.arguments import checked
@@ -28,6 +31,7 @@ class Leader(NamedTuple):
     value: bytes
 
 
+@knows_callers("proclaim")
 @checked
 class Election(Lock):
     """A leader election. Clients can run for leader, or only observe.
@@ -44,8 +48,9 @@ class Election(Lock):
         *,
         ttl: float = DEFAULT_TTL_SECONDS,
         value: bytes = b"",
+        timeout: float | None = None,
     ) -> None:
-        super().__init__(workshop, name, ttl=ttl)
+        super().__init__(workshop, name, ttl=ttl, timeout=timeout)
         self._value = value
 
     async def leader(self) -> Leader | None:
@@ -54,7 +59,9 @@ class Election(Lock):
 
     async def proclaim(self, value: bytes | str) -> None:
         """Publish a new value as the leader. Raises LockNotHeld and LockLost."""
-        held = self.held
+        await self._proclaim(self.held, value)
+
+    async def _proclaim(self, held: HeldLock | None, value: bytes | str) -> None:
         if held is None:
             raise LockNotHeld(f"this object is not the leader of {self._name!r}")
         text = value.encode() if isinstance(value, str) else value

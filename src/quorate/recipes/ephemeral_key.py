@@ -11,8 +11,11 @@ import asyncio
 from typing import Final
 
 from quorate.errors import LeaseNotFound, QuorateError
-from quorate.recipes.claim import HOLDER, READER, WRITER, ClaimContext, LocalTurns
+from quorate.recipes.claim import HOLDER, READER, WRITER
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.held_lock import delete_if_created_at
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.store.types import KeyValue
 
@@ -81,22 +84,45 @@ class EphemeralKey:
         An older key is removed first, since it would be taken for another client.
         """
         await self.remove()
+        self.id = ""
+        try:
+            return await self._write(value)
+        except BaseException:
+            self.remove_later()
+            raise
+
+    async def restore(self, value: bytes) -> int:
+        """Write a lost key again, with the same name, and return the revision.
+
+        If this fails, the key may exist: call it again, or remove the key.
+        """
+        self.release()
+        # A lease that this client has given up may still have it.
+        await delete_if_created_at(self._store, self.key, 0)
+        return await self._write(value)
+
+    async def wait_lost(self) -> None:
+        """Wait until the key may be gone."""
+        if self._hold is not None:
+            await self._hold.wait_lost()
+
+    def note_loss(self, token: int) -> None:
+        """Note that the key of this revision is gone."""
+        if self._hold is not None and self._hold.token == token:
+            self._hold.end(deleted=True)
+
+    async def _write(self, value: bytes) -> int:
         while True:
             lease = self._lease = await self._keeper.lease(self._ttl)
-            self.id = new_id(lease, self._turns)
+            self.id = self.id or new_id(lease, self._turns)
             putting = self._put(self.key, value, lease.id)
             self._putting = self._scope.spawn(putting, name="own-key-put")
             with lease:
-                try:
-                    result = await self._scope.wait(self._putting)
-                except BaseException:
-                    self.remove_later()
-                    raise
+                result = await self._scope.wait(self._putting)
                 if isinstance(result, int):
                     self._hold = Hold(self.key, result, lease)
                     return result
             if not isinstance(result, LeaseNotFound):
-                self.remove_later()
                 raise result
             lease.lost.set()
 

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from quorate.errors import Compacted, InvalidRequest, LockLost, QuorateError
 from quorate.recipes.changes import read_range
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.recipes.leases import RETRY_SECONDS
 from quorate.runtime.concurrency.changes import Changes, singly
@@ -24,6 +26,8 @@ from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
 from quorate.store.port import Store
 from quorate.store.types import Event, EventKind, KeyValue, Put, Range, WatchRequest, prefix_end
+
+logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 class Member(NamedTuple):
@@ -50,27 +54,50 @@ class MemberChange(NamedTuple):
 
 @checked
 class Membership:
-    """This client's membership in a group. It ends with the client's lease."""
+    """This client's membership in a group. After a loss, it joins again by itself."""
 
-    def __init__(self, store: Store, own: EphemeralKey, token: int) -> None:
+    def __init__(self, store: Store, own: EphemeralKey, token: int, data: bytes = b"") -> None:
         self.id: str = own.id
-        self.token: int = token
+        self._token = token
         self._store = store
         self._own = own
+        self._data = data
+
+    @property
+    def token(self) -> int:
+        """The revision at which it has joined. It rises when it joins again."""
+        return self._token
 
     @property
     def lost(self) -> bool:
-        """Whether the membership may have ended, so that others may no longer see it."""
+        """Whether others may not see this member now."""
         return not self._own.proven
 
     async def update(self, data: bytes | str) -> None:
-        """Publish new data. Raises LockLost if the membership has ended."""
+        """Publish new data. Raises LockLost if it is no member now; then nothing is published."""
+        token = self._token
         result = await self._store.commit(
-            when=[create_revision(self._own.key) == self.token],
+            when=[create_revision(self._own.key) == token],
             then=[Put(self._own.key, _bytes(data), self._own.lease)],
         )
         if not result.succeeded:
-            raise LockLost(f"the membership {self.id} has ended: join again")
+            self._own.note_loss(token)
+            raise LockLost(
+                f"the membership {self.id} was lost: while its block runs, it will join again, "
+                "with its earlier data"
+            )
+        self._data = _bytes(data)
+
+    async def _stay(self) -> None:
+        """Join again after each loss."""
+        while True:
+            await self._own.wait_lost()
+            logger.warning("the membership %s was lost, and will join again", self.id)
+            while not self._own.proven:
+                try:
+                    self._token = await self._own.restore(self._data)
+                except QuorateError:
+                    await asyncio.sleep(RETRY_SECONDS)
 
 
 class View:
@@ -110,18 +137,21 @@ class Group:
 
     @asynccontextmanager
     async def join(self, data: bytes | str = b"") -> AsyncIterator[Membership]:
-        """Join the group for the duration of the block.
+        """Join the group for the duration of the block. A member that was lost joins again.
 
         If leaving raises an error, others may still see the member for a while. It is removed in
         the background, or when its lease ends.
         """
         own = EphemeralKey(self._workshop, self._prefix, self._ttl)
-        membership = Membership(self._store, own, await own.put(_bytes(data)))
+        membership = Membership(self._store, own, await own.put(_bytes(data)), _bytes(data))
+        staying = self._scope.spawn(membership._stay(), name="group-stay")  # noqa: SLF001  not for programs
         try:
             yield membership
         finally:
+            staying.cancel()
             if membership.lost:
-                own.release()
+                # The store may be unreachable.
+                own.remove_later()
             else:
                 await own.remove()
 

@@ -12,6 +12,7 @@ once if the client has many such leases, as when it computes a ttl for each use.
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import threading
 from collections.abc import Callable
@@ -20,9 +21,12 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from quorate.errors import LeaseNotFound, QuorateError
+from quorate.platforms.processes import after_fork
+from quorate.recipes.changes import deadline, in_time
 from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Clock
+from quorate.store.arguments import checked_method
 from quorate.store.optional import follow_losses
 from quorate.store.port import Store
 
@@ -44,6 +48,10 @@ RETIRE_PAUSES: Final = (0.01, 0.1, 1.0, 0.0)
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
+_process: Final = [object()]
+"""Stands for this process. Reading it is quicker than `os.getpid`."""
+after_fork(lambda: _process.insert(0, object()))
+
 
 class SharedLease:
     """A lease. `lost` is set, once, when the lease may have ended.
@@ -63,6 +71,7 @@ class SharedLease:
         """Called when its last use has ended."""
         self._users = 0
         self._clock = clock
+        self._process = _process[0]
         self._trusted_until = 0
         self.renewed(sent_at, ttl)
 
@@ -91,18 +100,33 @@ class SharedLease:
     @property
     def proven(self) -> bool:
         """Whether the lease is guaranteed to be valid now."""
-        return not self.lost.is_set() and self._clock.monotonic() < self._trusted_until
+        is_running = self._clock.monotonic() < self._trusted_until
+        return is_running and not self.lost.is_set() and not self.is_inherited
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child's copy, which doesn't learn what the parent releases."""
+        return self._process is not _process[0]
 
     def renewed(self, sent_at: int, ttl: float) -> None:
         """Note that the lease lives for `ttl` seconds from `sent_at` on."""
         self._trusted_until = sent_at + int(ttl * (1.0 - MARGIN) * SECOND)
 
 
+class HoldState(enum.Enum):
+    """The state of a hold. It only ever moves down this list."""
+
+    HELD = "held"
+    LOST = "lost"
+    """Its lease was not renewed in time, its key was deleted, or somebody else released it."""
+    RELEASED = "released"
+    RELEASED_AFTER_LOSS = "released after its loss"
+
+
 class Hold:
     """A key by which this client holds something, such as a lock.
 
-    `abandoned` is called when the holder has ended without a release: its thread has ended, or
-    nothing refers to this object any more. It may be called in any thread.
+    `abandoned` is called, in any thread, if nothing refers to this object before its release.
     """
 
     def __init__(self, key: bytes, token: int, lease: SharedLease) -> None:
@@ -110,31 +134,44 @@ class Hold:
         self.lease = lease
         self.abandoned: Callable[[], None] | None = None
         self.thread: threading.Thread | None = None
-        """The thread that holds it, if it uses the blocking client."""
-        self._key = key
-        self.released: bool = False
-        self._deleted = False
-        self._over: asyncio.Event | None = None
-        self.on_end: Callable[[], None] | None = None
+        """The thread that took it, if that used the blocking client. It may have ended."""
+        self.listeners: list[Callable[[], None]] = []
         """Called when it may be lost, and when it is released."""
+        self.on_end: Callable[[], None] | None = None
+        """One more listener."""
+        self._key = key
+        self._state = HoldState.HELD
+        self._over: asyncio.Event | None = None
         lease.holds[key] = self
 
     def __del__(self) -> None:
         self.abandon()
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._key!r}, token {self.token}, {self.state.value}>"
+
     def abandon(self) -> None:
-        """Note that the holder has ended without a release."""
+        """Note that nobody will release it."""
         abandoned, self.abandoned = self.abandoned, None
         if abandoned is not None:
+            self._state = HoldState.RELEASED_AFTER_LOSS
             abandoned()
 
     @property
-    def lost(self) -> bool:
-        """Whether it may have been lost: its lease was not renewed in time, or its key is gone.
+    def state(self) -> HoldState:
+        """Its state: LOST as soon as the lease may have ended, even if the loop is blocked."""
+        state = self._state
+        return HoldState.LOST if state is HoldState.HELD and not self.lease.proven else state
 
-        After a release, this tells whether it had been lost before the release.
-        """
-        return self._deleted or (not self.released and not self.lease.proven)
+    @property
+    def lost(self) -> bool:
+        """Whether it may have been lost. After a release, whether that was so before it."""
+        return self.state in (HoldState.LOST, HoldState.RELEASED_AFTER_LOSS)
+
+    @property
+    def released(self) -> bool:
+        """Whether it was released."""
+        return self._state in (HoldState.RELEASED, HoldState.RELEASED_AFTER_LOSS)
 
     @property
     def key(self) -> bytes:
@@ -144,18 +181,21 @@ class Hold:
     @property
     def remaining(self) -> float:
         """How long it is guaranteed to be held without a renewal, in seconds."""
-        return 0.0 if self._deleted or self.released else self.lease.remaining
+        return self.lease.remaining if self.state is HoldState.HELD else 0.0
 
-    async def wait_lost(self) -> None:
-        """Wait until it may have been lost, or is released."""
-        while not self.lost and not self.released:
+    @checked_method
+    async def wait_lost(self, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
+        """Wait until it may have been lost, or is released.
+
+        Raises WaitTimeout if it is still held after `timeout` seconds.
+        """
+        if self.state is HoldState.HELD:
             self._over = self._over or asyncio.Event()
-            await self._over.wait()
+            await in_time(self._over.wait(), deadline(timeout), "the hold did not end")
 
     def release(self) -> None:
         """Note that the client gives it back."""
-        self._deleted = self.lost
-        self.released = True
+        self._state = HoldState.RELEASED_AFTER_LOSS if self.lost else HoldState.RELEASED
         self.abandoned = None
         if self.lease.holds.get(self._key) is self:
             del self.lease.holds[self._key]
@@ -163,12 +203,14 @@ class Hold:
         self.end()
 
     def end(self, *, deleted: bool = False) -> None:
-        """Tell those who wait for the loss."""
-        self._deleted |= deleted
+        """Tell those who wait for its end. With `deleted`, it is lost although its lease lives."""
+        if deleted and self._state is HoldState.HELD:
+            self._state = HoldState.LOST
         if self._over is not None:
             self._over.set()
-        if self.on_end is not None:
-            self.on_end()
+        for listener in (*self.listeners, self.on_end):
+            if listener is not None:
+                listener()
 
 
 class LeaseKeeper:
@@ -307,7 +349,9 @@ class LeaseKeeper:
         except (QuorateError, TimeoutError):
             return RETRY_SECONDS
         else:
-            lease.renewed(sent_at, ttl)
+            # After a blocked loop, holders may have seen the loss already, and it stays one.
+            if lease.proven:
+                lease.renewed(sent_at, ttl)
         return lease.ttl / RENEWALS_PER_TTL
 
     async def _is_idle(self, lease: SharedLease) -> bool:
@@ -329,17 +373,13 @@ class LeaseKeeper:
     async def _check_holds(
         self, lease: SharedLease, before: dict[bytes, None]
     ) -> dict[bytes, None]:
-        """Find holds whose key was deleted, or whose thread has ended.
+        """Find holds whose key was deleted.
 
         Only those are looked at that existed `before`, since most are short. Return those that
         exist now, in the order in which to look at them.
         """
         holds = [lease.holds[key] for key in before if key in lease.holds]
         looked = holds[:CHECKED_KEYS_MAX]
-        for hold in looked:
-            if hold.thread is not None and not hold.thread.is_alive():
-                hold.abandon()
-                hold.end(deleted=True)
         try:
             # Not longer, or the next renewal would be late.
             async with asyncio.timeout(lease.ttl * MARGIN):

@@ -13,15 +13,14 @@ Tasks of one client share its lease, and so the key: they first take turns withi
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Sequence
-from types import TracebackType
 from typing import ClassVar, Final
 
 import msgspec
 
-from quorate.errors import Compacted, InvalidRequest, LockError, LockLost, LockNotHeld
+from quorate.errors import Compacted, InvalidRequest, LockError, LockLost
+from quorate.recipes.callers import Caller
 from quorate.recipes.changes import deadline, read_pages
 from quorate.recipes.claim import (
     DEFAULT_TTL_SECONDS,
@@ -29,13 +28,12 @@ from quorate.recipes.claim import (
     READER,
     WRITER,
     Claim,
-    Claimant,
-    ClaimContext,
-    HeldLock,
     Place,
 )
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.held_lock import HeldLock, Ticket
+from quorate.recipes.holders import Holds, ReentrantHolders
 from quorate.recipes.leases import SharedLease
-from quorate.runtime.concurrency.tasks import current_owner
 from quorate.store.arguments import checked
 from quorate.store.types import (
     Content,
@@ -183,16 +181,9 @@ class SharedClaim(Claim):
     def _is_claim(self, item: KeyValue) -> bool:
         return _is_shared_key(self._prefix + self.part, item)
 
-    async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  as in Claim
-        """Wait for the lock and return it.
-
-        Raises LockTimeout if it is not free within `timeout` seconds; with 0 it tries only once.
-        Raises Unavailable if the store does not answer. If the call fails or is cancelled, its
-        place in the queue is removed.
-        """
-        self._check_free()
+    async def _take(self, caller: Caller, timeout: float | None) -> HeldLock:  # noqa: ASYNC109  as in Claim
         async with self._turns.admitted(self._start, deadline(timeout)) as left:
-            return await super().acquire(timeout=timeout if left is None else left)
+            return await super()._take(caller, timeout if left is None else left)
 
     async def _join(self, key: bytes, lease: SharedLease) -> Place:
         # The key of this client's last attempt may still be in the queue, but it holds nothing.
@@ -265,9 +256,15 @@ class Semaphore(SharedClaim):
     _content = Content.FULL
 
     def __init__(
-        self, workshop: ClaimContext, name: str, permits: int, *, ttl: float = DEFAULT_TTL_SECONDS
+        self,
+        workshop: ClaimContext,
+        name: str,
+        permits: int,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> None:
-        super().__init__(workshop, name, ttl=ttl)
+        super().__init__(workshop, name, ttl=ttl, timeout=timeout)
         if permits < 1:
             raise InvalidRequest(f"a semaphore needs at least one permit, not {permits}")
         self._permits = self._declared = permits
@@ -291,6 +288,10 @@ class Semaphore(SharedClaim):
 
     def _is_enough(self, place: Place) -> bool:
         return len(place.before) < self._permits
+
+    def _capacity(self, items: list[KeyValue]) -> int:
+        resized = (int(item.value) for item in items if item.key == self._prefix + SIZE)
+        return next(resized, self._declared)
 
     def _follow(self, event: Event, before: dict[bytes, None]) -> None:
         super()._follow(event, before)
@@ -330,21 +331,20 @@ class _ReadWriteLock(SharedClaim):
     _excluded: ClassVar[tuple[bytes, ...]]
     """The sides that the caller must not hold itself, or it would wait for itself."""
 
-    def _check_free(self) -> None:
-        super()._check_free()
-        owner = current_owner()
+    def _check_free(self, caller: Caller) -> None:
+        super()._check_free(caller)
         for held, (prefix, holder) in self._turns.read_write.items():
             side = held.removeprefix(prefix)
-            if prefix == self._prefix and holder is owner and side.startswith(self._excluded):
+            if prefix == self._prefix and holder == caller and side.startswith(self._excluded):
                 what = "read" if side.startswith(READER) else "write"
                 raise LockError(
                     f"this task or thread holds the {what} lock {self._name!r}: release it before "
                     f"you acquire the {self.kind}, or it would deadlock"
                 )
 
-    def _hold(self, key: bytes, token: int, lease: SharedLease) -> HeldLock:
-        self._turns.read_write[key] = self._prefix, current_owner()
-        return super()._hold(key, token, lease)
+    def _hold(self, ticket: Ticket, caller: Caller) -> HeldLock:
+        self._turns.read_write[ticket.key] = self._prefix, caller
+        return super()._hold(ticket, caller)
 
 
 class ReadLock(_ReadWriteLock):
@@ -388,168 +388,27 @@ def _is_shared_key(prefix: bytes, item: KeyValue) -> bool:
 # Re-entrant locks.
 
 
-class Holds(dict[tuple[str, object], "_CountedLock"]):
-    """The re-entrant locks that one client holds, by name and owner."""
-
-
-@checked
-class ReentrantLock:
+class ReentrantLock(Lock):
     """A named lock that its owner can acquire repeatedly, and must release as many times.
 
     The owner is a task, or a thread with the blocking client. A child task is a different owner.
-    All objects of one client with the same name are the same lock, and any number of tasks may use
-    them. `ttl` (seconds) is how long others wait if the holder dies; the value of the outermost
-    acquisition applies.
+    Only the owner can release it, until the owner has ended. All objects of one client with the
+    same name are the same lock, and any number of tasks may use them. `ttl` (seconds) is how long
+    others wait if the holder dies; the value of the outermost acquisition applies.
+
+    If the lock was lost, `acquire` raises LockLost until the owner has released it.
     """
 
-    def __init__(
-        self, workshop: ClaimContext, holds: Holds, name: str, *, ttl: float = DEFAULT_TTL_SECONDS
-    ) -> None:
-        if not name:
-            raise InvalidRequest("the name of a re-entrant lock can't be empty")
-        if ttl <= 0:
-            raise InvalidRequest(f"the ttl must be a positive number of seconds, not {ttl}")
-        self._workshop = workshop
-        self._holds = holds
-        self._name = name
-        self._ttl = ttl
-
-    async def holder(self) -> Claimant | None:
-        """Return the client that holds the lock, or None."""
-        return await Lock(self._workshop, self._name).holder()
-
-    async def queue(self) -> list[Claimant]:
-        """Return all clients that hold the lock or are waiting for it, in order of arrival."""
-        return await Lock(self._workshop, self._name).queue()
-
-    @property
-    def held(self) -> HeldLock | None:
-        """The lock if the calling task or thread holds it, or None."""
-        counted = self._holds.get((self._name, current_owner()))
-        return None if counted is None else counted.held
-
-    async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  a deadline of the lock, with an error of its own
-        """Wait for the lock, unless the caller holds it already, and return it.
-
-        Raises LockTimeout if it was not free within `timeout` seconds, and LockLost if the caller
-        held the lock and lost it. Do not use `asyncio.wait_for`: it may run the call in a new task,
-        which would be the owner. Use `timeout`, or `async with asyncio.timeout(...)`.
-        """
-        counted = self._counted()
-        held = await counted.acquire(timeout=timeout)
-        self._keep(counted)
-        return held
-
-    async def try_acquire(self) -> HeldLock | None:
-        """Return the lock if it is free or the caller holds it, else None."""
-        counted = self._counted()
-        held = await counted.try_acquire()
-        if held is not None:
-            self._keep(counted)
-        return held
-
-    async def release(self) -> None:
-        """Release the lock once. The last release frees it.
-
-        Raises LockNotHeld if the caller does not hold it.
-        """
-        counted = self._owned()
-        try:
-            await counted.release()
-        finally:
-            self._drop(counted)
-
-    async def __aenter__(self) -> HeldLock:
-        counted = self._counted()
-        held = await counted.__aenter__()
-        self._keep(counted)
-        return held
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        counted = self._owned()
-        try:
-            await counted.__aexit__(kind, error, trace)
-        finally:
-            self._drop(counted)
-
-    def _counted(self) -> _CountedLock:
-        """Return the caller's lock, or a new one if it holds none."""
-        owner = current_owner()
-        counted = self._holds.get((self._name, owner))
-        if counted is None:
-            counted = _CountedLock(self._workshop, self._name, ttl=self._ttl)
-            counted.owner = owner
-        return counted
-
-    def _owned(self) -> _CountedLock:
-        counted = self._holds.get((self._name, current_owner()))
-        if counted is None:
-            raise LockNotHeld(
-                f"this task or thread does not hold the re-entrant lock {self._name!r}: only its "
-                "owner can release it"
-            )
-        return counted
-
-    def _keep(self, counted: _CountedLock) -> None:
-        if (self._name, counted.owner) not in self._holds:
-            self._holds[self._name, counted.owner] = counted
-            if isinstance(counted.owner, asyncio.Task):
-                # Nobody else could release it.
-                counted.owner.add_done_callback(self._drop_at_end)
-
-    def _drop(self, counted: _CountedLock) -> None:
-        if not counted.times:
-            self._holds.pop((self._name, counted.owner), None)
-            if isinstance(counted.owner, asyncio.Task):
-                counted.owner.remove_done_callback(self._drop_at_end)
-
-    def _drop_at_end(self, owner: asyncio.Task[object]) -> None:
-        self._holds.pop((self._name, owner), None)
-
-
-class _CountedLock(Lock):
-    """The lock of one owner. In the store it is a normal lock, taken once for all holds."""
-
     kind = "re-entrant lock"
-    owner: object = None
-    times = 0
-    """The number of holds."""
-    _depth = 0
-    """How many holds are bodies of an `async with`. If the lock is lost, the outermost is
-    cancelled."""
 
-    async def acquire(self, *, timeout: float | None = None) -> HeldLock:  # noqa: ASYNC109  as in Claim
-        held = self.held
-        if held is None:
-            held = await super().acquire(timeout=timeout)
-        else:
-            held.check()
-        self.times += 1
-        return held
-
-    async def _release(self, held: HeldLock) -> None:
-        self.times -= 1
-        if not self.times:
-            await super()._release(held)
-
-    async def __aenter__(self) -> HeldLock:
-        held = await (self.acquire() if self._depth else super().__aenter__())
-        self._depth += 1
-        return held
-
-    async def __aexit__(
+    def __init__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        workshop: ClaimContext,
+        holds: Holds,
+        name: str,
+        *,
+        ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> None:
-        self._depth -= 1
-        if self._depth:
-            await self.release()
-        else:
-            await super().__aexit__(kind, error, trace)
+        super().__init__(workshop, name, ttl=ttl, timeout=timeout)
+        self._holders = ReentrantHolders(self._title, name, holds)

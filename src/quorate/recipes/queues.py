@@ -29,7 +29,8 @@ from quorate.errors import (
     QuorateError,
 )
 from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
 from quorate.runtime.concurrency.tasks import shielded

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import inspect
 import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
@@ -21,7 +22,9 @@ from typing import Annotated, Any, Final, NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from quorate.errors import InvalidRequest, LeaseNotFound, LimitExceeded, NoInstance, QuorateError
-from quorate.recipes.claim import DEFAULT_TTL_SECONDS, ClaimContext
+from quorate.recipes.changes import deadline, in_time
+from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.ephemeral_key import new_id
 from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_prefix
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
@@ -30,7 +33,7 @@ from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.arguments import checked
 
-Check: TypeAlias = Callable[[], Awaitable[bool]]
+Check: TypeAlias = Callable[[], Awaitable[bool] | bool]
 Result = TypeVar("Result")
 
 CHECK_SECONDS: Final = 5.0
@@ -72,11 +75,11 @@ class Registry:
     ) -> AsyncIterator[Registration]:
         """Publish an instance at `address` ("host:port") while the body runs.
 
-        `check` is a health check. It is called every `interval` seconds, and must answer within
-        this time. If it returns False, raises an exception or is late, the instance is withdrawn
-        until the next True. An instance that lost its lease is registered again in the background;
-        `registration.registered` says whether it is registered now. Raises InvalidRequest, and the
-        store's errors of the first attempt.
+        `check` is a health check, async or not. It is called every `interval` seconds, and must
+        answer within this time. If it returns False, raises an exception or is late, the instance
+        is withdrawn until the next True. An instance that lost its lease is registered again in the
+        background; `registration.registered` says whether it is registered now. Raises
+        InvalidRequest, and the store's errors of the first attempt.
         """
         if interval <= 0:
             raise InvalidRequest(
@@ -237,6 +240,18 @@ def instance_of(identifier: str, data: bytes) -> Instance | None:
         return None
 
 
+async def verdict_of(result: object) -> bool:
+    """Return whether a health check has passed, given what it returned.
+
+    Raises TypeError for a generator, whose code has not run.
+    """
+    while inspect.isawaitable(result):
+        result = await result
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("a health check must return True or False, and can't have a `yield`")
+    return bool(result)
+
+
 class InstanceTable:
     """The instances of one service, built from the changes of its group."""
 
@@ -324,8 +339,15 @@ class InstanceView:
         if instance.id in self._table.instances:
             self._down[instance.id] = self._clock.monotonic() + int(seconds * SECOND)
 
-    async def wait(self, count: int = 1) -> None:
-        """Wait until at least `count` instances can be picked."""
+    async def wait(self, count: int = 1, *, timeout: float | None = None) -> None:  # noqa: ASYNC109  as with a lock
+        """Wait until at least `count` instances can be picked.
+
+        Raises WaitTimeout if that takes more than `timeout` seconds.
+        """
+        what = f"the service {self._service!r} did not have enough instances ({count})"
+        await in_time(self._wait(count), deadline(timeout), what)
+
+    async def _wait(self, count: int) -> None:
         while sum(instance.weight > 0 for instance in self.instances) < count:
             await self._changed.wait()
 
@@ -404,7 +426,7 @@ class KeptRegistration:
         hold = self._hold  # other threads read this while the instance is withdrawn
         return hold is not None and not hold.lost
 
-    async def begin(self, check: Callable[[], Awaitable[bool]] | None, interval: float) -> None:
+    async def begin(self, check: Check | None, interval: float) -> None:
         """Register if the health check passes, and keep the registration in the background."""
         self._wanted = await self._passes(check, interval)
         try:
@@ -436,7 +458,7 @@ class KeptRegistration:
         self._ended = True
         self._scope.clean_up(self._leave_for_good(), name="registry-leave")
 
-    async def _keep(self, check: Callable[[], Awaitable[bool]] | None, interval: float) -> None:
+    async def _keep(self, check: Check | None, interval: float) -> None:
         while True:
             await self._pause(None if check is None else interval)
             self._wanted = await self._passes(check, interval)
@@ -463,12 +485,12 @@ class KeptRegistration:
         except TimeoutError:
             return
 
-    async def _passes(self, check: Callable[[], Awaitable[bool]] | None, interval: float) -> bool:
+    async def _passes(self, check: Check | None, interval: float) -> bool:
         if check is None:
             return True
         try:
             async with asyncio.timeout(interval):
-                return bool(await check())
+                return await verdict_of(check())
         except Exception as error:
             # Only the first of several failures is logged.
             if self._wanted:

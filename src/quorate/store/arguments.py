@@ -13,13 +13,14 @@ import operator
 import types
 import typing
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from quorate.errors import InvalidRequest
 from quorate.runtime.interpreter import signatures
 from quorate.store.call_check import CallCheck, Parameter
 
 Class = TypeVar("Class", bound=type)
+Method = TypeVar("Method", bound=Callable[..., Any])
 Check = Callable[[Any], bool]
 
 
@@ -39,6 +40,11 @@ def checked_when_made(cls: Class) -> Class:
     """Let the constructor do the same. Most classes need it not: a checked method makes them."""
     setattr(cls, "__init__", _checked(cls.__name__, vars(cls)["__init__"]))  # noqa: B010  mypy
     return cls
+
+
+def checked_method(method: Method) -> Method:
+    """Do the same as `checked` for one method."""
+    return cast("Method", _checked(method.__name__, cast("types.FunctionType", method)))
 
 
 def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:

@@ -10,7 +10,7 @@ from quorate.errors import InvalidRequest, QuorateError, Unavailable, Unsupporte
 from quorate.ledger import history
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import PartKind
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.context import ClaimContext
 from quorate.runtime.interpreter.renamed import renamed
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.database import Database

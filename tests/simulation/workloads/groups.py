@@ -255,8 +255,9 @@ async def _attend(context: WorkloadContext, group: Group, own: _Attendance, news
         log = MemberLog(own.name, membership.id, context.scheduler.now)
         context.history.logs(MemberLog).append(log)
         own.held.append(f"{log.id} {data}")
+        token = membership.token  # it has been away if this changes
         try:
-            while own.times and not membership.lost:
+            while own.times and not membership.lost and membership.token == token:
                 own.times -= 1
                 log.proven = context.scheduler.now
                 await asyncio.sleep(own.rng.expovariate(4.0))

@@ -24,7 +24,7 @@ from quorate.files.objects.name_store import NameStore
 from quorate.files.objects.references import ObjectStage
 from quorate.files.objects.router import ObjectRouter
 from quorate.files.objects.upload import Destination, ObjectUpload
-from quorate.recipes.claim import ClaimContext
+from quorate.recipes.context import ClaimContext
 from quorate.recipes.election import Election
 from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.ports import Ports, Randomness

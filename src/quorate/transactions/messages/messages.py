@@ -11,8 +11,8 @@ from typing import Final
 from quorate.errors import InvalidRequest
 from quorate.ledger.records import TOPIC, Part, PartKind, is_batch, lane_key, part_key, partition_in
 from quorate.protocol.commit import PartState
-from quorate.recipes.claim import LocalTurns
 from quorate.recipes.queues import Queue
+from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.compare import version
 from quorate.store.optional import read_page

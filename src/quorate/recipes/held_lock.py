@@ -1,0 +1,209 @@
+"""One acquisition of a lock, and the ways in which it ends.
+
+Invariant: a key is deleted only under the condition that it has the hold's token. A lock's next
+holder in the same client has the same key, so a late deletion could otherwise end that hold.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from quorate.errors import LockLost, LockNotHeld, QuorateError
+from quorate.recipes.callers import Caller, asking_task, has_ended
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
+from quorate.runtime.concurrency.tasks import current_owner, shielded
+from quorate.store.optional import is_lost
+from quorate.store.port import Store
+from quorate.store.types import Compare, CompareOperator, CompareTarget, Delete
+
+logger: logging.Logger = logging.getLogger("quorate.client")
+
+
+class Ticket(NamedTuple):
+    """A key in a lock's queue, with this client's turn to use it. `token` is 0 if unknown."""
+
+    context: ClaimContext
+    key: bytes
+    token: int
+    lease: SharedLease
+
+    def give_up(self, creation: asyncio.Task[None] | None = None) -> None:
+        """Remove the key in the background, after its `creation`, which it could overtake.
+
+        The turn ends only after that, so that the next task does not find the old key.
+        """
+        self.context.turns.end(self.key)
+        if not self.context.scope.clean_up(self._remove(creation), name="claim-withdraw"):
+            # The client was closed, which has ended its leases and deleted their keys.
+            self.context.turns.exit(self.key)
+
+    async def _remove(self, creation: asyncio.Task[None] | None) -> None:
+        try:
+            if creation is not None:
+                await shielded(creation)
+            while not await self._deleted() and self.lease.proven:  # noqa: ASYNC110  it asks the store
+                await asyncio.sleep(RETRY_SECONDS)
+        finally:
+            self.context.turns.exit(self.key)
+
+    async def _deleted(self) -> bool:
+        try:
+            await delete_if_created_at(self.context.store, self.key, self.token)
+        except QuorateError:
+            return False
+        return True
+
+
+async def delete_if_created_at(store: Store, key: bytes, token: int) -> None:
+    """Delete a key, but not a later key of that name. With token 0, the one that exists now."""
+    if not token and (found := await store.get(key)) is not None:
+        token = found.create_revision
+    if token:
+        same = Compare(key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, token)
+        await store.commit(when=(same,), then=(Delete(key),))
+
+
+class HeldLock(Hold):
+    """A lock that is held: its fencing token, and whether it was lost.
+
+    It lasts until it is released or lost, or until the program has dropped both this object and
+    the lock object.
+    """
+
+    _tenure: Tenure
+
+    def __init__(self, name: str, key: bytes, token: int, lease: SharedLease) -> None:
+        super().__init__(key, token, lease)
+        self.name = name
+
+    def check(self) -> None:
+        """Raise LockLost if the lock may have been lost.
+
+        After a release, this raises only once the lease has ended: it is up to a fence to reject
+        the old token.
+        """
+        if self.lost or not self.lease.proven:
+            raise LockLost(
+                f"the lock {self.name!r} (token {self.token}) may have been lost, and its lease "
+                "may have expired: stop writing, because another client may hold it"
+            )
+
+    def release(self) -> Awaitable[None]:  # type: ignore[override]  # awaiting it is optional
+        """Release this hold, and never another one. Await the result to know that it is free.
+
+        Raises LockNotHeld if it was released before.
+        """
+        tenure = self._tenure
+        if tenure.let_go(self, asking_task(), is_named=True):
+            return shielded(tenure.ticket.context.scope.spawn(tenure.withdraw(), "claim-release"))
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        return done
+
+
+class Tenure:
+    """What the lock objects know about a hold: who took it, how often, and in how many blocks.
+
+    It has no reference to its hold, so that a dropped hold is noticed without a garbage collection.
+    """
+
+    def __init__(self, title: str, ticket: Ticket, caller: Caller, *, is_reentrant: bool) -> None:
+        self.is_reentrant = is_reentrant
+        self.ticket = ticket
+        self.caller = caller
+        self.released_by: Caller | None = None
+        self.depth = 1
+        """How often it has to be released. Only a re-entrant lock has more than 1."""
+        self.blocks = 0
+        """How many of these releases are up to the ends of `with` blocks."""
+        self.title = title
+        self.on_release: Callable[[], None] | None = None
+        self._is_in_store = True
+
+    def hold(self, name: str) -> HeldLock:
+        """Return the hold, which the program gets."""
+        held = HeldLock(name, *self.ticket[1:])
+        held._tenure = self  # noqa: SLF001  hidden from programs, not from this module
+        if isinstance(owner := current_owner(), threading.Thread):
+            held.thread = owner
+        held.abandoned = partial(self._abandon, asyncio.get_running_loop())
+        return held
+
+    def let_go(self, held: HeldLock, by: Caller, *, is_named: bool = False) -> bool:
+        """Release once, in this process. Return True if `withdraw` has to follow.
+
+        A holder that did not ask for the release, and may still be working, has lost the lock.
+        """
+        if held.released:
+            raise LockNotHeld(f"{self.title} (token {held.token}) was released before")
+        self.depth -= 1
+        if self.depth:
+            return False
+        self.released_by, self._is_in_store = by, not held.lost
+        if by != self.caller and (self.blocks or not (is_named or has_ended(self.caller))):
+            held.end(deleted=True)
+        Hold.release(held)
+        if self.on_release is not None:
+            self.on_release()
+            self.on_release = None
+        if not self._is_in_store:
+            # The store may be unreachable, and the end of the lease releases the lock anyway.
+            self.ticket.give_up()
+        return True
+
+    async def withdraw(self) -> None:
+        """Delete the key. If that fails, it is repeated in the background."""
+        context, key, token, _ = self.ticket
+        if self._is_in_store:
+            try:
+                await delete_if_created_at(context.store, key, token)
+            except BaseException:
+                self.ticket.give_up()
+                raise
+            context.turns.exit(key)
+        if is_lost(context.store, token):
+            raise LockLost(
+                f"{self.title} (token {token}) was lost in a failover of the store while it was "
+                "held: another client may have held it, too"
+            )
+
+    def withdraw_later(self) -> None:
+        """Delete the key in the background."""
+        if self._is_in_store:
+            self.ticket.give_up()
+
+    def _abandon(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Free a lock that nobody can release. For its ttl, the program may still rely on it."""
+        context, _, _, lease = self.ticket
+        if lease.is_inherited:
+            return
+
+        def begin() -> None:
+            context.scope.clean_up(free(), name="claim-abandoned")
+
+        async def free() -> None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(lease.ttl):
+                    await lease.lost.wait()
+            self.ticket.give_up()
+
+        if lease.proven:
+            logger.warning(
+                "%s was not released, and the program no longer refers to it: others get it after "
+                "its ttl",
+                self.title,
+            )
+        with suppress(RuntimeError):  # the event loop has been closed
+            loop.call_soon_threadsafe(begin)
+
+
+def tenure_of(held: HeldLock) -> Tenure:
+    """Return the tenure of a hold that a lock has granted."""
+    return held._tenure  # noqa: SLF001  hidden from programs, not from the locks
