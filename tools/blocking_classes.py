@@ -259,6 +259,7 @@ def _source(name: str, module: Module) -> str:
             into[other] = f"from quorate.{home} import {other}"
     body = _with_lazy_names("\n\n".join(classes), (for_types.keys() & lazy.keys()) - own)
     imports["renamed"] = "from quorate.runtime.interpreter.renamed import renamed"
+    imports["not_picklable"] = "from quorate.runtime.interpreter.process_bound import not_picklable"
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
     used -= module.classes.keys()
@@ -314,6 +315,7 @@ def _blocking_class(source: ast.ClassDef, name: str, wrapped: str) -> str:
     if name in MIXINS:
         bases.insert(0, MIXINS[name])
     lines = [
+        "@not_picklable",
         f"class {name}({', '.join(bases)}):",
         _docstring(source, name),
         f"    @renamed({FORMER_NAMES[name]}='wrapped')" if name in FORMER_NAMES else "",

@@ -14,6 +14,7 @@ from quorate.backup.repository import OnProgress, Repository
 from quorate.backup.restore import Restore
 from quorate.backup.save import Save
 from quorate.errors import InvalidRequest, SnapshotDamaged, Unavailable
+from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.runtime.ports import Ports
 from quorate.store.arguments import checked
 
@@ -53,8 +54,9 @@ class Backups:
         """
         if keep is not None and keep < 1:
             raise InvalidRequest(f"you must keep at least 1 backup, not {keep}")
+        report = _report_to(on_progress)
         async with self._repository() as repository:
-            save = Save(self._cluster(), repository, on_progress or _ignore)
+            save = Save(self._cluster(), repository, report)
             info = await save.run(keep=keep, full=full)
         if info.missing and not partial:
             raise Unavailable(
@@ -75,9 +77,10 @@ class Backups:
         Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
         such backup.
         """
+        report = _report_to(on_progress)
         async with self._repository() as repository:
             info = (await repository.find(backup))[-1]
-            info = await repository.verify(info, on_progress or _ignore)
+            info = await repository.verify(info, report)
         if not info.whole:
             faults = "; ".join((*info.damage, *(f"it lacks {each}" for each in info.missing)))
             raise SnapshotDamaged(f"the backup {info.id} is incomplete or damaged: {faults}")
@@ -91,8 +94,9 @@ class Backups:
         If it is interrupted, call it again. Raises InvalidRequest if the cluster has data or it is
         unclear which backup to use, and SnapshotDamaged if the backup is damaged.
         """
+        report = _report_to(on_progress)
         async with self._repository() as repository:
-            restore = Restore(self._cluster(), repository, on_progress or _ignore)
+            restore = Restore(self._cluster(), repository, report)
             return await restore.everything(backup)
 
     async def restore_database(
@@ -207,8 +211,9 @@ class Backups:
     async def _restore_one(
         self, part: str, selection: Selection, backup: str | None, on_progress: OnProgress | None
     ) -> BackupInfo:
+        report = _report_to(on_progress)
         async with self._repository() as repository:
-            restore = Restore(self._cluster(), repository, on_progress or _ignore)
+            restore = Restore(self._cluster(), repository, report)
             return await restore.one(backup, part, selection)
 
     @asynccontextmanager
@@ -225,6 +230,10 @@ def _selection(name: str | bytes, to: str | bytes | None, *, replace: bool) -> S
 
 def _encoded(name: str | bytes) -> bytes:
     return name if isinstance(name, bytes) else name.encode("utf-8", "surrogateescape")
+
+
+def _report_to(on_progress: OnProgress | None) -> OnProgress:
+    return plain_function(on_progress or _ignore, "on_progress")
 
 
 def _ignore(_step: str, _done: int, _total: int) -> None:

@@ -10,6 +10,7 @@ of URLs: see `Credentials`.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 import socket
@@ -43,6 +44,8 @@ from quorate.recipes.locks import Holds, Lock, ReadLock, ReentrantLock, Semaphor
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.callbacks import finished, refuse_generator, refuse_unstarted
+from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
 from quorate.runtime.real.ports import real_ports
@@ -125,6 +128,7 @@ class AsyncClient:
 
             self._maps_address = parse_maps_address(maps)
         home = OwningLoop()
+        self._process = OwningProcess()
         url = resolve_url(url)
         self.url: str = without_password(url)
         self._scheme = url.partition(":")[0]
@@ -173,14 +177,24 @@ class AsyncClient:
             )
         return self._store.accounts
 
-    def follow_connection(self, listener: Callable[[bool], None]) -> None:
+    def follow_connection(self, listener: Callable[[bool], object]) -> None:
         """Register a callback that gets True on connecting, and False when no server responds.
 
         The same events are logged to `quorate.client`. The callback must return quickly, and must
-        not call this client.
+        not call this client. An async one runs as a task on the client's event loop.
         """
+        name = "follow_connection(): listener"
+        refuse_generator(listener, name)
+
+        def tell(works: bool) -> None:  # noqa: FBT001  as the listener
+            result = listener(works)
+            refuse_unstarted(result, name)
+            if inspect.isawaitable(result):
+                work = result if inspect.iscoroutine(result) else finished(result, name)
+                self._scope.clean_up(work, "the connection state callback")
+
         if isinstance(self._store, HasConnection):
-            self._store.connection.follow(listener)
+            self._store.connection.follow(tell)
 
     def lock(self, name: str, *, ttl: float = DEFAULT_TTL_SECONDS) -> Lock:
         """Return a lock. If its holder dies, the next one gets it after `ttl` seconds."""
@@ -475,6 +489,7 @@ class AsyncClient:
     @property
     def transactions(self) -> lazy.Transactions:
         """Runs plans and workers, and inspects and repairs transactions."""
+        self._process.check()
         if self._transactions is None:
             from quorate.transactions import Transactions
 
@@ -528,6 +543,7 @@ class AsyncClient:
         """Return the backups in a directory, or at an fsspec URL with `storage_options`."""
         from quorate.client._backup_parts import cluster_of
 
+        self._process.check()
         if self._objects is not None:
             raise UnsupportedByEngine(
                 f"backups don't include the files in {self._objects.url}: copy them with that "
@@ -562,6 +578,7 @@ class AsyncClient:
         return router
 
     def _database_router(self) -> SqlRouter:
+        self._process.check()
         if self._databases is None:
             self._check_open()
             self._databases = self._open_databases()
@@ -587,6 +604,7 @@ class AsyncClient:
     @property
     def maps(self) -> lazy.MapClient:
         """The low-level map client, for commands. Raises `UnsupportedByEngine` without maps."""
+        self._process.check()
         if self._maps is None:
             self._check_open()
             from quorate.dht.client.map_client import MapClient
@@ -640,6 +658,7 @@ class AsyncClient:
 
     def _check_open(self) -> None:
         """Raise Unavailable after `close`: nobody would close what is opened now."""
+        self._process.check()
         if self._closed:
             raise Unavailable(CLIENT_CLOSED)
 

@@ -9,8 +9,10 @@ from quorate.backup.backups import BackupInfos, Backups
 from quorate.backup.manifest import BackupInfo
 from quorate.backup.repository import OnProgress
 from quorate.client.portal import Portal
+from quorate.runtime.interpreter.process_bound import not_picklable
 
 
+@not_picklable
 class SyncBackups:
     """The backups in one location. A `backup` argument is a backup's id, or a prefix of it.
 

@@ -36,6 +36,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.accounts import AccountList, Accounts, Permission
 from quorate.store.types import (
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from quorate.dht.client.codecs import Value as MapValue
 
 
+@not_picklable
 class KV(KVBody):
     """The key-value store. Keys and values may be text (UTF-8) or bytes; results are bytes."""
 
@@ -194,6 +196,7 @@ class KV(KVBody):
         self._portal.call(lambda: self._wrapped.compact(revision))
 
 
+@not_picklable
 class SyncAccounts:
     """Manages the users and roles of a store.
 
@@ -258,6 +261,7 @@ class SyncAccounts:
         self._portal.call(lambda: self._wrapped.revoke_permission(role, start, end))
 
 
+@not_picklable
 class ClientBase:
     """The methods of `Client`."""
 
@@ -272,11 +276,11 @@ class ClientBase:
         """Manages users and roles. Raises `UnsupportedByEngine` if the engine has none."""
         return SyncAccounts(self._portal, self._wrapped.accounts)
 
-    def follow_connection(self, listener: Callable[[bool], None]) -> None:
+    def follow_connection(self, listener: Callable[[bool], object]) -> None:
         """Register a callback that gets True on connecting, and False when no server responds.
 
         The same events are logged to `quorate.client`. The callback must return quickly, and must
-        not call this client.
+        not call this client. An async one runs as a task on the client's event loop.
         """
         self._portal.run(lambda: self._wrapped.follow_connection(listener))
 

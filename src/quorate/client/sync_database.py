@@ -10,6 +10,7 @@ from os import PathLike
 
 from quorate.client.database_mixins import DatabaseBody, TransactionBody
 from quorate.client.portal import Portal, collected, follow, iterate
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
 from quorate.sql.client.database import Database, OnProgress, Position, Transaction
@@ -21,6 +22,7 @@ from quorate.sql.requests import ChangedRow
 from quorate.store.types import ReadConsistency
 
 
+@not_picklable
 class SyncTransaction(TransactionBody):
     """An interactive transaction, which can span several calls. Use it with `with`."""
 
@@ -62,6 +64,7 @@ class SyncTransaction(TransactionBody):
         self._portal.call(self._wrapped.rollback)
 
 
+@not_picklable
 class SyncDatabase(DatabaseBody[SyncTransaction]):
     """A SQL database in SQLite's dialect, replicated on several nodes of the cluster.
 

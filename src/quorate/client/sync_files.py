@@ -27,9 +27,11 @@ from quorate.files.client.files import (
 from quorate.files.client.quotas import DirectoryQuota
 from quorate.files.client.tree import Found, Publish, Stage
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 
 
+@not_picklable
 class SyncFileReader:
     """Reads one version of a file, even if the file is replaced in the meantime.
 
@@ -55,6 +57,7 @@ class SyncFileReader:
         return self._portal.call(lambda: self._wrapped.read(start, end))
 
 
+@not_picklable
 class SyncFileWriter(FileWriterBody):
     """Writes one file, which appears atomically at the end of a `with` or on `publish`."""
 
@@ -94,6 +97,7 @@ class SyncFileWriter(FileWriterBody):
         self._portal.call(self._wrapped.give_up)
 
 
+@not_picklable
 class SyncFileEditor(FileWriterBody):
     """Edits a file in place. Changes appear at the end of a `with`, or on `publish`.
 
@@ -173,6 +177,7 @@ class SyncFileEditor(FileWriterBody):
         self._portal.run(self._wrapped.release)
 
 
+@not_picklable
 class SyncFileTransaction:
     """A set of files that are published atomically."""
 
@@ -230,6 +235,7 @@ class SyncFileTransaction:
         self._portal.call(self._wrapped.give_up)
 
 
+@not_picklable
 class SyncFiles(FilesBody):
     """The files of the cluster. A path looks like `bucket/directory/name`.
 
@@ -488,16 +494,16 @@ class SyncFiles(FilesBody):
         """
         return self._portal.call(lambda: self._wrapped.disks(skip_down=skip_down))
 
-    def collect_garbage(self, *, once: bool = False) -> int:
+    def collect_garbage(self, *, once: bool = False, timeout: float | None = None) -> int:
         """Run garbage collection of unused objects forever, whenever this client is elected.
 
         With `once`, run one round, which takes a minute, and return the number of deleted objects,
-        or 0 if another client is elected.
+        or 0 if another client is elected. After `timeout` seconds it stops, and returns 0.
 
         Raises ConfigurationError if the store may be a copy (see `adopt`), and
         UnsupportedByEngine unless the files are in an object store.
         """
-        return self._portal.call(lambda: self._wrapped.collect_garbage(once=once))
+        return self._portal.call(lambda: self._wrapped.collect_garbage(once=once, timeout=timeout))
 
     def adopt(self) -> None:
         """Declare that this store owns its objects, after it or they were restored or moved.

@@ -28,9 +28,11 @@ from quorate.dht.requests import NEVER, Version
 from quorate.errors import ChangeUnknown
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 
 
+@not_picklable
 class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
     """A distributed map. Open it with `client.map`.
 
@@ -215,6 +217,7 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return self.watch(timeout=timeout)
 
 
+@not_picklable
 class SyncMergingCounter:
     """An integer that several clients may increment at the same time."""
 
@@ -239,6 +242,7 @@ class SyncMergingCounter:
         return self._portal.call(lambda: self._wrapped.decrement(by))
 
 
+@not_picklable
 class SyncMergingSet:
     """A set of strings, bytes, integers and tuples.
 
@@ -262,6 +266,7 @@ class SyncMergingSet:
         return self._portal.call(lambda: self._wrapped.remove(*elements))
 
 
+@not_picklable
 class SyncMergingRegister:
     """A last-write-wins register, which holds any plain value."""
 
@@ -278,6 +283,7 @@ class SyncMergingRegister:
         return self._portal.call(lambda: self._wrapped.set(value))
 
 
+@not_picklable
 class SyncMergingSiblings:
     """A multi-value register: concurrent writes are all kept, for you to choose from."""
 
@@ -294,6 +300,7 @@ class SyncMergingSiblings:
         return self._portal.call(lambda: self._wrapped.set(value, instead_of=instead_of))
 
 
+@not_picklable
 class SyncMergingValues(Generic[NameT]):
     """Gives access to values by name. `consistency` applies to all calls of the returned object."""
 
@@ -335,6 +342,7 @@ class SyncMergingValues(Generic[NameT]):
         return SyncMergingFields(self._portal, made)
 
 
+@not_picklable
 class SyncMergingFields(SyncMergingValues[str]):
     """A map of fields inside a value; each field is a merging value."""
 
@@ -351,6 +359,7 @@ class SyncMergingFields(SyncMergingValues[str]):
         return self._portal.call(lambda: self._wrapped.remove(name))
 
 
+@not_picklable
 class SyncMergingMap(SyncMergingValues[KeyT]):
     """A distributed map whose values merge concurrent changes. Open it with `client.merging_map`.
 

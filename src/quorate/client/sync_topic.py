@@ -13,6 +13,7 @@ from quorate.client.portal import Portal, follow
 from quorate.client.topic_mixins import TopicBody
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.listing import TopicInfo
@@ -23,6 +24,7 @@ from quorate.streams.client.topic import BACKOFF_SECONDS, TRIES, Forever, Topic
 from quorate.streams.client.values import Value
 
 
+@not_picklable
 class SyncTopic(TopicBody[Value], Generic[Value]):
     """A partitioned log of messages. The first message creates it.
 
@@ -77,6 +79,7 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> None:
         """Call `handler` for each message, `concurrency` at a time and in order for each key.
 
@@ -84,7 +87,7 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
         raises, it is retried after `backoff` seconds, and the delay doubles each time. After
         `tries` attempts, the message goes to the topic named `dead_letters`, with its origin and
         the error as headers. Without that topic, the error is raised, and the group gets the
-        message again.
+        message again. After `timeout` seconds it stops as if it were cancelled, and returns.
         """
         self._portal.call(
             lambda: self._wrapped.work(
@@ -98,6 +101,7 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
                 wait=wait,
                 skip_lost=skip_lost,
                 ttl=ttl,
+                timeout=timeout,
             )
         )
 

@@ -11,6 +11,7 @@ from typing import Any
 from quorate.client.portal import Portal
 from quorate.client.sync_files import SyncFileTransaction
 from quorate.client.transaction_mixins import DistributedTransactionBody
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.types import Compare
 from quorate.streams.client.message import Message
 from quorate.transactions.info import Misfit, PartInfo, TransactionInfo
@@ -22,6 +23,7 @@ from quorate.transactions.transaction import DistributedTransaction
 from quorate.transactions.transactions import Transactions
 
 
+@not_picklable
 class SyncDistributedTransaction(DistributedTransactionBody):
     """A transaction over services, databases and the store. Use it with `with`.
 
@@ -117,6 +119,7 @@ class SyncDistributedTransaction(DistributedTransactionBody):
         self._portal.run(lambda: self._wrapped.require(*conditions))
 
 
+@not_picklable
 class SyncTransactions:
     """The transactions of one store."""
 
@@ -133,16 +136,25 @@ class SyncTransactions:
         self._portal.run(lambda: self._wrapped.keep(named=named, unnamed=unnamed))
 
     def run(
-        self, plan: Plan, name: str = "", *, keep: float | None = None, join: bool = True
+        self,
+        plan: Plan,
+        name: str = "",
+        *,
+        keep: float | None = None,
+        join: bool = True,
+        timeout: float | None = None,
     ) -> dict[Step, Any]:
         """Run all steps of a plan, or none, and return their results.
 
         If this process dies, a worker (see `work`) resumes the plan. If the caller is cancelled,
         the steps keep running. If a step fails, all steps are undone and its error is raised; after
         `cancel`, TransactionUndone is raised. With a `name`, the plan commits at most once within
-        `keep` seconds. Inside a transaction it is refused, unless `join` is false.
+        `keep` seconds. Inside a transaction it is refused, unless `join` is false. After `timeout`
+        seconds it raises TimeoutError, and the steps keep running.
         """
-        return self._portal.call(lambda: self._wrapped.run(plan, name, keep=keep, join=join))
+        return self._portal.call(
+            lambda: self._wrapped.run(plan, name, keep=keep, join=join, timeout=timeout)
+        )
 
     def start(
         self,
@@ -191,16 +203,17 @@ class SyncTransactions:
         """
         self._portal.run(lambda: self._wrapped.add(engine, name))
 
-    def work(self, *, at_once: int = AT_ONCE) -> None:
+    def work(self, *, at_once: int = AT_ONCE, timeout: float | None = None) -> None:
         """Run queued plans and finish the transactions of crashed processes, until cancelled.
 
         It runs up to `at_once` plans at a time, and finishes other transactions alongside them.
         Functions are imported by name, so this process needs your program's modules, and it reaches
         databases through the engines that you registered with `add`. A transaction that it can't
         finish is left to other workers, and parked if none takes it. It logs to
-        `quorate.transactions`. Raises InvalidRequest.
+        `quorate.transactions`. After `timeout` seconds it stops as if it were cancelled, and
+        returns. Raises InvalidRequest.
         """
-        self._portal.call(lambda: self._wrapped.work(at_once=at_once))
+        self._portal.call(lambda: self._wrapped.work(at_once=at_once, timeout=timeout))
 
     def check(self) -> list[Misfit]:
         """Return the unfinished transactions that `work` could not finish in this process.

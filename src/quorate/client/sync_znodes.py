@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from quorate.client.portal import Portal
 from quorate.engines.cluster.group_recovery import GroupRecovery
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.tree.client.znodes import Znodes
 from quorate.tree.znodes import Znode
 
 
+@not_picklable
 class SyncZnodes:
     """The znodes of a cluster. Sessions, watches and ACLs need a ZooKeeper client.
 

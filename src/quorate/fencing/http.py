@@ -21,13 +21,14 @@ import msgspec
 
 from quorate.errors import InvalidRequest, OutcomeUnknown, StaleToken, Unavailable
 from quorate.fencing.fence import Fence, Held, check_names
+from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Scope: TypeAlias = MutableMapping[str, Any]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
 Application: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
-ResourceOf: TypeAlias = Callable[[Scope], str | None]
+ResourceOf: TypeAlias = Callable[[Scope], str | Awaitable[str | None] | None]
 
 TOKEN_HEADER: Final = "Quorate-Fencing-Token"  # noqa: S105  a header's name
 RESOURCE_HEADER: Final = "Quorate-Fencing-Resource"
@@ -119,6 +120,7 @@ class FencingMiddleware:
     def __init__(
         self, app: Application, fence: Fence, resource: str | ResourceOf | None = None
     ) -> None:
+        refuse_generator(resource, "FencingMiddleware(): resource")
         self._app = app
         self._fence = fence
         self._resource = resource
@@ -129,7 +131,9 @@ class FencingMiddleware:
         if scope["type"] not in {"http", "websocket"}:
             await self._app(scope, receive, send)
             return
-        resource = self._resource(scope) if callable(self._resource) else self._resource
+        resource = self._resource
+        if callable(resource):
+            resource = await finished(resource(scope), "FencingMiddleware(): resource")
         if resource is None and callable(self._resource):
             await self._app(scope, receive, send)
             return

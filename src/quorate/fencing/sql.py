@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.errors import ConfigurationError, InvalidRequest, StaleToken
 from quorate.fencing.fence import check_names
+from quorate.runtime.interpreter.callbacks import plain_function
 
 # What a fence says to a database: one small table of statements.
 #
@@ -165,7 +166,7 @@ class SqlFence:
 
     def create(self, cursor: Cursor) -> None:
         """Create the table if it does not exist. MariaDB and MySQL commit an open transaction."""
-        cursor.execute(self._statements.create)
+        plain_function(cursor.execute, "create(): cursor")(self._statements.create)
 
     def check(self, cursor: Cursor, resource: str, token: int) -> None:
         """Accept a token for the rest of the open transaction. Call it before the protected writes.
@@ -176,8 +177,9 @@ class SqlFence:
         busy database), the token was not accepted: roll back, and try the transaction again.
         """
         check_names(resource, token)
-        cursor.execute(self._statements.lift, self._parameters(resource=resource, token=token))
-        cursor.execute(self._statements.read, self._parameters(resource=resource))
+        execute = plain_function(cursor.execute, "check(): cursor")
+        execute(self._statements.lift, self._parameters(resource=resource, token=token))
+        execute(self._statements.read, self._parameters(resource=resource))
         row = cursor.fetchone()
         highest, is_open = row.values() if isinstance(row, Mapping) else row
         if self._in_sqlite:

@@ -9,6 +9,7 @@ from typing import Final
 
 from quorate.fencing.fence import check_names
 from quorate.fencing.sql import TABLE, check_stored_token, statements_of
+from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 
 try:
     from sqlalchemy import BigInteger, Connection, bindparam, text
@@ -62,6 +63,7 @@ class SqlAlchemyFence:
 
 
 def _opened(connection: Connection | Session) -> tuple[Connection, str]:
+    refuse_unless_plain(connection.execute, "the fence's connection")
     if isinstance(connection, Session):
         connection = connection.connection()
     dialect = connection.dialect

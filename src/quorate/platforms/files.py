@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, cast
 
 from quorate.platforms import syncs
+from quorate.platforms.forks import free_in_child
 
 COPY_BYTES: Final = 1 << 20
 _SELECT_DESCRIPTORS: Final = 1_024
@@ -28,6 +29,7 @@ _FSTORE: Final = struct.Struct("=Iiqqq")
 
 _seeking: Final = threading.Lock()
 """Windows has no `pread` or `pwrite`, so threads take turns to move a file's position."""
+free_in_child(_seeking)
 
 
 def open_descriptor(path: str | os.PathLike[str], flags: int, mode: int = 0o666) -> int:

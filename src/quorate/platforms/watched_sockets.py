@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
+from quorate.platforms import forks
 from quorate.platforms.loops import new_event_loop
 
 Result = TypeVar("Result")
@@ -31,7 +32,10 @@ def watch(descriptor: int) -> WatchedSocket:
     """Return a copy of a socket for the running loop. The original may be closed at any time."""
     loop = asyncio.get_running_loop()
     kind = WatchedSocket if _can_watch(loop) else _WatchedInThread
-    return kind(loop, socket.dup(descriptor))
+    copy = socket.dup(descriptor)
+    forks.keep_from_children(descriptor)
+    forks.keep_from_children(copy)
+    return kind(loop, copy)
 
 
 class WatchedSocket:

@@ -7,7 +7,7 @@ gets an error if a newer release wrote something that does not fit.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from quorate.errors import InvalidRequest
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.runtime.concurrency.changes import Changes, singly
+from quorate.runtime.interpreter.callbacks import finished
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
@@ -59,14 +60,14 @@ class Config(Generic[Value]):
         """Write a value unconditionally, and return the revision."""
         return await self._store.put(self._key, self._encode(value))
 
-    async def update(self, change: Callable[[Value], Value]) -> Version[Value]:
-        """Replace the value with `change(value)`.
+    async def update(self, change: Callable[[Value], Value | Awaitable[Value]]) -> Version[Value]:
+        """Replace the value with `change(value)`. The function may be async.
 
         If another client writes first, `change` is called again with the new value.
         """
         while True:
             seen = await self.get()
-            value = change(seen.value)
+            value = await finished(change(seen.value), "update(): change")
             result = await self._store.commit(
                 when=[mod_revision(self._key) == seen.revision],
                 then=[Put(self._key, self._encode(value))],

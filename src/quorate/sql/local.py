@@ -14,8 +14,6 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from itertools import count
-from shutil import rmtree
-from tempfile import mkdtemp
 from typing import Final, NamedTuple
 from weakref import finalize
 
@@ -28,6 +26,7 @@ from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.runtime.concurrency.loop_local import LoopLocal
 from quorate.runtime.concurrency.tasks import result_of
+from quorate.runtime.disk.scratch import ScratchDirectory
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.ports import Background, Ports
 from quorate.sql.client.router import Make, SqlRouter, StreamLink
@@ -143,8 +142,9 @@ class Databases:
     """The databases that some clients share. The files are deleted with this object."""
 
     def __init__(self) -> None:
-        self._directory = mkdtemp(prefix="quorate-")
-        finalize(self, rmtree, self._directory, ignore_errors=True)
+        directory = ScratchDirectory("quorate-")
+        self._directory = directory.path
+        finalize(self, directory.remove)
         self._groups: dict[str, int] = {}
         self._numbers = count(1)
         self._missing: MissingDatabases | None = None

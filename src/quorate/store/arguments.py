@@ -16,34 +16,62 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from quorate.errors import InvalidRequest
+from quorate.platforms import forks
 from quorate.runtime.interpreter import signatures
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.call_check import CallCheck, Parameter
 
 Class = TypeVar("Class", bound=type)
 Check = Callable[[Any], bool]
+ParametersOf = Callable[[types.FunctionType], list[Parameter]]
 
 
 def checked(cls: Class) -> Class:
     """Let the public methods of a class raise InvalidRequest.
 
     They do so for arguments that don't fit their annotations, and if the client that `_store`
-    belongs to was made in another event loop or process.
+    belongs to was made in another event loop or process. The objects can't be pickled.
     """
+    return _with_checks(cls, _parameters_of)
+
+
+def kept_in_process(cls: Class) -> Class:
+    """Do the same as `checked`, but take any arguments."""
+    return _with_checks(cls, lambda _: [])
+
+
+def _with_checks(cls: Class, parameters_of: ParametersOf) -> Class:
     for name, function in list(vars(cls).items()):
         if not name.startswith("_") and inspect.isfunction(function):
-            setattr(cls, name, _checked(name, function))
-    return cls
+            setattr(cls, name, _checked(name, function, parameters_of))
+    if "__init__" in vars(cls):
+        setattr(cls, "__init__", _noting_process(vars(cls)["__init__"]))  # noqa: B010  mypy
+    return not_picklable(cls)
+
+
+def _noting_process(initialize: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(initialize)
+    def call(self: Any, *arguments: Any, **named: Any) -> None:
+        self._forks = forks.count
+        initialize(self, *arguments, **named)
+
+    return call
 
 
 def checked_when_made(cls: Class) -> Class:
     """Let the constructor do the same. Most classes need it not: a checked method makes them."""
-    setattr(cls, "__init__", _checked(cls.__name__, vars(cls)["__init__"]))  # noqa: B010  mypy
+    initialize = _checked(cls.__name__, vars(cls)["__init__"], _parameters_of)
+    setattr(cls, "__init__", initialize)  # noqa: B010  mypy
     return cls
 
 
-def _checked(name: str, function: types.FunctionType) -> Callable[..., Any]:
+def _checked(
+    name: str, function: types.FunctionType, parameters_of: ParametersOf
+) -> Callable[..., Any]:
     waits = inspect.iscoroutinefunction(function)
-    check = CallCheck(name, functools.partial(_parameters_of, function), waits=waits).check
+    parameters = functools.partial(parameters_of, function)
+    iterates = inspect.isasyncgenfunction(function)
+    check = CallCheck(name, parameters, waits=waits, iterates=iterates).check
 
     @functools.wraps(function)
     def call(*arguments: Any, **named: Any) -> Any:

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.errors import InvalidRequest
+from quorate.platforms import forks
+from quorate.runtime.interpreter.process_bound import FORKED
 from quorate.store.credentials import without_password
 from quorate.store.owning_loop import OwningLoop
 
@@ -45,16 +47,23 @@ class Parameter:
 class CallCheck:
     """The check of one method. If it `waits`, only its client's event loop may call it.
 
+    If it waits or `iterates`, a forked child may not call it on an object of its parent.
     `parameters` is called for the first call with arguments, as modules import each other.
     """
 
     def __init__(
-        self, name: str, parameters: Callable[[], list[Parameter]], *, waits: bool
+        self,
+        name: str,
+        parameters: Callable[[], list[Parameter]],
+        *,
+        waits: bool,
+        iterates: bool = False,
     ) -> None:
         self._name = name
         self._find_parameters = parameters
         self._parameters: list[Parameter] | None = None
         self._waits = waits
+        self._needs_client = waits or iterates
 
     def check(self, arguments: tuple[object, ...], named: dict[str, object]) -> tuple[object, ...]:
         """Return the arguments with Python's own numbers, and convert those in `named`.
@@ -78,6 +87,9 @@ class CallCheck:
             home: OwningLoop | None = getattr(getattr(arguments[0], "_store", None), "home", None)
             if home is not None:
                 home.check()
+        count = forks.count if self._needs_client else 0
+        if count and getattr(arguments[0], "_forks", count) != count:
+            raise InvalidRequest(FORKED)
         return arguments
 
     def _admit(

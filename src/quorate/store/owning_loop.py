@@ -6,18 +6,8 @@ import asyncio
 import threading
 
 from quorate.errors import InvalidRequest
-from quorate.platforms.processes import after_fork
-
-_process = 0
-"""Counts the forks that led to this process. Asking the system for its number takes longer."""
-
-
-def _forked() -> None:
-    global _process  # noqa: PLW0603  each process has its own
-    _process += 1
-
-
-after_fork(_forked)
+from quorate.platforms import forks
+from quorate.runtime.interpreter.process_bound import FORKED
 
 
 class OwningLoop:
@@ -32,16 +22,13 @@ class OwningLoop:
                 "an async client needs a running event loop: create it in an `async def`, or use "
                 "quorate.Client"
             ) from error
-        self._process = _process
+        self._forks = forks.count
         self._thread_id = threading.get_ident()
 
     def check(self) -> None:
         """Raise InvalidRequest in another process or event loop."""
-        if _process != self._process:
-            raise InvalidRequest(
-                "the client was created before this process was forked: create a new one in each "
-                "process"
-            )
+        if forks.count != self._forks:
+            raise InvalidRequest(FORKED)
         if self._loop.is_running() and threading.get_ident() == self._thread_id:
             return  # a thread runs one loop at a time
         # Without a loop the call fails by itself, or needs none.

@@ -17,6 +17,7 @@ from types import FrameType
 from typing import Final
 
 from quorate.errors import InvalidRequest
+from quorate.platforms.forks import free_in_child
 
 GENERATORS: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 ENTERING: Final = frozenset({"__enter__", "__aenter__", "enter_async_context"})
@@ -26,6 +27,7 @@ REMEDY: Final = (
 )
 
 _parsing: Final = threading.Lock()
+free_in_child(_parsing)
 
 
 def check_not_in_dependency() -> None:

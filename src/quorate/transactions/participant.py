@@ -25,6 +25,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only
 
 from quorate.errors import InvalidRequest, ServiceRefused
+from quorate.runtime.interpreter.callbacks import awaited, plain_function, refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of
 from quorate.transactions.call import Operation
 from quorate.transactions.databases.barrier import Barrier
@@ -35,6 +36,7 @@ from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.steps import deduplication
 from quorate.transactions.steps.attempt import Attempt, digest, find_attempt
 from quorate.transactions.steps.deduplication import Run
+from quorate.transactions.steps.functions import shown
 
 Functions: TypeAlias = Mapping[Operation, Callable[..., Any] | None]
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -81,9 +83,10 @@ def participant(
     def decorate(function: Function) -> Callable[..., Any]:
         functions = {Operation.ACT: function, Operation.UNDO: undo, Operation.CONFIRM: confirm}
         for each in filter(None, functions.values()):
+            refuse_generator(each, shown(each))
             if inspect.iscoroutinefunction(each) is not isinstance(engine, AsyncEngine):
                 raise InvalidRequest(
-                    f"{each.__qualname__} and its engine must both be async, or both be blocking"
+                    f"{shown(each)} and its engine must both be async, or both be blocking"
                 )
         work = _Participant(
             functions, name or f"{module_name(function.__module__)}:{function.__qualname__}", keep
@@ -227,7 +230,8 @@ def _serve(database: Engine | str, work: _Participant) -> Callable[..., Any]:
         running = _running.get()
         if running is not None and running[0] == database:
             # Inside another participant: a second connection would wait for that one's lock.
-            return None if work.current is None else work.current(running[1], *arguments, **named)
+            function = work.current
+            return None if function is None else _call(running[1], function, arguments, named)
         is_django = isinstance(database, str)
         engine: Any = django_support().engine_of(database) if is_django else database
         with engine.connect() as connection:
@@ -263,17 +267,21 @@ def _serve_async(engine: AsyncEngine, work: _Participant) -> Callable[..., Any]:
     return serve
 
 
+def _call(connection: Any, function: Callable[..., Any], arguments: Any, named: Any) -> Any:
+    return plain_function(function, shown(function))(connection, *arguments, **named)
+
+
 def _await(
     connection: AsyncConnection, function: Callable[..., Any], arguments: Any, named: Any
 ) -> Any:
-    return await_only(function(connection, *arguments, **named))
+    return await_only(awaited(function(connection, *arguments, **named), shown(function)))
 
 
 @contextmanager
 def _as_running(database: object, connection: Any) -> Iterator[Invoke]:
     token = _running.set((database, connection))
     try:
-        yield lambda function, arguments, named: function(connection, *arguments, **named)
+        yield functools.partial(_call, connection)
     finally:
         _running.reset(token)
 

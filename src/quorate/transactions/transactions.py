@@ -11,6 +11,7 @@ from quorate.ledger import history
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import PartKind
 from quorate.recipes.claim import ClaimContext
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.interpreter.renamed import renamed
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.database import Database
@@ -127,18 +128,27 @@ class Transactions:
         }
 
     async def run(
-        self, plan: Plan, name: str = "", *, keep: float | None = None, join: bool = True
+        self,
+        plan: Plan,
+        name: str = "",
+        *,
+        keep: float | None = None,
+        join: bool = True,
+        timeout: float | None = None,  # noqa: ASYNC109  also for threads
     ) -> dict[Step, Any]:
         """Run all steps of a plan, or none, and return their results.
 
         If this process dies, a worker (see `work`) resumes the plan. If the caller is cancelled,
         the steps keep running. If a step fails, all steps are undone and its error is raised; after
         `cancel`, TransactionUndone is raised. With a `name`, the plan commits at most once within
-        `keep` seconds. Inside a transaction it is refused, unless `join` is false.
+        `keep` seconds. Inside a transaction it is refused, unless `join` is false. After `timeout`
+        seconds it raises TimeoutError, and the steps keep running.
         """
         if join:
             _refuse_nesting("a plan")
-        return await self._planned.run(plan, name, keep)
+        async with stopping_after(timeout):
+            return await self._planned.run(plan, name, keep)
+        raise TimeoutError(f"the plan did not finish within {timeout} seconds, and may still do so")
 
     async def start(
         self,
@@ -190,20 +200,22 @@ class Transactions:
         else:
             self._engines.add(engine, name)
 
-    async def work(self, *, at_once: int = AT_ONCE) -> None:
+    async def work(self, *, at_once: int = AT_ONCE, timeout: float | None = None) -> None:  # noqa: ASYNC109  also for threads
         """Run queued plans and finish the transactions of crashed processes, until cancelled.
 
         It runs up to `at_once` plans at a time, and finishes other transactions alongside them.
         Functions are imported by name, so this process needs your program's modules, and it reaches
         databases through the engines that you registered with `add`. A transaction that it can't
         finish is left to other workers, and parked if none takes it. It logs to
-        `quorate.transactions`. Raises InvalidRequest.
+        `quorate.transactions`. After `timeout` seconds it stops as if it were cancelled, and
+        returns. Raises InvalidRequest.
         """
         if at_once < 1:
             raise InvalidRequest(f"at_once must be at least 1, not {at_once}")
         sweeping = self._context.scope.spawn(self._sweep_databases(), name="transaction-sweep")
         try:
-            await self._recovery.work(at_once)
+            async with stopping_after(timeout):
+                await self._recovery.work(at_once)
         finally:
             sweeping.cancel()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
@@ -11,6 +10,8 @@ import msgspec
 from quorate.dht.functions import ValueEncoding, check_finite
 from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
+from quorate.runtime.interpreter.caching import cached_property
+from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
 from quorate.store.value_types import undefined_name
@@ -154,6 +155,8 @@ def codec_for(values: type[Value] | Codec[Value]) -> Codec[Value]:
     if isinstance(values, str):
         raise InvalidRequest(f"values must be a type or a codec, not the text {values!r}")
     if not isinstance(values, type) and hasattr(values, "encode"):
+        for method in ("encode", "decode"):
+            refuse_unless_plain(getattr(values, method, None), f"a codec's {method}")
         return values
     try:
         return PackedCodec(cast("type[Value]", values))

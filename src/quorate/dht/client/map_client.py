@@ -18,11 +18,13 @@ from quorate.dht.writes import MapWrites
 from quorate.engines.maps.capabilities import MapCapabilities
 from quorate.errors import InvalidRequest, QuorateError, Unavailable
 from quorate.protocol.placement import Key
+from quorate.runtime.interpreter.process_bound import not_picklable
 
 AT_ONCE: Final = 64
 """How many partitions one request repairs."""
 
 
+@not_picklable
 class MapClient:
     """Makes maps that share one engine."""
 

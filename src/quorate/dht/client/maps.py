@@ -20,6 +20,7 @@ from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
 from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 
@@ -365,6 +366,12 @@ class Map(Generic[KeyT, Value]):
 
 
 def _path(function: str | Callable[..., Any]) -> str:
+    refuse_unless_plain(function, "a map's function")
+    if not isinstance(function, str) and not hasattr(function, "__qualname__"):
+        raise InvalidRequest(
+            f"a map's function is sent by its name, and a {type(function).__name__} has none: "
+            "define it with `def` in a module"
+        )
     path = function if isinstance(function, str) else path_of(function)
     if not path.isprintable():
         raise InvalidRequest(f"invalid function path {path!r:.100}: expected module:name")

@@ -24,6 +24,7 @@ from quorate.engines.cluster.login import Login
 from quorate.errors import FrameInvalid, QuorateError, Unavailable
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed, encode
+from quorate.platforms import forks
 from quorate.platforms.sockets import readable_within
 from quorate.runtime.concurrency.lasting_threads import start_thread
 from quorate.runtime.real.network import RealNetwork
@@ -141,6 +142,7 @@ class OpenLine:
         put_back: Callable[[OpenLine], None],
     ) -> None:
         self._socket = connected
+        forks.keep_from_children(connected.fileno())
         self._is_readable = readable_within(connected.fileno())
         self._frames = FrameReader(dialer.limits.frame_bytes)
         self._greeting_seconds = dialer.limits.handshake_seconds

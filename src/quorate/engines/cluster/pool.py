@@ -19,7 +19,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 from copy import copy
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -27,11 +27,19 @@ import msgspec
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import Attempt, Make, NodeLink, OnAnswer
 from quorate.engines.cluster.routes import AnyNode, KnownNodes, LeaderOf, OneNode, Route
-from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, TransportError, Unavailable
+from quorate.errors import (
+    CLIENT_CLOSED,
+    OutcomeUnknown,
+    QuorateError,
+    TransportError,
+    Unavailable,
+)
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.caching import cached_property
+from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Background, Clock, Ports, Randomness
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (
@@ -106,6 +114,7 @@ class NodePool:
         self._timer: asyncio.TimerHandle | None = None
         self._sweep_at = math.inf
         self._closed = False
+        self._process = OwningProcess()
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
@@ -223,6 +232,7 @@ class NodePool:
             await link.close()
 
     def _begin(self, call: _Call) -> None:
+        self._process.check()
         if self._closed:
             call.done(Unavailable(CLIENT_CLOSED))
             return

@@ -80,6 +80,7 @@ from quorate.kv.requests import (
 from quorate.protocol.placement import View, decode_view
 from quorate.protocol.raft.membership import Change, encode_configuration
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Clock, Ports
 from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.dialer import Dialer
@@ -154,6 +155,7 @@ class ClusterStore:
         self._randomness = ports.randomness
         self._timeout = int(timeout * SECOND)
         self._loop = asyncio.get_running_loop()
+        self._process = OwningProcess()
         self._scope = TaskScope(self._failed)
         who = credentials.who if isinstance(credentials, DelegatedLogin) else credentials
         self.login = Login(who, ports.background) if who else None
@@ -486,6 +488,7 @@ class ClusterStore:
         self, operation: Get | Range, consistency: ReadConsistency
     ) -> Awaitable[KeyValue | RangeResult | None]:
         """Begin a read. The linearizable ones of one turn of the event loop share a request."""
+        self._process.check()
         if consistency is not _LINEARIZABLE:
             if consistency is ReadConsistency.STALE:
                 return self._read_alone(operation, consistency)
@@ -557,6 +560,7 @@ class ClusterStore:
         return await self._submit(asking)
 
     def _asking(self, request: Any, answer: type[Answer]) -> tuple[Pending, asyncio.Future[Answer]]:
+        self._process.check()
         _check_request(request(0))
         future: asyncio.Future[Answer] = self._loop.create_future()
 

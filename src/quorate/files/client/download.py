@@ -16,6 +16,7 @@ from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.indexes import IndexReader, sources_of
 from quorate.files.entries import BLOCK_BYTES, CHUNK_BYTES, HOLE, INDEXED, Entry, Extent, Slice
 from quorate.files.requests import PIECE_BYTES, ChunkBlocks, ReadChunk
+from quorate.runtime.interpreter.process_bound import InheritedError
 
 WINDOW: Final = 4
 """How many pieces are on their way at a time."""
@@ -209,6 +210,8 @@ async def _read_extent(router: ChunkRouter, extent: Extent, start: int, end: int
             answer = await router.ask(
                 node, lambda number: ReadChunk(number, extent.id, chunk, first, size), until=until
             )
+        except InheritedError:
+            raise
         except (InvalidRequest, DiskFull) as error:
             # The refusals have no code for a failed read, so nodes report it with these.
             raise FileDamaged(

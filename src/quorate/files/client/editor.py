@@ -56,6 +56,7 @@ from quorate.files.entries import (
     identity_of,
 )
 from quorate.files.requests import PIECE_BYTES
+from quorate.store.arguments import kept_in_process
 
 HELD_BYTES: Final = 8 * 1024 * 1024
 """How much of a file waits in memory before it goes to the nodes."""
@@ -86,6 +87,7 @@ class _StaleError(Exception):
     """The file is not at its last known path, or has changed so that it must be compacted again."""
 
 
+@kept_in_process
 class FileEditor:
     """Edits a file in place. Changes appear at the end of an `async with`, or on `publish`.
 

@@ -60,7 +60,7 @@ from quorate.runtime.concurrency.changes import Changes
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
-from quorate.store.arguments import checked
+from quorate.store.arguments import checked, kept_in_process
 from quorate.store.port import Store
 from quorate.store.types import Event, EventKind
 
@@ -144,6 +144,7 @@ class FileCapabilities(NamedTuple):
     quotas: bool = True
 
 
+@kept_in_process
 class FileReader:
     """Reads one version of a file, even if the file is replaced in the meantime.
 
@@ -673,16 +674,16 @@ class Files:
         """
         return await disks_of(self._router, skip_down=skip_down)
 
-    async def collect_garbage(self, *, once: bool = False) -> int:
+    async def collect_garbage(self, *, once: bool = False, timeout: float | None = None) -> int:  # noqa: ASYNC109  also for threads
         """Run garbage collection of unused objects forever, whenever this client is elected.
 
         With `once`, run one round, which takes a minute, and return the number of deleted objects,
-        or 0 if another client is elected.
+        or 0 if another client is elected. After `timeout` seconds it stops, and returns 0.
 
         Raises ConfigurationError if the store may be a copy (see `adopt`), and
         UnsupportedByEngine unless the files are in an object store.
         """
-        del once
+        del once, timeout
         await self._tree.need_own_files()
         raise UnsupportedByEngine(
             "these files are stored on nodes, which collect garbage automatically"

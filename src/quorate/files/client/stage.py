@@ -54,6 +54,7 @@ from quorate.files.entries import (
 )
 from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
 from quorate.files.retention import check_locks
+from quorate.runtime.interpreter.callbacks import awaited
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.port import Store
 from quorate.store.types import (
@@ -656,7 +657,7 @@ class Stage:
         if publish is None:
             result = await self._store.commit(when=conditions, then=changes, otherwise=look)
             revision = result.revision if result.succeeded else 0
-        elif not (revision := await publish(conditions, changes)):
+        elif not (revision := await awaited(publish(conditions, changes), "publish")):
             result = await self._store.commit(then=look)
         if revision:
             for key, entry in self._written.items():

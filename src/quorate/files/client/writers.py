@@ -19,6 +19,7 @@ from quorate.recipes.leases import LeaseKeeper, SharedLease
 from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Randomness
+from quorate.store.arguments import kept_in_process
 from quorate.store.port import Store
 from quorate.store.types import Delete, Operation, Put
 
@@ -118,6 +119,7 @@ class PublishTarget(NamedTuple):
     """Whether the upload survives restarts of its nodes. That needs a temporary file."""
 
 
+@kept_in_process
 class FileWriter:
     """Writes one file, which appears atomically at the end of an `async with` or on `publish`."""
 
@@ -196,6 +198,7 @@ class FileWriter:
         await (self.publish() if error is None else self.give_up())
 
 
+@kept_in_process
 class FileTransaction:
     """A set of files that are published atomically."""
 

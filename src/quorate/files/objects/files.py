@@ -26,6 +26,7 @@ from quorate.files.objects.router import ObjectRouter
 from quorate.files.objects.upload import Destination, ObjectUpload
 from quorate.recipes.claim import ClaimContext
 from quorate.recipes.election import Election
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.ports import Ports, Randomness
 from quorate.store.arguments import checked
@@ -79,7 +80,7 @@ class ObjectFiles(Files):
         check = ObjectCheck(self._tree, self._destination.router, self._binding, read=read)
         return await check.run(parse_path(path))
 
-    async def collect_garbage(self, *, once: bool = False) -> int:
+    async def collect_garbage(self, *, once: bool = False, timeout: float | None = None) -> int:  # noqa: ASYNC109  also for threads
         """Delete the objects that no file needs: see `Files.collect_garbage`."""
         await self.stop_collecting()
         await self._binding.check(writes=True)
@@ -87,7 +88,10 @@ class ObjectFiles(Files):
         task = self._scope.spawn(_outcome_of(work, self._election()), "files-garbage")
         self._collecting = task
         try:
-            await ended(task)
+            async with stopping_after(timeout):
+                await ended(task)
+            if not task.done():
+                return 0
         finally:
             task.cancel()
         if task.cancelled():

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.errors import ConfigurationError
+from quorate.runtime.interpreter.callbacks import WrongKindError, refuse_unless_plain
 
 
 def load_function(path: str) -> Callable[..., Any]:
@@ -22,5 +23,9 @@ def load_function(path: str) -> Callable[..., Any]:
         ) from error
     if not callable(found):
         raise ConfigurationError(f"{path!r} is a {type(found).__name__}, not a function")
+    try:
+        refuse_unless_plain(found, f"the function {path!r}")
+    except WrongKindError as error:
+        raise ConfigurationError(str(error)) from None
     function: Callable[..., Any] = found
     return function

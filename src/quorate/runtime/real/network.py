@@ -17,8 +17,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.platforms import sockets
+from quorate.platforms import forks, sockets
 from quorate.runtime.concurrency.tasks import TaskScope, shielded
+from quorate.runtime.interpreter.process_bound import FORKED, OwningProcess
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 
 TLS_HANDSHAKE_SECONDS = 5.0
@@ -36,6 +37,9 @@ KEEPALIVE_TRIES = 2
 class RealNetwork:
     """TCP connections."""
 
+    def __init__(self) -> None:
+        self._process = OwningProcess()
+
     async def connect(
         self,
         factory: Callable[[], asyncio.Protocol],
@@ -44,6 +48,8 @@ class RealNetwork:
         tls: ssl.SSLContext | None,
     ) -> None:
         """Connect a protocol that the factory creates. Raises OSError."""
+        if not self._process.is_current:  # an inherited task must not act for the parent
+            raise OSError(FORKED)
         loop = asyncio.get_running_loop()
         created: list[asyncio.Protocol] = []
 
@@ -73,6 +79,7 @@ class RealNetwork:
         if opened is None or opened.fileno() < 0:
             # The connection is lost already, and the protocol was notified.
             return
+        forks.keep_from_children(opened.fileno())
         with sockets.borrowed(opened) as own:
             _configure(own)
 
@@ -98,6 +105,7 @@ class OpenedNetwork(RealNetwork):
     """
 
     def __init__(self, listener: socket.socket) -> None:
+        super().__init__()
         self._listener = listener
 
     async def listen(

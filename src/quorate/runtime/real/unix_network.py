@@ -8,7 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from quorate.platforms import unix_sockets
+from quorate.platforms import forks, unix_sockets
+from quorate.runtime.interpreter.process_bound import FORKED, OwningProcess
 from quorate.runtime.ports import Listening
 
 BACKLOG: Final = 1024
@@ -20,6 +21,7 @@ class UnixNetwork:
 
     def __init__(self, directory: str) -> None:
         self._path = Path(directory, SOCKET)
+        self._process = OwningProcess()
 
     async def connect(
         self,
@@ -30,7 +32,10 @@ class UnixNetwork:
     ) -> None:
         """Connect a protocol that the factory creates. Raises OSError."""
         assert tls is None, "within one machine the file system says who may connect"
+        if not self._process.is_current:  # an inherited task must not act for the parent
+            raise OSError(FORKED)
         one = unix_sockets.connect(self._path, 0)
+        forks.keep_from_children(one.fileno())
         await asyncio.get_running_loop().create_unix_connection(factory, sock=one)
 
     async def listen(

@@ -21,6 +21,7 @@ import msgspec
 from quorate.errors import ConfigurationError, InvalidRequest, SortFailed
 from quorate.platforms.file_locks import open_locked
 from quorate.runtime.disk import presence
+from quorate.runtime.disk.scratch import scratch_directory
 from quorate.sorting.files.file_systems import remove, upload
 from quorate.sorting.files.open_files import is_open_file, is_standard_output, open_file
 from quorate.sorting.files.workspace import MANIFEST, manifest_of
@@ -56,7 +57,7 @@ def goes_to_stream(output: str) -> bool:
 
 def deliver_to_stream(output: str, sort_to: SortTo, on_progress: OnProgress) -> SortReport:
     """Sort, and write the result to a pipe or device. Raises BrokenPipeError if nobody reads it."""
-    with tempfile.TemporaryDirectory(prefix="quorate-sort-") as directory:
+    with scratch_directory("quorate-sort-") as directory:
         local = Path(directory, "output")
         report = sort_to(str(local))
         done = 0

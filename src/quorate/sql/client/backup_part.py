@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorate.backup.manifest import Item
@@ -21,6 +20,7 @@ from quorate.backup.part import (
     shown,
 )
 from quorate.errors import DiskFull, InvalidRequest, QuorateError, StatementFailed, StorageFailed
+from quorate.runtime.disk.scratch import scratch_directory
 from quorate.runtime.ports import NO_SPACE, Ports
 from quorate.sql.client.database import Database
 from quorate.sql.client.listing import DatabaseInfo
@@ -202,7 +202,7 @@ class Databases(Part):
 def _temporary_file() -> Iterator[Path]:
     """Give a path for a database. Raises DiskFull and StorageFailed for the body's OSError."""
     try:
-        with TemporaryDirectory(prefix="quorate-backup-") as directory:
+        with scratch_directory("quorate-backup-") as directory:
             yield Path(directory, "database")
     except QuorateError:
         raise

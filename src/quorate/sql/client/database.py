@@ -25,6 +25,7 @@ from quorate.errors import (
 )
 from quorate.kv.refusals import error_of
 from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.interpreter.callbacks import awaited, plain_function
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.checking import CopyCheck, check_copies
@@ -238,11 +239,12 @@ class Database:
         Raises DiskFull, StorageFailed, StatementFailed if there is no intact replica, and
         InvalidRequest if the database does not exist and the file does.
         """
+        report = plain_function(on_progress or _ignore_progress, "save(): on_progress")
 
         async def save() -> int:
             parts = read_parts(self._router, self.name, None, consistency)
             async with aclosing(parts):
-                return await save_file(self._router, parts, fspath(path), on_progress)
+                return await save_file(self._router, parts, fspath(path), report)
 
         return await trying_other_nodes(save)
 
@@ -271,7 +273,7 @@ class Database:
         unavailable. Raises InvalidRequest if it is not empty, or if the file can't be loaded. After
         any error but OutcomeUnknown, the database is unchanged.
         """
-        report = on_progress or _ignore_progress
+        report = plain_function(on_progress or _ignore_progress, "load(): on_progress")
         check_name(self.name)
         if replace:
             await self._require_loads("replacing a database")
@@ -421,7 +423,7 @@ class Database:
         while True:
             try:
                 async with self.transaction() as transaction:
-                    return await function(transaction)
+                    return await awaited(function(transaction), "run(): function")
             except StatementFailed as error:
                 if not tries.allows_another(error):
                     raise

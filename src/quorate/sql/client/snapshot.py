@@ -8,12 +8,15 @@ from os import PathLike, fspath
 from typing import Self
 
 from quorate.errors import InvalidRequest, QuorateError
+from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.client.saving import save_file
 from quorate.sql.client.streams import read_from_node
 from quorate.sql.requests import NO_PIN, SavePinned, UnpinState
+from quorate.store.arguments import kept_in_process
 
 
+@kept_in_process
 class DatabaseSnapshot:
     """A snapshot from `Database.snapshot`. It lasts until you close it, or its client.
 
@@ -41,6 +44,8 @@ class DatabaseSnapshot:
         """
         if self._closed:
             raise InvalidRequest(f"the snapshot of {self.name} is closed: take another")
+        if on_progress is not None:
+            on_progress = plain_function(on_progress, "save(): on_progress")
         seconds = self._router.timeout / 2
         parts = read_from_node(
             self._router,

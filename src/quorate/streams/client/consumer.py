@@ -17,7 +17,9 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import TaskScope, shielded
+from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.streams.client.destination import Destination
 from quorate.streams.client.fetcher import Fetcher
 from quorate.streams.client.membership import RETRY_SECONDS, Membership, committed_offsets
@@ -47,6 +49,7 @@ class Subscription(NamedTuple):
     wait: bool
     skip_lost: bool
     ttl: float
+    timeout: float | None = None
 
 
 class Consumer:
@@ -56,6 +59,9 @@ class Consumer:
         check_start(wanted.start)
         if not all(map(isinstance, (wanted.group, wanted.ttl), (str | None, int | float))):
             raise InvalidRequest("group must be a string, and ttl a number of seconds")
+        seconds: object = wanted.timeout
+        if not isinstance(seconds, int | float | None):
+            raise InvalidRequest(f"the timeout must be a number of seconds, not {seconds!r}")
         if not 0 < wanted.ttl < math.inf:
             raise InvalidRequest(f"the ttl must be a positive number of seconds, not {wanted.ttl}")
         if wanted.group is not None and wanted.partitions is not None:
@@ -67,6 +73,7 @@ class Consumer:
         """Decoded messages that the program has not got yet, in runs of one partition."""
         self.news = asyncio.Event()
         self._source = source
+        self._process = OwningProcess()
         self._wanted = wanted
         self._scope = TaskScope(lambda _, error: self.fail(error))
         self._error: BaseException | None = None
@@ -101,7 +108,16 @@ class Consumer:
         source.context.closers[self.close] = None
 
     async def advance(self, count: int = PAGE) -> bool:
-        """Count all that was given as done, and wait for messages. Return False at the end."""
+        """Count all that was given as done, and wait for messages. Return False at the end.
+
+        The subscription's timeout is an end too.
+        """
+        self._process.check()
+        async with stopping_after(self._wanted.timeout):
+            return await self._advance(count)
+        return False
+
+    async def _advance(self, count: int) -> bool:
         for assignment, offset in self._given.items():
             if not assignment.awaited:
                 assignment.done = offset
@@ -291,7 +307,8 @@ class Consumer:
 
     async def close(self) -> None:
         """Commit what is done, and leave the group. That goes on if the caller is cancelled."""
-        await shielded(self.close_soon())
+        if self._process.is_current:  # a forked child must not leave its parent's group
+            await shielded(self.close_soon())
 
     def close_soon(self) -> asyncio.Task[None]:
         """Begin to close."""

@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Final, Generic, Self
 
 from quorate.errors import InvalidRequest, OutcomeUnknown, QuorateError
+from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 from quorate.streams.client.destination import Destination, GivenHeaders, misfit
 from quorate.streams.client.outcomes import TopicGoneError
 from quorate.streams.client.sender import Outgoing, Sender
@@ -18,6 +19,7 @@ YIELD_BYTES: Final = 128 * 1024
 """After so many bytes `send` lets other tasks run, among them those that send the batches."""
 
 
+@not_picklable
 class Producer(Generic[Value]):
     """Sends messages exactly once and in order for each partition, even across failovers.
 
@@ -33,6 +35,7 @@ class Producer(Generic[Value]):
         self._error: QuorateError | None = None
         self._unyielded = 0
         self._turn = asyncio.Lock()
+        self._process = OwningProcess()
 
     async def send(
         self,
@@ -44,6 +47,7 @@ class Producer(Generic[Value]):
         partition: int | None = None,
     ) -> None:
         """Queue a message, as for `Topic.send`. Waits only while 8 MiB are unacknowledged."""
+        self._process.check()
         message = self._destination.encode(value, key, headers, time, partition)
         if self._turn.locked() or not self.takes(message):
             async with self._turn:
@@ -58,6 +62,7 @@ class Producer(Generic[Value]):
 
     async def flush(self) -> None:
         """Wait until a majority has all queued messages on disk."""
+        self._process.check()
         async with self._turn:
             await self._drain(0)
         self._check()

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.errors import QuorateError
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.types import DeleteRange, DeleteResult, prefix_end
 from quorate.streams.client import listing
 from quorate.streams.client.broker import Broker
@@ -21,6 +22,7 @@ from quorate.streams.topics import TopicSettings, check_name, check_settings
 logger = logging.getLogger("quorate.client")
 
 
+@not_picklable
 class Streams:
     """What `AsyncClient` offers of streams. Gateways and backups use its `broker`."""
 

@@ -16,6 +16,8 @@ from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.stopping import stopping_after
+from quorate.runtime.interpreter.callbacks import refuse_generator
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
@@ -95,7 +97,7 @@ class Topic(Generic[Value]):
             raise InvalidRequest(f"compression must be one of {names}, not {compression!r}")
         return Producer(self.destination, compressions.BY_NAME[compression])
 
-    async def consume(
+    async def consume(  # noqa: PLR0913  all are keywords
         self,
         *,
         group: str | None = None,
@@ -104,6 +106,7 @@ class Topic(Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,  # noqa: ASYNC109  also for threads
     ) -> AsyncGenerator[Message[Value], None]:
         """Iterate over the messages and wait for new ones; without `wait`, stop at the end.
 
@@ -111,12 +114,12 @@ class Topic(Generic[Value]):
         message counts as consumed when you ask for the next one, so each is delivered at least
         once. If a consumer dies, the others take over after `ttl` seconds. `start` is "earliest",
         "latest", an offset, a datetime, or offsets by partition; a group uses it only where it has
-        no offset yet.
+        no offset yet. The loop ends after `timeout` seconds without a message.
 
         Raises Compacted if retention has deleted unread messages, FileDamaged if no node has them
         intact, and InvalidRequest for a malformed batch. `skip_lost` logs and skips all these.
         """
-        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
+        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl, timeout)
         in_hand.enter(consumer := Consumer(self.destination, wanted))
         try:
             while await consumer.advance():
@@ -135,11 +138,12 @@ class Topic(Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,  # noqa: ASYNC109  also for threads
     ) -> AsyncGenerator[list[Message[Value]], None]:
         """Iterate like `consume`, in lists of up to `size` messages that are available."""
         if size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size}")
-        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
+        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl, timeout)
         in_hand.enter(consumer := Consumer(self.destination, wanted))
         try:
             while await consumer.advance(size):
@@ -169,6 +173,7 @@ class Topic(Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,  # noqa: ASYNC109  also for threads
     ) -> None:
         """Call `handler` for each message, `concurrency` at a time and in order for each key.
 
@@ -176,8 +181,9 @@ class Topic(Generic[Value]):
         raises, it is retried after `backoff` seconds, and the delay doubles each time. After
         `tries` attempts, the message goes to the topic named `dead_letters`, with its origin and
         the error as headers. Without that topic, the error is raised, and the group gets the
-        message again.
+        message again. After `timeout` seconds it stops as if it were cancelled, and returns.
         """
+        refuse_generator(handler, "work(): handler")
         if concurrency < 1 or tries < 1 or backoff < 0:
             raise InvalidRequest("concurrency and tries must be at least 1, and backoff at least 0")
         set_aside = None
@@ -189,7 +195,9 @@ class Topic(Generic[Value]):
         wanted = Subscription(group, start, None, wait, skip_lost, ttl)
         consumer = Consumer(self.destination, wanted)
         try:
-            await Worker(consumer, Handling(handler, concurrency, tries, backoff, set_aside)).run()
+            async with stopping_after(timeout):
+                handling = Handling(handler, concurrency, tries, backoff, set_aside)
+                await Worker(consumer, handling).run()
         finally:
             await consumer.close()
 
@@ -212,20 +220,28 @@ class Topic(Generic[Value]):
             logger.warning("%r is too large for the headers of a dead letter", message)
             await _send(letters, letters.encode(data, message.key, message.headers, None, None))
 
-    async def follow(self, database: Source, table: str, *, wait: bool = True) -> None:
+    async def follow(
+        self,
+        database: Source,
+        table: str,
+        *,
+        wait: bool = True,
+        timeout: float | None = None,  # noqa: ASYNC109  also for threads
+    ) -> None:
         """Stream a table into the topic as JSON: first its rows, then each change exactly once.
 
         A message's key holds the primary key, and its value holds `op`, `before` and `after`. It
         resumes where the last follower stopped, and several followers may run at once. If the
         database no longer has the changes since then, all rows are appended again. Without `wait`,
-        it returns once it has caught up. Raises InvalidRequest unless the table exists and has a
-        primary key.
+        it returns once it has caught up, and in any case after `timeout` seconds. Raises
+        InvalidRequest unless the table exists and has a primary key.
         """
         if not hasattr(database, "poll_changes"):
             raise InvalidRequest(
                 f"a topic can only follow a client.database(...), not {database!r:.60}"
             )
-        await TableFeed(self.destination, database, table).run(wait=wait)
+        async with stopping_after(timeout):
+            await TableFeed(self.destination, database, table).run(wait=wait)
 
     async def seek(self, group: str, to: Start) -> None:
         """Set a group's position. Offsets by partition leave the other partitions unchanged.

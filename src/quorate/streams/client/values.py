@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved
 from quorate.store.value_types import undefined_name
@@ -93,6 +94,8 @@ def codec_for(values: Any) -> ValueCodec[Any]:
     if isinstance(values, str):
         raise InvalidRequest(f"values must be a type or a codec, not the text {values!r}")
     if not isinstance(values, type) and hasattr(values, "encode") and hasattr(values, "decode"):
+        for method in ("encode", "decode"):
+            refuse_unless_plain(getattr(values, method), f"a codec's {method}")
         codec: ValueCodec[Any] = values
         return codec
     try:

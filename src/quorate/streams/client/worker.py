@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.errors import OutcomeUnknown, Unavailable
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.callbacks import finished
 from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.streams.client.consumer import Consumer
 from quorate.streams.client.message import Assignment, Message
@@ -173,8 +174,8 @@ class Worker:
                 result = await asyncio.get_running_loop().run_in_executor(self._threads, call)
             else:
                 result = handler(message)
-            if inspect.isawaitable(result):
-                await result
+            if result is not None:
+                await finished(result, "work(): handler")
 
     async def _set_aside(self, message: Message[Any], error: Exception) -> bool:
         assert self._handling.set_aside is not None

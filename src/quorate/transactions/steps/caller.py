@@ -16,6 +16,7 @@ from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
 from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.interpreter.callbacks import finished, refuse_unstarted
 from quorate.runtime.interpreter.renamed import renamed
 from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.runtime.ports import Randomness
@@ -307,9 +308,10 @@ async def _run(
         if error is not None:
             raise error
         if not inspect.isawaitable(result):
+            refuse_unstarted(result, shown(function))
             return result
         with own_thread(action), own_app_context():
-            return await result
+            return await finished(result, shown(function))
 
 
 async def _in_thread(

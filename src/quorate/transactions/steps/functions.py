@@ -20,6 +20,7 @@ from quorate.errors import InvalidRequest
 from quorate.ledger.records import Part, is_typed
 from quorate.ledger.redaction import is_url
 from quorate.protocol.commit import PartState
+from quorate.runtime.interpreter.callbacks import refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of, signature_of
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.imports import find, import_path, module_name
@@ -224,8 +225,7 @@ def shown(function: object) -> str:
 @lru_cache(maxsize=1024)
 def check_call(function: Function, count: int, *, with_result: bool) -> None:
     """Raise InvalidRequest unless a function takes so many arguments."""
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise InvalidRequest(f"{shown(function)} is a generator: calling it would do nothing")
+    refuse_generator(function, shown(function))
     try:
         _signature(function).bind(*[None] * count, **({RESULT: None} if with_result else {}))
     except TypeError as error:

@@ -21,6 +21,7 @@ from quorate.errors import InvalidRequest, ServiceRefused
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part
 from quorate.ledger.redaction import is_url, shown_url
+from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call
 from quorate.transactions.encoding.json_values import to_json
 from quorate.transactions.steps import answers
@@ -55,6 +56,7 @@ class Service:
     ) -> None:
         if not is_url(url):
             raise InvalidRequest(f"{shown_url(url)!r} is not the http:// URL of a service")
+        refuse_generator(headers, "Service(): headers")
         self.url: str = url.rstrip("/")
         self._headers = headers
 
@@ -79,7 +81,7 @@ class Service:
         found = (
             self._headers() if is_async else await asyncio.wrap_future(in_background(self._headers))
         )
-        return await found if inspect.isawaitable(found) else found
+        return await finished(found, "Service(): headers")
 
 
 class Services:

@@ -29,6 +29,7 @@ import apsw
 from google_crc32c import extend
 
 from quorate.platforms import files, syncs
+from quorate.platforms.forks import free_in_child
 from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import private_file
 from quorate.runtime.ports import NO_SPACE
@@ -384,6 +385,7 @@ class _Connection(apsw.Connection):
 
 
 _lock: Final = RLock()
+free_in_child(_lock)
 _files: Final[dict[str, CheckedFile]] = {}
 """The open files by their real paths."""
 _NAME: Final = "quorate-checksums"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import apsw
@@ -17,6 +16,7 @@ from quorate.hosting.host import Host
 from quorate.hosting.recovery import StoppedNode, Survivors
 from quorate.runtime.disk import presence
 from quorate.runtime.disk.private_files import make_private_directory
+from quorate.runtime.disk.scratch import scratch_directory
 from quorate.sql.plain_file import check_file, find_damage
 from quorate.sql.server.applying.replica import (
     BASE,
@@ -108,7 +108,7 @@ def _take(survivors: Survivors, copy: Source, relative: str, *, is_own: bool) ->
         return False
     cluster, local = survivors.own.cluster_id, survivors.ports.local
     if not survivors.staging:
-        with TemporaryDirectory(prefix="quorate-recover-") as scratch:
+        with scratch_directory("quorate-recover-") as scratch:
             return _catch_up(copy, _duplicate(copy, Path(scratch), _no_sync), _no_sync, cluster)
     path, directory = copy.path, f"{survivors.staging}/{relative}"
     if not is_own:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Final, NoReturn
 
 from quorate.errors import InvalidRequest
+from quorate.runtime.interpreter.caching import cached_property
 from quorate.transactions.databases.tokens import Token, tokens_of
 
 CACHED_LENGTH: Final = 4_000
