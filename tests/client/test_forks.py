@@ -157,6 +157,8 @@ async def prepare():
         lambda: topic.send(b"b"), lambda: producer.send(b"b"), lambda: anext(messages),
         lambda: anext(topic.consume()), lambda: client.files.read("a/b"), reader.read,
         lambda: anext(client.files.walk("a")), lambda: anext(client.files.stream("a/b")),
+        lambda: anext(client.kv.watch("a")), lambda: anext(entries.watch()),
+        lambda: anext(client.config("a", 1).watch()), lambda: client.queue("a").take().__aenter__(),
         lambda: make(client.database), lambda: make(client.map),
         lambda: transaction.__aexit__(None, None, None), transaction.rollback, client.close,
     ]

@@ -70,7 +70,8 @@ def _checked(
 ) -> Callable[..., Any]:
     waits = inspect.iscoroutinefunction(function)
     parameters = functools.partial(parameters_of, function)
-    iterates = inspect.isasyncgenfunction(function)
+    returns = str(inspect.unwrap(function).__annotations__.get("return"))
+    iterates = returns.startswith(("AsyncGenerator", "AsyncIterator", "EventStream"))
     check = CallCheck(name, parameters, waits=waits, iterates=iterates).check
 
     @functools.wraps(function)
