@@ -57,11 +57,9 @@ class Consumer:
 
     def __init__(self, source: Destination, wanted: Subscription) -> None:
         check_start(wanted.start)
-        if not all(map(isinstance, (wanted.group, wanted.ttl), (str | None, int | float))):
-            raise InvalidRequest("group must be a string, and ttl a number of seconds")
-        seconds: object = wanted.timeout
-        if not isinstance(seconds, int | float | None):
-            raise InvalidRequest(f"the timeout must be a number of seconds, not {seconds!r}")
+        given = wanted.group, wanted.ttl, wanted.timeout or 0
+        if not all(map(isinstance, given, (str | None, int | float, int | float))):
+            raise InvalidRequest("group must be a string, and timeout and ttl a number of seconds")
         if not 0 < wanted.ttl < math.inf:
             raise InvalidRequest(f"the ttl must be a positive number of seconds, not {wanted.ttl}")
         if wanted.group is not None and wanted.partitions is not None:
