@@ -703,7 +703,8 @@ class AsyncClient:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self.close()
+        if self._process.is_current:  # a forked child may leave its parent's block
+            await self.close()
 
 
 def _failed(name: str, error: BaseException) -> None:
