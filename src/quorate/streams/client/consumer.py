@@ -111,9 +111,10 @@ class Consumer:
         The subscription's timeout is an end too.
         """
         self._process.check()
+        has_more = False
         async with stopping_after(self._wanted.timeout):
-            return await self._advance(count)
-        return False
+            has_more = await self._advance(count)
+        return has_more  # noqa: RET504  the limit may end the block
 
     async def _advance(self, count: int) -> bool:
         for assignment, offset in self._given.items():
