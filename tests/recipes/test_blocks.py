@@ -288,17 +288,13 @@ def test_a_job_that_another_worker_took_meanwhile_ends_with_an_error(virtual) ->
     virtual(test)
 
 
-def fails_later():
-    yield False
-
-
 async def passes() -> bool:
     return True
 
 
 @pytest.mark.parametrize(
     ("check", "is_listed"),
-    [(lambda: True, True), (lambda: False, False), (passes, True), (fails_later, False)],
+    [(lambda: True, True), (lambda: False, False), (passes, True), (lambda: (yield), False)],
 )
 def test_a_health_check_of_either_kind_is_run(virtual, check, is_listed) -> None:
     async def test(one, _) -> None:

@@ -11,7 +11,8 @@ from typing import Any, Self
 
 from quorate.client.event_stream import EventStream
 from quorate.client.portal import Portal
-from quorate.recipes.registry import verdict_of
+from quorate.recipes.registry import CHECK
+from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 from quorate.store.types import Event
 
 
@@ -67,9 +68,10 @@ def in_thread(check: Callable[[], object] | None) -> Callable[[], Awaitable[bool
     """
     if check is None:
         return None
+    refuse_generator(check, CHECK)
 
     def run() -> Any:
         result = check()
-        return asyncio.run(verdict_of(result)) if inspect.isawaitable(result) else result
+        return asyncio.run(finished(result, CHECK)) if inspect.isawaitable(result) else result
 
     return functools.partial(asyncio.to_thread, run)

@@ -29,10 +29,12 @@ from quorate.recipes.registry import (
     Registration,
     Registry,
 )
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.types import Compare, Put
 
 
+@not_picklable
 class SyncClaim(ClaimBody):
     """A lock: take it with `with lock as held:`, as a decorator, or with `acquire`.
 
@@ -53,6 +55,7 @@ class SyncClaim(ClaimBody):
         return self._portal.call(self._wrapped.queue)
 
 
+@not_picklable
 class SyncSemaphore(SyncClaim):
     """A lock that `permits` clients can hold at once.
 
@@ -73,6 +76,7 @@ class SyncSemaphore(SyncClaim):
         self._portal.call(lambda: self._wrapped.resize(permits))
 
 
+@not_picklable
 class SyncElection(ElectionBody, SyncClaim):
     """A leader election. Clients can run for leader, or only observe.
 
@@ -96,6 +100,7 @@ class SyncElection(ElectionBody, SyncClaim):
         return follow(self._portal, self._wrapped.observe(timeout=timeout))
 
 
+@not_picklable
 class SyncCounter:
     """A shared number. It starts at 0, and may be negative."""
 
@@ -116,6 +121,7 @@ class SyncCounter:
         return self._portal.call(lambda: self._wrapped.add(amount))
 
 
+@not_picklable
 class SyncSequence:
     """Unique ids that increase within each client, which reserves them in batches.
 
@@ -131,6 +137,7 @@ class SyncSequence:
         return self._portal.call(self._wrapped.next)
 
 
+@not_picklable
 class SyncLatch:
     """Opens after `count` calls of `count_down`, and stays open.
 
@@ -153,6 +160,7 @@ class SyncLatch:
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
 
+@not_picklable
 class SyncRateLimiter:
     """Allows `rate` tokens per second on average, and at most `burst` at once.
 
@@ -177,6 +185,7 @@ class SyncRateLimiter:
         self._portal.call(lambda: self._wrapped.acquire(tokens, timeout=timeout))
 
 
+@not_picklable
 class SyncBarrier:
     """While the barrier is up, `wait` blocks. Any client can raise or lift it."""
 
@@ -200,6 +209,7 @@ class SyncBarrier:
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
 
+@not_picklable
 class SyncDoubleBarrier:
     """Several parties enter together and leave together. Each party needs its own object.
 
@@ -230,6 +240,7 @@ class SyncDoubleBarrier:
         self._portal.call(lambda: self._wrapped.leave(timeout=timeout))
 
 
+@not_picklable
 class SyncQueue:
     """A first-in, first-out queue. Elements with a lower priority number come first.
 
@@ -290,6 +301,7 @@ class SyncQueue:
         return self.delete(element)
 
 
+@not_picklable
 class SyncMembership:
     """This client's membership in a group. After a loss, it joins again by itself."""
 
@@ -313,6 +325,7 @@ class SyncMembership:
         self._portal.call(lambda: self._wrapped.update(data))
 
 
+@not_picklable
 class SyncGroup:
     """A named group of clients."""
 
@@ -354,6 +367,7 @@ class SyncGroup:
             yield found
 
 
+@not_picklable
 class SyncConfig(Generic[Value]):
     """A named configuration of one type. `default` is its value before the first write."""
 
@@ -373,8 +387,8 @@ class SyncConfig(Generic[Value]):
         """Write a value unconditionally, and return the revision."""
         return self._portal.call(lambda: self._wrapped.set(value))
 
-    def update(self, change: Callable[[Value], Value]) -> Version[Value]:
-        """Replace the value with `change(value)`.
+    def update(self, change: Callable[[Value], Value | Awaitable[Value]]) -> Version[Value]:
+        """Replace the value with `change(value)`. The function may be async.
 
         If another client writes first, `change` is called again with the new value.
         """
@@ -399,6 +413,7 @@ class SyncConfig(Generic[Value]):
         return self.watch(timeout=timeout)
 
 
+@not_picklable
 class SyncRegistration:
     """This client's registered instance. It ends with the body of `register`."""
 
@@ -427,6 +442,7 @@ class SyncRegistration:
         self._portal.call(lambda: self._wrapped.update(metadata=metadata, weight=weight))
 
 
+@not_picklable
 class SyncInstanceView:
     """The instances of a service, updated in the background. Reading it is a local operation.
 
@@ -470,6 +486,7 @@ class SyncInstanceView:
         self._portal.call(lambda: self._wrapped.wait(count, timeout=timeout))
 
 
+@not_picklable
 class SyncRegistry:
     """The registry of one service. Instances register here, and clients discover them."""
 

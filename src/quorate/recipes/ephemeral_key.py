@@ -142,7 +142,7 @@ class EphemeralKey:
     def remove_later(self) -> None:
         """Delete the key in the background."""
         self.release()
-        if self._putting is not None and self._lease is not None:
+        if self._putting is not None and self._lease is not None and not self._lease.is_inherited:
             removal = self._remove(self._putting, self.key, self._lease)
             self._scope.clean_up(removal, name="own-key-remove")
 

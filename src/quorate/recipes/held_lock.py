@@ -39,6 +39,8 @@ class Ticket(NamedTuple):
 
         The turn ends only after that, so that the next task does not find the old key.
         """
+        if self.lease.is_inherited:  # the parent may still hold it
+            return
         self.context.turns.end(self.key)
         if not self.context.scope.clean_up(self._remove(creation), name="claim-withdraw"):
             # The client was closed, which has ended its leases and deleted their keys.

@@ -21,7 +21,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from quorate.errors import LeaseNotFound, QuorateError
-from quorate.platforms.processes import after_fork
+from quorate.platforms import forks
 from quorate.recipes.changes import deadline, in_time
 from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.concurrency.tasks import TaskScope
@@ -48,10 +48,6 @@ RETIRE_PAUSES: Final = (0.01, 0.1, 1.0, 0.0)
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
-_process: Final = [object()]
-"""Stands for this process. Reading it is quicker than `os.getpid`."""
-after_fork(lambda: _process.insert(0, object()))
-
 
 class SharedLease:
     """A lease. `lost` is set, once, when the lease may have ended.
@@ -71,7 +67,7 @@ class SharedLease:
         """Called when its last use has ended."""
         self._users = 0
         self._clock = clock
-        self._process = _process[0]
+        self._forks = forks.count
         self._trusted_until = 0
         self.renewed(sent_at, ttl)
 
@@ -106,7 +102,7 @@ class SharedLease:
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy, which doesn't learn what the parent releases."""
-        return self._process is not _process[0]
+        return self._forks != forks.count
 
     def renewed(self, sent_at: int, ttl: float) -> None:
         """Note that the lease lives for `ttl` seconds from `sent_at` on."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import inspect
 import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
@@ -29,6 +28,7 @@ from quorate.recipes.ephemeral_key import new_id
 from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_prefix
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
 from quorate.runtime.concurrency.changes import Changes, singly
+from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.arguments import checked
@@ -36,6 +36,7 @@ from quorate.store.arguments import checked
 Check: TypeAlias = Callable[[], Awaitable[bool] | bool]
 Result = TypeVar("Result")
 
+CHECK: Final = "register(): check"
 CHECK_SECONDS: Final = 5.0
 DOWN_SECONDS: Final = 30.0
 SECOND: Final = 1_000_000_000
@@ -85,6 +86,7 @@ class Registry:
             raise InvalidRequest(
                 f"the interval must be a positive number of seconds, not {interval}"
             )
+        refuse_generator(check, CHECK)
         document = make_document(address, metadata or {}, weight)
         lease = await self._workshop.keeper.lease(self._ttl)
         kept = KeptRegistration(
@@ -238,18 +240,6 @@ def instance_of(identifier: str, data: bytes) -> Instance | None:
         return msgspec.json.decode(data, type=Document).instance(identifier)
     except (msgspec.MsgspecError, InvalidRequest, UnicodeDecodeError):
         return None
-
-
-async def verdict_of(result: object) -> bool:
-    """Return whether a health check has passed, given what it returned.
-
-    Raises TypeError for a generator, whose code has not run.
-    """
-    while inspect.isawaitable(result):
-        result = await result
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("a health check must return True or False, and can't have a `yield`")
-    return bool(result)
 
 
 class InstanceTable:
@@ -490,7 +480,7 @@ class KeptRegistration:
             return True
         try:
             async with asyncio.timeout(interval):
-                return await verdict_of(check())
+                return bool(await finished(check(), CHECK))
         except Exception as error:
             # Only the first of several failures is logged.
             if self._wanted:
