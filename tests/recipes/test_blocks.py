@@ -288,13 +288,20 @@ def test_a_job_that_another_worker_took_meanwhile_ends_with_an_error(virtual) ->
     virtual(test)
 
 
+def returns_a_generator():
+    def check():
+        yield True
+
+    return check()
+
+
 async def passes() -> bool:
     return True
 
 
 @pytest.mark.parametrize(
     ("check", "is_listed"),
-    [(lambda: True, True), (lambda: False, False), (passes, True), (lambda: (yield), False)],
+    [(lambda: True, True), (lambda: False, False), (passes, True), (returns_a_generator, False)],
 )
 def test_a_health_check_of_either_kind_is_run(virtual, check, is_listed) -> None:
     async def test(one, _) -> None:
