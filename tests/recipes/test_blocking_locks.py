@@ -125,6 +125,26 @@ def test_each_block_of_a_shared_semaphore_ends_its_own_hold_in_any_thread(client
     stacks[0].close()
 
 
+def test_a_permit_that_is_released_for_another_thread_is_no_loss_for_the_rest(client) -> None:
+    semaphore = client.semaphore("a", 2)
+    own = semaphore.acquire()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(contextvars.copy_context().run, semaphore.acquire).result()
+        pool.submit(semaphore.release).result()
+    assert own.state is HoldState.HELD
+    semaphore.release()
+
+
+def test_a_hold_of_the_async_client_is_not_released_in_another_thread() -> None:
+    async def main() -> None:
+        async with quorate.AsyncClient("memory:") as client, client.lock("a") as held:
+            with pytest.raises(InvalidRequest, match="event loop"):
+                await asyncio.to_thread(held.release)
+            assert held.state is HoldState.HELD
+
+    asyncio.run(main())
+
+
 def test_a_block_whose_lock_another_thread_released_ends_with_an_error(client) -> None:
     lock = client.lock("a")
     with pytest.raises(LockLost), lock:

@@ -205,9 +205,9 @@ async def stays_for_ever(_self: Any) -> None:
 let_go = Tenure.let_go
 
 
-def gives_back_the_first(self: Any, held: Any, by: Any) -> bool:
+def gives_back_the_first(self: Any, held: Any, by: Any, **named: Any) -> bool:
     self.depth = 1
-    return let_go(self, held, by)
+    return let_go(self, held, by, **named)
 
 
 async def takes_blindly(self: Any, tokens: int, _patience: int | None) -> _Reservation:

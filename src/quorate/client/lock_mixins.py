@@ -53,7 +53,7 @@ class SyncHeldLock(_SyncHold, HeldLock):
         """Release this hold, and never another one. Raises LockNotHeld if it was released."""
 
         async def release(caller: Caller) -> None:
-            if tenure.let_go(self, caller, is_named=True):
+            if tenure.let_go(self, caller, is_handover=True):
                 await tenure.withdraw()
 
         tenure = self._tenure

@@ -11,10 +11,9 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from typing import NamedTuple
 
-from quorate.errors import LockLost, LockNotHeld, QuorateError
+from quorate.errors import InvalidRequest, LockLost, LockNotHeld, QuorateError
 from quorate.recipes.callers import Caller, asking_task, has_ended
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
@@ -100,10 +99,15 @@ class HeldLock(Hold):
     def release(self) -> Awaitable[None]:  # type: ignore[override]  # awaiting it is optional
         """Release this hold, and never another one. Await the result to know that it is free.
 
-        Raises LockNotHeld if it was released before.
+        Raises LockNotHeld if it was released before, and InvalidRequest in another thread.
         """
         tenure = self._tenure
-        if tenure.let_go(self, asking_task(), is_named=True):
+        if not tenure.is_on_its_loop():
+            raise InvalidRequest(
+                "a lock of AsyncClient must be released in the client's event loop: use "
+                "`loop.call_soon_threadsafe(held.release)`, or the blocking Client"
+            )
+        if tenure.let_go(self, asking_task(), is_handover=True):
             return shielded(tenure.ticket.context.scope.spawn(tenure.withdraw(), "claim-release"))
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         done.set_result(None)
@@ -126,6 +130,7 @@ class Tenure:
         self.blocks = 0
         """How many of these releases are up to the ends of `with` blocks."""
         self.title = title
+        self._loop = asyncio.get_running_loop()
         self.on_release: Callable[[], None] | None = None
         self._is_in_store = True
 
@@ -135,13 +140,21 @@ class Tenure:
         held._tenure = self  # noqa: SLF001  hidden from programs, not from this module
         if isinstance(owner := current_owner(), threading.Thread):
             held.thread = owner
-        held.abandoned = partial(self._abandon, asyncio.get_running_loop())
+        held.abandoned = self._abandon
         return held
 
-    def let_go(self, held: HeldLock, by: Caller, *, is_named: bool = False) -> bool:
+    def is_on_its_loop(self) -> bool:
+        """Return whether the caller runs in the event loop that has granted the hold."""
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
+
+    def let_go(self, held: HeldLock, by: Caller, *, is_handover: bool = False) -> bool:
         """Release once, in this process. Return True if `withdraw` has to follow.
 
-        A holder that did not ask for the release, and may still be working, has lost the lock.
+        If another caller releases it, a holder that may still be working has lost it. In a
+        handover, that is only so for a block.
         """
         if held.released:
             raise LockNotHeld(f"{self.title} (token {held.token}) was released before")
@@ -149,7 +162,7 @@ class Tenure:
         if self.depth:
             return False
         self.released_by, self._is_in_store = by, not held.lost
-        if by != self.caller and (self.blocks or not (is_named or has_ended(self.caller))):
+        if by != self.caller and (self.blocks or not (is_handover or has_ended(self.caller))):
             held.end(deleted=True)
         Hold.release(held)
         if self.on_release is not None:
@@ -181,7 +194,7 @@ class Tenure:
         if self._is_in_store:
             self.ticket.give_up()
 
-    def _abandon(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _abandon(self) -> None:
         """Free a lock that nobody can release. For its ttl, the program may still rely on it."""
         context, _, _, lease = self.ticket
         if lease.is_inherited:
@@ -203,7 +216,7 @@ class Tenure:
                 self.title,
             )
         with suppress(RuntimeError):  # the event loop has been closed
-            loop.call_soon_threadsafe(begin)
+            self._loop.call_soon_threadsafe(begin)
 
 
 def tenure_of(held: HeldLock) -> Tenure:

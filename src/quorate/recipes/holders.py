@@ -109,7 +109,8 @@ class Holders:
 
     async def _release(self, held: HeldLock, caller: Caller) -> None:
         tenure = tenure_of(held)
-        if tenure.let_go(held, caller):
+        # Of several permits of a semaphore, any one may be the caller's.
+        if tenure.let_go(held, caller, is_handover=len(self._open()) > 1):
             self._holds = self._open()
             await tenure.withdraw()
 
