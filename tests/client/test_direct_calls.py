@@ -60,7 +60,9 @@ def client(cluster: LocalCluster) -> Iterator[quorate.Client]:
 def counted_hand_overs() -> Iterator[list[object]]:
     calls, call = [], Portal.call
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Portal, "call", lambda *given: calls.append(given) or call(*given))
+        patch.setattr(
+            Portal, "call", lambda *given, **named: calls.append(given) or call(*given, **named)
+        )
         yield calls
 
 

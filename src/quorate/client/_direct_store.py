@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from quorate.engines.cluster.direct_line import REQUEST, REQUEST_BYTES_MAX, Open
 from quorate.engines.cluster.leader_link import MOVE_CODES, SECOND
 from quorate.engines.cluster.store import ClusterStore
 from quorate.engines.cluster.writes import INVALID, Envelope
-from quorate.errors import InvalidRequest, OutcomeUnknown
+from quorate.errors import InvalidRequest, OutcomeUnknown, QuorateError
 from quorate.kv.commands import (
     Command,
     Refusal,
@@ -78,7 +78,9 @@ class DirectStore:
         is_small = len(value) < REQUEST_BYTES_MAX
         revision: int = self._write(Put(key, value, lease)) if is_small else NOT_WRITTEN
         if revision is NOT_WRITTEN:
-            return self._portal.call(partial(self._store.put, key, value, lease=lease))
+            return self._portal.call(
+                partial(self._store.put, key, value, lease=lease), goes_on=True
+            )
         return revision
 
     async def delete(self, key: bytes) -> DeleteResult:
@@ -86,7 +88,7 @@ class DirectStore:
         self._store.check_key(key)
         result: DeleteResult = self._write(Delete(key))
         if result is NOT_WRITTEN:
-            return self._portal.call(partial(self._store.delete, key))
+            return self._portal.call(partial(self._store.delete, key), goes_on=True)
         return result
 
     async def commit(
@@ -97,7 +99,8 @@ class DirectStore:
         result: CommitResult = self._write(Commit(when, then, otherwise))
         if result is NOT_WRITTEN:
             return self._portal.call(
-                partial(self._store.commit, when=when, then=then, otherwise=otherwise)
+                partial(self._store.commit, when=when, then=then, otherwise=otherwise),
+                goes_on=True,
             )
         return result
 
@@ -120,10 +123,11 @@ class DirectStore:
         envelope.birth = line.commit_index + 1
         try:
             outcome = self._send(line, envelope)
+        except QuorateError:
+            raise
         except BaseException:
-            # It may still be on its way. If the link repeats it, later writes come after it.
-            self._portal.note_interruption()
-            self._portal.post(lambda: self._store.resend(envelope).cancel())
+            # It may still be on its way. The link repeats it, to learn when it has arrived.
+            self._portal.finish_later(partial(self._repeat, envelope))
             raise
         if type(outcome) is Refusal:
             raise error_of(outcome)
@@ -151,16 +155,19 @@ class DirectStore:
             return NOT_WRITTEN
         return self._resend(envelope, time.monotonic_ns() - began)
 
+    async def _repeat(self, envelope: Envelope, waited_ns: int = 0) -> object:
+        return await self._store.resend(envelope, waited_ns)
+
     def _resend(self, envelope: Envelope, waited_ns: int) -> object:
         """Let the loop repeat a write that may have reached the node, and return its outcome."""
         began: list[bool] = []
 
-        def begin() -> Awaitable[object]:
+        async def begin() -> object:
             began.append(True)
-            return self._store.resend(envelope, waited_ns)
+            return await self._repeat(envelope, waited_ns)
 
         try:
-            return self._portal.wait_for(begin)
+            return self._portal.call(begin, goes_on=True)
         except InvalidRequest as error:
             if began:
                 raise

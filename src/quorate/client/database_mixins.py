@@ -5,18 +5,26 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractContextManager, aclosing
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from quorate.client.blocks import guard, guarded
 from quorate.client.portal import Portal, iterate
 from quorate.errors import StatementFailed
 from quorate.sql.client.database import Database, Transaction, Tries
 from quorate.sql.client.parameters import Given
 from quorate.sql.client.result import Result
+from quorate.sql.client.syntax import QUERIES, verb_of
 from quorate.store.types import ReadConsistency
 
 Returned = TypeVar("Returned")
 TransactionT = TypeVar("TransactionT", bound=AbstractContextManager[Any])
+
+
+def may_write(sql: object) -> bool:
+    """Return False for a query, which may be long and can be cancelled without a trace."""
+    return not isinstance(sql, str) or verb_of(sql) not in QUERIES
 
 
 class DatabaseBody(Generic[TransactionT]):
@@ -85,12 +93,16 @@ class TransactionBody:
 
     def __enter__(self) -> Self:
         self._wrapped._enter()  # noqa: SLF001  it waits for nothing, so it needs no portal
+        guard(self, partial(self._portal.finish_later, self._wrapped.rollback))
         return self
 
+    @guarded()
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._portal.finish(lambda: self._wrapped.__aexit__(kind, error, trace))
+        # Without a client nothing is left to roll back, but a commit must say that it has failed.
+        end = self._portal.finish if error is None else self._portal.release
+        end(lambda: self._wrapped.__aexit__(kind, error, trace))

@@ -35,13 +35,19 @@ class DirectCalls(Generic[Wrapped]):
     def _twin(self) -> Wrapped | None:
         return self._make_twin()
 
-    def _call(self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]]) -> Result:
+    def _call(
+        self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]], *, goes_on: bool = False
+    ) -> Result:
         twin = self._twin
         if twin is None or not self._portal.allows_direct_calls(self._timeout):
-            return self._portal.call(lambda: method(self._wrapped))
+            return self._portal.call(lambda: method(self._wrapped), goes_on=goes_on)
+        work = method(twin)
         try:
-            method(twin).send(None)
+            work.send(None)
         except StopIteration as end:
             result: Result = end.value
             return result
+        except BaseException:
+            work.close()  # it may not have begun, of which Python would warn
+            raise
         raise AssertionError("a twin never waits for the loop")

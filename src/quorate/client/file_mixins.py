@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
+from functools import partial
 from types import TracebackType
 from typing import IO, Any, Literal, Self, overload
 
+from quorate.client.blocks import guard, guarded
 from quorate.client.portal import Portal
 from quorate.errors import InvalidRequest
 from quorate.files.client.editor import FileEditor
@@ -25,17 +27,32 @@ class FileWriterBody:
 
     _portal: Portal
     _wrapped: FileWriter | FileEditor
+    _is_left = False
 
     def __enter__(self) -> Self:
+        guard(self, partial(self._portal.finish_later, self._give_up_unless_left))
         return self
 
+    async def _give_up_unless_left(self) -> None:
+        # A publication may have an unknown outcome, and then its bytes must stay.
+        if not self._is_left:
+            await self._wrapped.give_up()
+
+    @guarded()
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._portal.call(lambda: self._wrapped.__aexit__(kind, error, trace))
+        async def leave() -> None:
+            self._is_left = True
+            await self._wrapped.__aexit__(kind, error, trace)
+
+        if error is None:
+            self._portal.finish(leave)
+        else:
+            self._portal.release(leave)
 
 
 class FilesBody:

@@ -9,6 +9,7 @@ import msgspec
 
 from quorate.client.event_stream import TIMEOUT_SECONDS, EventStream
 from quorate.errors import Compacted, InvalidRequest
+from quorate.runtime.concurrency.changes import whole_or_error
 from quorate.store.arguments import checked
 from quorate.store.optional import read_page
 from quorate.store.port import Store
@@ -105,6 +106,7 @@ class AsyncKV:
         query = msgspec.structs.replace(_range(start, end, prefix), limit=limit, revision=revision)
         return await self._store.range(query, consistency=consistency)
 
+    @whole_or_error
     async def items(
         self, start: Text = b"", end: Text = b"", *, prefix: Text | None = None
     ) -> AsyncGenerator[KeyValue, None]:
@@ -117,6 +119,7 @@ class AsyncKV:
             for item in page:
                 yield item
 
+    @whole_or_error
     async def pages(
         self, start: Text = b"", end: Text = b"", *, prefix: Text | None = None
     ) -> AsyncGenerator[list[KeyValue], None]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
 from copy import copy
-from typing import Generic, cast
+from typing import Any, Generic, cast
 
 from quorate.client._direct_maps import DirectKeys
 from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
@@ -48,10 +49,10 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
         return found
 
     def __setitem__(self, key: KeyT, value: Value) -> None:
-        self._portal.call(lambda: self._wrapped.put(key, value))
+        self._portal.call(lambda: self._wrapped.put(key, value), goes_on=True)
 
     def __delitem__(self, key: KeyT) -> None:
-        self._portal.call(lambda: self._wrapped.delete(key))
+        self._portal.call(lambda: self._wrapped.delete(key), goes_on=True)
 
     def __contains__(self, key: KeyT) -> bool:
         return self._call(lambda wrapped: wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT
@@ -67,8 +68,13 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
 
     def keys(self) -> Iterator[KeyT]:
         """Iterate over the keys, like `items`."""
-        return (key for key, _ in iterate(self._portal, self._wrapped.pages()))
+        return iterate(self._portal, self._column(0))
 
     def values(self) -> Iterator[Value]:
         """Iterate over the values, like `items`."""
-        return (value for _, value in iterate(self._portal, self._wrapped.pages()))
+        return iterate(self._portal, self._column(1))
+
+    async def _column(self, index: int) -> AsyncGenerator[list[Any], None]:
+        async with aclosing(self._wrapped.pages()) as pages:
+            async for page in pages:
+                yield [item[index] for item in page]

@@ -2,12 +2,19 @@
 
 Invariant: whoever waits gets an answer or an error. If the waiting thread is interrupted, by Ctrl-C
 or by an exception of a signal handler, its call is cancelled; if it had succeeded already, it is
-undone. Only what ends a `with`, such as a release or a rollback, goes on.
+undone. Only short writes go on, and what ends a `with`, such as a release or a rollback. The
+thread's next call begins when all that has ended.
+
+Python runs a signal handler at the entry of a function, after a call of C code, and at the end of
+each turn of a loop. It runs none between assignments, or when a Python function returns. So where
+an exception must not come between two steps, this module has no call between them.
 """
 
 from __future__ import annotations
 
+import _thread
 import asyncio
+import logging
 import math
 import os
 import sys
@@ -16,43 +23,143 @@ import time
 import warnings
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterator,
+    Sequence,
+)
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
+from quorate.client.blocks import contextmanager, under_lock
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
 from quorate.platforms.loops import new_event_loop
 from quorate.platforms.processes import after_fork
 from quorate.platforms.signals import acquire
-from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.changes import CUT_SHORT, Changes
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor
 from quorate.runtime.concurrency.tasks import current_owner, ended, in_the_name_of
 
 Result = TypeVar("Result")
 Thing = TypeVar("Thing")
-Cleanup = Callable[[], Coroutine[Any, Any, None]]
+Closable = TypeVar("Closable", bound="_Closable")
+Cleanup = Callable[[], Coroutine[Any, Any, object]]
 
 END_SECONDS: Final = 1.0
 """How long tasks that are still running may take to end when the loop stops."""
+SETTLE_SECONDS: Final = 2.0
+"""How long closing waits for interrupted calls, so that Ctrl-C also works without a server."""
+CLOSED: Final = "the client is closed: create a new one"
+CLOSED_MEANWHILE: Final = "the client was closed while this call was waiting for a response"
+EXITING: Final = (
+    "Python is shutting down, and runs no other threads: use the client before the program ends, "
+    "or in an `atexit` handler"
+)
+
+logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 class ForkedError(InvalidRequest):
     """A client is used in another process than the one that has made it."""
 
 
-class LoopThread:
-    """A thread that runs an event loop."""
+class _Closable(Protocol):
+    async def close(self) -> None: ...
 
-    def __init__(self) -> None:
-        ready: Future[asyncio.AbstractEventLoop] = Future()
-        self.thread: threading.Thread = threading.Thread(
-            target=_run_loop, args=(ready,), name="quorate-client", daemon=True
-        )
-        self.thread.start()
-        self.loop: asyncio.AbstractEventLoop = ready.result()
+
+class LoopThread:
+    """A thread that runs an event loop.
+
+    It puts itself into `kept`, since an exception may come when its constructor returns.
+    """
+
+    loop: asyncio.AbstractEventLoop
+
+    def __init__(self, kept: list[LoopThread] | None = None) -> None:
         self.process: int = os.getpid()
+        self.has_ended: bool = False
+        """Before Python 3.13, an interrupted `is_alive` marks a running thread as ended."""
+        self._is_wanted = True
+        self._is_serving = False
+        self._failure: Exception | None = None
+        self._started = threading.Lock()
+        self._started.acquire()
+        self.thread: threading.Thread = threading.Thread(
+            target=self._run, name="quorate-client", daemon=True
+        )
+        try:
+            # An interrupted `Thread.start` may keep a lock for which the new thread waits for ever.
+            # Signal handlers only run in the main thread, so another one calls it.
+            _thread.start_new_thread(self._start, ())
+            acquire(self._started)
+        except BaseException:
+            self.stop()
+            raise
+        if self._failure is not None:
+            raise Unavailable(
+                f"the client can't start ({self._failure}): close other clients, or raise the "
+                "limit of open files (ulimit -n)"
+            )
+        if kept is not None:
+            kept[:] = [self]
+
+    def stop(self) -> None:
+        """Let the thread end, without waiting for it. Any thread may call this, repeatedly."""
+        self._is_wanted = False
+        if hasattr(self, "loop"):
+            with suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(self._stop_serving)
+
+    def _stop_serving(self) -> None:
+        if self._is_serving:  # else this would end the loop's cleanup
+            self.loop.stop()
+
+    def _start(self) -> None:
+        try:
+            self.thread.start()
+        except RuntimeError as error:
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        self._failure = error
+        self._started.release()
+
+    def _run(self) -> None:
+        try:
+            loop = self.loop = new_event_loop()
+        except (OSError, RuntimeError) as error:
+            self._fail(error)
+            return
+        asyncio.set_event_loop(loop)
+        # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
+        loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
+        self._started.release()
+        try:
+            self._serve()
+            tasks = asyncio.all_tasks(loop)
+            for task in tasks:
+                task.cancel()
+            loop.run_until_complete(_all_ended(tasks))
+            loop.run_until_complete(loop.shutdown_asyncgens())
+        finally:
+            self.has_ended = True
+            loop.close()
+
+    def _serve(self) -> None:
+        self._is_serving = True
+        while self._is_wanted:
+            try:
+                self.loop.run_forever()
+                break
+            except (KeyboardInterrupt, SystemExit) as error:
+                # asyncio lets these two end the loop, but leases and other calls depend on it.
+                logger.warning("a callback raised %r, which does not stop the client", error)
+        self._is_serving = False
 
 
 _shared: list[LoopThread] = []
@@ -70,10 +177,13 @@ after_fork(_unlock_in_child)
 
 def _shared_thread() -> LoopThread:
     """Return the thread that all clients of `memory:NAME` share, like their data."""
-    with _sharing:
+
+    def find() -> LoopThread:
         if not _shared or _shared[0].process != os.getpid():
-            _shared[:] = [LoopThread()]
+            LoopThread(_shared)
         return _shared[0]
+
+    return under_lock(_sharing, find)
 
 
 class Portal:
@@ -85,29 +195,45 @@ class Portal:
 
     def __init__(self, *, shares_data: bool = False) -> None:
         _refuse_green_threads()
-        used = _shared_thread() if shares_data else LoopThread()
+        if sys.is_finalizing():
+            raise InvalidRequest(EXITING)
         self._shares = shares_data
-        self._thread = used.thread
-        self._loop = used.loop
-        self._process = used.process
         self._calls: dict[_Call[Any], None] = {}
+        self._left: dict[_Call[Any], None] = {}
+        """The calls that nobody waits for, until they have ended or were undone."""
         self._ended = False
         self._interrupted_at = -math.inf
         self._cleanup: list[Cleanup] = []
-        self._finalizer = weakref.finalize(
-            self, _end_unclosed, self._process, self._loop, self._cleanup, stops=not shares_data
-        )
-        self._finalizer.atexit = False
+        self._closing = asyncio.Lock()
+        own: list[LoopThread] = []
+        try:
+            used = self._used = _shared_thread() if shares_data else LoopThread(own)
+            self._loop = used.loop
+            self._process = used.process
+            self._finalizer = weakref.finalize(
+                self, _end_unclosed, used, self._cleanup, stops=not shares_data
+            )
+            self._finalizer.atexit = False
+        except BaseException:
+            for each in own:
+                each.stop()
+            raise
 
     @property
     def is_open(self) -> bool:
         """Whether the loop runs in this process."""
-        return self._thread.is_alive() and not self._ended and self._process == os.getpid()
+        is_over = self._ended or self._used.has_ended or sys.is_finalizing()
+        return not is_over and self._process == os.getpid()
 
     @property
     def is_own_thread(self) -> bool:
         """Whether the caller runs in the loop's thread, as a garbage collection may."""
-        return threading.current_thread() is self._thread
+        return threading.get_ident() == self._used.thread.ident and not self._used.has_ended
+
+    @property
+    def can_wait(self) -> bool:
+        """Whether the loop can run while the caller waits. For a finalizer it often can't."""
+        return not (self.is_own_thread or sys.is_finalizing())
 
     def allows_direct_calls(self, timeout: float) -> bool:
         """Return whether this thread may send a request by itself.
@@ -115,63 +241,108 @@ class Portal:
         It must not overtake the write of an interrupted call, which may take `timeout` seconds.
         """
         return (
-            not self._ended
-            and threading.get_ident() != self._thread.ident
+            not (self._ended or self._left)
+            and threading.get_ident() != self._used.thread.ident
             and time.monotonic() > self._interrupted_at + timeout + 1
             and self._process == os.getpid()
         )
 
-    def note_interruption(self) -> None:
-        """Note that a caller has left a call, which may go on."""
-        self._interrupted_at = time.monotonic()
+    def open(self, make: Callable[[], Closable]) -> Closable:
+        """Make a client on the loop. It is closed when the portal is closed, or is garbage."""
 
-    def clean_up_with(self, cleanup: Cleanup) -> None:
-        """Set what runs on the loop if the client is garbage and was never closed."""
-        self._cleanup.append(cleanup)
+        def open_there() -> Closable:
+            self._cleanup.append((made := make()).close)
+            return made
+
+        return self.run(open_there)
 
     def call(
         self,
         function: Callable[[], Coroutine[Any, Any, Result]],
         undo: Callable[[Result], Coroutine[Any, Any, object]] | None = None,
+        *,
+        goes_on: bool = False,
     ) -> Result:
         """Call `function` on the loop, wait for its coroutine, and return the result.
 
         If the waiting thread is interrupted, the coroutine is cancelled. If it had a result
         already, `undo` is called with that. For re-entrant locks both count as the calling thread.
+
+        A short write `goes_on` instead: cancelling would not call its request back, and only hide
+        when it has arrived.
         """
         self._check_caller()
-        call = _Call(current_owner(), function, undo)
+        call = _Call(function, undo, self._left, goes_on=goes_on)
         try:
             return self._wait(call)
-        except BaseException:
-            if not call.failed:
-                self.note_interruption()
-                self.post(call.abandon)
+        except BaseException as error:
+            if error is not call.error:
+                self._left[call] = None
+                self._interrupted_at = time.monotonic()
+                self.post(partial(self._settle, call))
             raise
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        """Do the same as `call` for a release or a rollback: an interruption does not stop it."""
+        """Do the same as `call` for a release or a rollback: an interruption does not stop it.
+
+        In the loop's own thread it raises InvalidRequest, and the function runs later.
+        """
         call = None
         try:
-            call = _Call(current_owner(), function, None)
+            call = _Call(function, None, self._left, goes_on=True)
             self._check_caller()
             return self._wait(call)
         except BaseException as error:
-            if not (isinstance(error, QuorateError) or (call is not None and call.failed)):
-                self.note_interruption()
-                self.post(partial(self._start, call or _Call(current_owner(), function, None)))
+            if call is None:
+                self.finish_later(function)
+            elif error is not call.error:
+                self._leave(call)
             raise
 
-    def _check_caller(self) -> None:
+    def finish_later(self, function: Cleanup) -> None:
+        """Begin what `finish` does. Not this call waits for it, but the thread's next one."""
+        self._leave(_Call(function, None, self._left, goes_on=True))
+
+    def release(self, function: Cleanup) -> None:
+        """Do the same as `finish`, also for a finalizer, which may run where nobody can wait."""
         if self.is_own_thread:
-            raise InvalidRequest(
-                "a callback can't call the client that invoked it, because that would deadlock: "
-                "use another client in the callback"
-            )
+            self.finish_later(function)
+        elif self.is_open:  # else the client has released everything, or its leases will end
+            self.finish(function)
+
+    async def settled(self, thread: int) -> None:
+        """Wait until the calls have ended that a thread has left."""
+        for call in list(self._left):
+            if call.thread == thread:
+                await ended(self._settle(call))
+
+    def _leave(self, call: _Call[Any]) -> None:
+        if self.is_open:
+            self._left[call] = None
+            self.post(partial(self._settle, call))
+
+    def _settle(self, call: _Call[Any]) -> asyncio.Task[None]:
+        """Return the task that ends a call which nobody waits for."""
+        if call.settling is None:
+            if call.goes_on:
+                self._start(call)
+            call.abandon()
+        assert call.settling is not None
+        call.settling.add_done_callback(lambda _: self._left.pop(call, None))
+        return call.settling
+
+    def _check_caller(self) -> None:
         if self._process != os.getpid():
             raise ForkedError(
                 "the client was created before this process was forked, and its thread stayed in "
                 "the parent: create a new client in each process"
+            )
+        if sys.is_finalizing():
+            raise InvalidRequest(EXITING)
+        if self.is_own_thread:
+            raise InvalidRequest(
+                "a callback can't call the client that invoked it, because that would deadlock: "
+                "use another client in the callback"
             )
 
     def _wait(self, call: _Call[Result]) -> Result:
@@ -183,15 +354,18 @@ class Portal:
             self._calls.pop(call, None)
 
     def _begin(self, call: _Call[Result]) -> None:
-        with suppress(RuntimeError):  # the loop has just been closed
+        try:
             self._loop.call_soon_threadsafe(self._start, call)
-        if self._ended:
-            call.fail(InvalidRequest("the client is closed: create a new one"))
+        except RuntimeError:
+            if not self._used.has_ended:  # it is a signal handler's
+                raise
+        if self._ended or self._used.has_ended:
+            call.fail(InvalidRequest(CLOSED))
 
     def _start(self, call: _Call[Result]) -> None:
         # A loop that has stopped runs a little longer, to clean up. Nothing may begin then.
         if not self._ended:
-            call.begin()
+            call.begin(self._settle)
 
     def run(self, function: Callable[[], Result]) -> Result:
         """Call a plain function on the loop, where async objects must be created and changed."""
@@ -212,110 +386,165 @@ class Portal:
     def post(self, function: Callable[[], object]) -> None:
         """Call a plain function on the loop, without waiting for it."""
         if self.is_open:
-            with suppress(RuntimeError):  # the loop has just been closed
+            try:
                 self._loop.call_soon_threadsafe(function)
+            except RuntimeError:
+                if not self._used.has_ended:  # it is a signal handler's
+                    raise
 
     def close(self) -> None:
-        """End the loop and its thread. Everybody who still waits gets an error."""
-        is_first = self._finalizer.detach() is not None
-        if self._process != os.getpid():
-            return
-        # From here on no call begins, so all that have begun are in this list.
+        """Clean up, and end the loop and its thread. Everybody who still waits gets an error.
+
+        If the caller is interrupted or can't wait, all that happens without it.
+        """
+        try:
+            if self._process != os.getpid() or sys.is_finalizing():
+                self._finalizer.detach()
+            elif self.is_own_thread:
+                self.close_later()
+            else:
+                self._close()
+        except BaseException:
+            self.close_later()
+            raise
+
+    def close_later(self) -> None:
+        """Do the same without waiting for it."""
+
+        async def close() -> None:
+            try:
+                await self._clean_up()
+            finally:
+                self._fail(self._stop())
+
+        if self.is_open:
+            self._leave(_Call(close, None, self._left, goes_on=True, patience=SETTLE_SECONDS))
+        elif self._ended:
+            self._fail(self._stop())
+
+    def _close(self) -> None:
+        if self._cleanup and self.is_open:
+            try:
+                self._wait(_Call(self._clean_up, None, self._left, patience=SETTLE_SECONDS))
+            except QuorateError:
+                if self.is_open:  # else another thread has closed it meanwhile
+                    raise
+        waiting = self._stop()
+        if not self._shares:
+            self._used.thread.join()
+        self._fail(waiting)
+
+    async def _clean_up(self) -> None:
+        # One run at a time, since an interrupted `close` is followed by another.
+        async with self._closing:
+            for work in self._cleanup:
+                await work()
+
+    def _stop(self) -> list[_Call[Any]]:
+        """Let no more calls begin, stop those that have, and return them."""
+        self._finalizer.detach()
         self._ended = True
         waiting = list(self._calls)
         if self._shares:
             for call in waiting:
-                self._loop.call_soon_threadsafe(call.abandon)
-        elif self._thread.is_alive():
-            if is_first:  # a second stop would end the loop's cleanup
-                self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
+                call.goes_on = False
+                self._loop.call_soon_threadsafe(self._settle, call)
+        else:
+            self._used.stop()
+        return waiting
+
+    @staticmethod
+    def _fail(waiting: list[_Call[Any]]) -> None:
         for call in waiting:
-            call.fail(
-                Unavailable("the client was closed while this call was waiting for a response")
-            )
+            call.fail(Unavailable(CLOSED_MEANWHILE))
 
 
 class _Call(Generic[Result]):
     """A function that runs on the loop, while another thread waits for the result.
 
-    Except for `wait` and `fail`, its methods run on the loop.
+    It begins when those of the `left` calls are settled that are of the same thread, or after
+    `patience` seconds. Except for `wait` and `fail`, its methods run on the loop.
     """
 
     def __init__(
         self,
-        owner: object,
         function: Callable[[], Coroutine[Any, Any, Result]],
         undo: Callable[[Result], Coroutine[Any, Any, object]] | None,
+        left: dict[_Call[Any], None],
+        *,
+        goes_on: bool = False,
+        patience: float | None = None,
     ) -> None:
+        self.thread = threading.get_ident()
+        self.goes_on = goes_on
+        self.settling: asyncio.Task[None] | None = None
+        self.error: BaseException | None = None
+        """What `wait` has raised as the outcome. Any other exception is an interruption."""
         self._outcomes: list[tuple[Result | None, BaseException | None]] = []
         """Result or error. The first one counts."""
         # Not a `Future`: an exception of a signal handler may leave its condition locked, and then
         # the loop would wait for that.
         self._ended = threading.Lock()
         self._ended.acquire()
-        self._owner = owner
+        self._owner = current_owner()
         self._function = function
         self._undo = undo
-        self._task: asyncio.Task[Result] | None = None
-        self._abandoned = self._is_resolved = False
-
-    @property
-    def failed(self) -> bool:
-        """Whether the caller got the error of the function itself."""
-        return bool(self._outcomes) and self._outcomes[0][1] is not None
+        self._earlier = [each for each in list(left) if each.thread == self.thread] if left else []
+        self._patience = patience
+        self._task: asyncio.Task[None] | None = None
+        self._results: list[Result] = []
 
     def wait(self) -> Result:
         """Wait for the end, and return the result. Raises the error of the function."""
         acquire(self._ended)
-        result, error = self._outcomes[0]
-        if error is None:
+        result, self.error = self._outcomes[0]
+        if self.error is None:
             return cast("Result", result)
-        try:
-            raise error
-        finally:
-            # Otherwise the error would refer to itself, by its traceback.
-            del error
+        raise self.error
 
-    def begin(self) -> None:
-        """Start the function, unless it has been started."""
-        if self._task is not None:
-            return
-        work = in_the_name_of(self._owner, self._function)
-        self._task = asyncio.get_running_loop().create_task(work)
-        self._task.add_done_callback(self._resolve)
+    def begin(self, settle: Callable[[_Call[Any]], asyncio.Task[None]]) -> None:
+        """Start the function, unless it has been started or abandoned."""
+        if self._task is None and self.settling is None:
+            earlier, self._earlier = list(map(settle, self._earlier)), []
+            work = in_the_name_of(self._owner, partial(self._run, earlier))
+            self._task = asyncio.get_running_loop().create_task(work)
+            self._task.add_done_callback(self._resolve)
+
+    async def _run(self, earlier: list[asyncio.Task[None]]) -> None:
+        if earlier:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._patience):
+                    for task in earlier:
+                        await ended(task)
+        try:
+            self._results.append(await self._function())
+        except (KeyboardInterrupt, SystemExit) as error:  # a task would also throw them at the loop
+            self._end(None, error)
 
     def abandon(self) -> None:
-        """Cancel the function, or undo what it did: nobody waits for it any more."""
-        if self._abandoned:
-            return
-        self._abandoned = True
-        if self._task is not None and self._is_resolved:
-            self._resolve(self._task)
-        elif self._task is not None:
+        """Cancel the function, or undo what it did, unless it goes on: nobody waits for it."""
+        if self._task is not None and not self.goes_on:
             self._task.cancel()
+        self.settling = _spawn(in_the_name_of(self._owner, self._settle))
+
+    async def _settle(self) -> None:
+        if self._task is not None:
+            await ended(self._task)
+        if self._results and self._undo is not None:
+            await _quietly(self._undo(self._results[0]))
 
     def fail(self, error: QuorateError) -> None:
         """End the wait with an error."""
         self._end(None, error)
 
-    def _resolve(self, task: asyncio.Task[Result]) -> None:
-        self._is_resolved = True
+    def _resolve(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
-        if self._abandoned:
-            if self._undo is not None and not task.cancelled() and error is None:
-                undo, result = self._undo, task.result()
-                undoing = in_the_name_of(self._owner, lambda: _quietly(undo(result)))
-                _undoing.add(made := asyncio.get_running_loop().create_task(undoing))
-                made.add_done_callback(_undoing.discard)
-        elif task.cancelled():
-            self.fail(
-                Unavailable("the client was closed while this call was waiting for a response")
-            )
+        if task.cancelled() or self.settling is not None:
+            self.fail(Unavailable(CLOSED_MEANWHILE))
         elif error is not None:
             self._end(None, error)
-        else:
-            self._end(task.result(), None)
+        elif self._results:
+            self._end(self._results[0], None)
 
     def _end(self, result: Result | None, error: BaseException | None) -> None:
         self._outcomes.append((result, error))
@@ -323,35 +552,19 @@ class _Call(Generic[Result]):
             self._ended.release()
 
 
-_undoing: Final[set[asyncio.Task[None]]] = set()
+_background: Final[set[asyncio.Task[None]]] = set()
 """Event loops don't keep their tasks alive."""
+
+
+def _spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    _background.add(task := asyncio.get_running_loop().create_task(work))
+    task.add_done_callback(_background.discard)
+    return task
 
 
 async def _quietly(work: Coroutine[Any, Any, object]) -> None:
     with suppress(QuorateError):
         await work
-
-
-def _run_loop(ready: Future[asyncio.AbstractEventLoop]) -> None:
-    try:
-        loop = new_event_loop()
-    except (OSError, RuntimeError) as error:
-        reason = f"the client can't start ({error}): close other clients, or raise the limit"
-        ready.set_exception(Unavailable(f"{reason} of open files (ulimit -n)"))
-        return
-    asyncio.set_event_loop(loop)
-    # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
-    loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
-    ready.set_result(loop)
-    try:
-        loop.run_forever()
-        tasks = asyncio.all_tasks(loop)
-        for task in tasks:
-            task.cancel()
-        loop.run_until_complete(_all_ended(tasks))
-        loop.run_until_complete(loop.shutdown_asyncgens())
-    finally:
-        loop.close()
 
 
 async def _all_ended(tasks: set[asyncio.Task[Any]]) -> None:
@@ -362,31 +575,23 @@ async def _all_ended(tasks: set[asyncio.Task[Any]]) -> None:
                 await ended(task)
 
 
-def _end_unclosed(
-    process: int, loop: asyncio.AbstractEventLoop, cleanup: list[Cleanup], *, stops: bool
-) -> None:
+def _end_unclosed(used: LoopThread, cleanup: list[Cleanup], *, stops: bool) -> None:
     """Free what an unclosed client has. Its garbage may be collected in any thread."""
-    if process != os.getpid():
+    if used.process != os.getpid():
         return
 
     async def end() -> None:
         for work in cleanup:
             await _quietly(work())
         if stops:
-            loop.stop()
-
-    def begin() -> None:
-        _ending.add(task := loop.create_task(end()))
-        task.add_done_callback(_ending.discard)
+            used.stop()
 
     with suppress(RuntimeError):  # the process ends
-        loop.call_soon_threadsafe(begin)
-    warnings.warn(
-        "a client was never closed: use it in a `with` block", ResourceWarning, stacklevel=2
-    )
-
-
-_ending: Final[set[asyncio.Task[None]]] = set()
+        used.loop.call_soon_threadsafe(lambda: _spawn(end()))
+    if cleanup:  # else it was interrupted while it was made, and nobody could have closed it
+        warnings.warn(
+            "a client was never closed: use it in a `with` block", ResourceWarning, stacklevel=2
+        )
 
 
 def _refuse_green_threads() -> None:
@@ -409,53 +614,120 @@ def _refuse_green_threads() -> None:
 @contextmanager
 def entered(portal: Portal, entering: AbstractAsyncContextManager[Thing]) -> Iterator[Thing]:
     """Use an async context manager in a blocking `with`."""
+    has_left = False
 
-    async def leave_after(error: BaseException) -> None:
-        await entering.__aexit__(type(error), error, error.__traceback__)
+    async def leave(error: BaseException | None) -> None:
+        nonlocal has_left
+        if not has_left:
+            has_left = True
+            kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
+            await entering.__aexit__(kind, error, trace)
+
+    def give_up(_: object = None) -> Coroutine[Any, Any, None]:
+        return leave(asyncio.CancelledError())
 
     # If this is interrupted, the body does not run, which is no success of it.
-    thing = portal.call(entering.__aenter__, lambda _: leave_after(asyncio.CancelledError()))
+    thing = portal.call(entering.__aenter__, give_up)
     try:
-        yield thing
-    except BaseException as error:
-        raised = error
-        # The error of the body is the one to see.
-        with suppress(QuorateError):
-            portal.finish(lambda: leave_after(raised))
-        raise
+        try:
+            yield thing
+        except BaseException as error:
+            # The error of the body is the one to see.
+            with suppress(QuorateError):
+                portal.finish(partial(leave, error))
+            raise
+        portal.finish(partial(leave, None))
+    finally:
+        if not has_left:
+            portal.finish_later(give_up)
 
-    async def leave() -> None:
-        await entering.__aexit__(None, None, None)
 
-    portal.finish(leave)
+class Resuming(Iterator[Thing]):
+    """Iterates over the pages of `next_page`, and goes on after an interruption.
+
+    An empty page ends a loop. `next_page` must lose nothing if it is cancelled.
+    """
+
+    def __init__(self, portal: Portal, next_page: Callable[[], Awaitable[list[Thing]]]) -> None:
+        self._portal = portal
+        self._next_page = next_page
+        # The loop puts items and errors here, since the result of an interrupted call is dropped.
+        self._ready: deque[Thing] = deque()
+        self._error: Exception | None = None
+
+    def __next__(self) -> Thing:
+        ready = self._ready
+        if not ready:
+            try:
+                self._portal.call(self._fill)
+            except Exception as error:
+                if error is self._error:
+                    self._error = None
+                raise
+        if not ready:
+            raise StopIteration
+        item = ready[0]
+        del ready[0]  # an exception may come when `popleft` returns
+        return item
+
+    async def _fill(self) -> None:
+        if self._error is not None:
+            raise self._error
+        try:
+            if not self._ready:
+                self._ready.extend(await self._next_page())
+        except Exception as error:
+            self._error = error
+            raise
 
 
-class follow(Iterator[Thing]):  # noqa: N801  it is used like `iterate`
+class follow(Resuming[Thing]):  # noqa: N801  it is used like `iterate`
     """Iterate over changes in a blocking `for`. After a timeout, another one goes on."""
 
     def __init__(self, portal: Portal, changes: AsyncGenerator[Thing, None]) -> None:
         assert isinstance(changes, Changes)
-        self._portal = portal
+        super().__init__(portal, changes.next_page)
         self._changes: Changes[Thing] = changes
-        self._ready: deque[Thing] = deque()
-
-    def __next__(self) -> Thing:
-        if not self._ready:
-            self._ready.extend(self._portal.call(self._changes.next_page))
-        if not self._ready:
-            raise StopIteration
-        return self._ready.popleft()
 
     def close(self) -> None:
         """End it."""
-        # Once the client is closed, its generators have ended.
-        if self._portal.is_open:
-            self._portal.call(self._changes.aclose)
+        self._portal.release(self._changes.aclose)
+
+
+class WholeOrError(Generator[Thing, None, None]):
+    """A generator that raises again after an exception. A plain one would seem to be complete."""
+
+    def __init__(self, items: Generator[Thing, None, None]) -> None:
+        self._items = items
+        self._is_cut = False
+
+    def __next__(self) -> Thing:
+        if self._is_cut:
+            raise InvalidRequest(CUT_SHORT)
+        self._is_cut = True
+        for item in self._items:  # an exception may come when `next` returns
+            self._is_cut = False
+            return item
+        self._is_cut = False
+        raise StopIteration
+
+    def send(self, value: None, /) -> Thing:
+        """Return the next item."""
+        del value
+        return self.__next__()
+
+    def throw(self, *error: Any) -> Thing:
+        """Raise an error in the generator."""
+        return self._items.throw(*error)
+
+    def close(self) -> None:
+        """End it."""
+        self._items.close()
 
 
 def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Iterator[Thing]:
     """Iterate over the items of an async generator of pages, in a blocking `for`."""
-    # An interrupted read needs a moment to end, and a generator that runs can't be closed.
+    # Another thread may close it while an interrupted read ends, and a running one can't be closed.
     reading = asyncio.Lock()
 
     async def next_page() -> Sequence[Thing] | None:
@@ -466,12 +738,15 @@ def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Ite
         async with reading:
             await pages.aclose()
 
-    try:
-        while (page := portal.call(next_page)) is not None:
-            yield from page
-    finally:
-        if portal.is_open:
-            portal.call(close)
+    def items() -> Generator[Thing, None, None]:
+        try:
+            while (page := portal.call(next_page)) is not None:
+                yield from page
+        except BaseException:
+            portal.release(close)
+            raise
+
+    return WholeOrError(items())
 
 
 def collected(given: Any) -> Any:

@@ -6,11 +6,11 @@ from types import TracebackType
 from typing import Self
 
 from quorate.client.async_client import AsyncClient, resolve_url
+from quorate.client.blocks import guard, guarded
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.client.sync_base import KV, ClientBase, SyncAccounts
 from quorate.client.sync_mixins import Events
-from quorate.errors import QuorateError
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 
@@ -47,7 +47,7 @@ class Client(ClientBase):
         engine, _, name = resolve_url(url).partition(":")
         portal = Portal(shares_data=engine == "memory" and bool(name))
         try:
-            client = portal.run(
+            client = portal.open(
                 lambda: AsyncClient(
                     url,
                     tls=tls,
@@ -58,25 +58,20 @@ class Client(ClientBase):
                     maps=maps,
                 )
             )
+            super().__init__(portal, client)
         except BaseException:
             portal.close()
             raise
-        portal.clean_up_with(client.close)
-        super().__init__(portal, client)
 
     def close(self) -> None:
         """Revoke leases, end watches, close connections. Calls in other threads get an error."""
-        if self._portal.is_open:
-            try:
-                super().close()
-            except QuorateError:
-                if self._portal.is_open:  # else another thread has closed it meanwhile
-                    raise
         self._portal.close()
 
     def __enter__(self) -> Self:
+        guard(self, self._portal.close_later)
         return self
 
+    @guarded()
     def __exit__(
         self,
         kind: type[BaseException] | None,

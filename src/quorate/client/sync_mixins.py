@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Self
 
 from quorate.client.event_stream import EventStream
-from quorate.client.portal import Portal
+from quorate.client.portal import Portal, Resuming
 from quorate.errors import LockLost, QuorateError
 from quorate.recipes.claim import Claim, HeldLock
 from quorate.recipes.locks import ReentrantLock
 from quorate.store.types import Event
 
 
-class Events:
+class Events(Resuming[Event]):
     """The events of a watch, for a `for` loop; also a context manager that closes it.
 
     Once it has started, no event is missed, even between two loops. With a `timeout`, a loop ends
@@ -24,26 +24,16 @@ class Events:
     """
 
     def __init__(self, portal: Portal, stream: EventStream) -> None:
-        self._portal = portal
+        super().__init__(portal, functools.partial(_next_event, stream))
         self._stream = stream
         portal.call(stream.started)
 
     @property
     def revision(self) -> int:
         """The last revision whose events have all been returned."""
-        return self._stream.revision
-
-    def __iter__(self) -> Iterator[Event]:
-        return self
-
-    def __next__(self) -> Event:
-        event = self._portal.call(self._next_event)
-        if event is None:
-            raise StopIteration
-        return event
-
-    async def _next_event(self) -> Event | None:
-        return await anext(self._stream, None)
+        # An event stays here if the call that fetched it was interrupted.
+        waiting = list(self._ready)
+        return waiting[0].kv.mod_revision - 1 if waiting else self._stream.revision
 
     def __enter__(self) -> Self:
         return self
@@ -58,7 +48,12 @@ class Events:
 
     def close(self) -> None:
         """Stop watching."""
-        self._portal.call(self._stream.close)
+        self._portal.release(self._stream.close)
+
+
+async def _next_event(stream: EventStream) -> list[Event]:
+    event = await anext(stream, None)
+    return [] if event is None else [event]
 
 
 class ClaimBody:

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, TypeVar
 
-from quorate.client.portal import Portal
+from quorate.client.portal import Portal, WholeOrError
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.streams.client import in_hand
 from quorate.streams.client.consumer import PAGE, Consumer, Subscription
 from quorate.streams.client.destination import GivenHeaders
@@ -22,6 +23,8 @@ from quorate.streams.client.producer import Producer
 from quorate.streams.client.sender import Outgoing
 from quorate.streams.client.topic import Compression, Topic
 from quorate.streams.client.values import Value
+
+Item = TypeVar("Item")
 
 
 class SyncProducer(Generic[Value]):
@@ -40,6 +43,8 @@ class SyncProducer(Generic[Value]):
         """Messages on their way to the loop."""
         self._queued_bytes = 0
         self._is_posted = False
+        self._closes_at_exit = False
+        self._closing: asyncio.Task[None] | None = None
 
     def send(
         self,
@@ -52,15 +57,21 @@ class SyncProducer(Generic[Value]):
     ) -> None:
         """Queue a message, as for `Topic.send`. Waits only while 8 MiB are unacknowledged."""
         message = self._encode(value, key, headers, time, partition)
-        if not self._wrapped.takes(message, self._queued_bytes) or not self._portal.is_open:
+        takes = self._closes_at_exit and self._wrapped.takes(message, self._queued_bytes)
+        if not takes or not self._portal.is_open:
             self._portal.call(lambda: self._wrapped.prepare(message))
-            atexit.unregister(self._close_at_exit)
-            atexit.register(self._close_at_exit)
-        self._queue.append(message)
-        self._queued_bytes += message[5]
-        if not self._is_posted:
-            self._is_posted = True
-            self._portal.post(self._hand_over)
+            if not self._closes_at_exit:
+                atexit.register(self._close_at_exit)
+                self._closes_at_exit = True
+        try:
+            self._queue.append(message)
+            self._queued_bytes += message[5]
+            if not self._is_posted:
+                self._is_posted = True
+                self._portal.post(self._hand_over)
+        except BaseException:
+            self._portal.post(self._hand_over)  # else this and all later messages would stay here
+            raise
 
     def flush(self) -> None:
         """Wait until a majority has all queued messages on disk."""
@@ -69,9 +80,19 @@ class SyncProducer(Generic[Value]):
 
     def close(self) -> None:
         """Wait for all messages like `flush`, and stop accepting new ones."""
+        try:
+            self._portal.finish(self._close)
+        except QuorateError:
+            atexit.unregister(self._close_at_exit)
+            raise
         atexit.unregister(self._close_at_exit)
-        self._portal.run(self._hand_over)
-        self._portal.call(self._wrapped.close)
+
+    async def _close(self) -> None:
+        """Close it once, so that a call after an interrupted one gets the true outcome."""
+        if self._closing is None:
+            self._hand_over()
+            self._closing = asyncio.create_task(self._wrapped.close())
+        await shielded(self._closing)
 
     def _close_at_exit(self) -> None:
         if self._portal.is_open:  # else the client has closed it, or this is a forked process
@@ -89,7 +110,8 @@ class SyncProducer(Generic[Value]):
         try:
             self.close()
         except QuorateError as failure:
-            if failure is not error:
+            # A generator may be collected where nobody can wait.
+            if failure is not error and not (kind is GeneratorExit and not self._portal.can_wait):
                 raise
 
     def _hand_over(self) -> None:
@@ -121,9 +143,7 @@ class TopicBody(Generic[Value]):
     ) -> Iterator[Message[Value]]:
         """Iterate over the messages; see `Topic.consume`. A thread keeps the membership alive."""
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        with self._consumer(wanted) as consumer:
-            while self._portal.call(consumer.advance):
-                yield from consumer.each()
+        return WholeOrError(self._consumed(wanted, PAGE, Consumer.each))
 
     def batches(  # noqa: PLR0913  those of `consume`, and a size
         self,
@@ -140,9 +160,7 @@ class TopicBody(Generic[Value]):
         if type(size) is not int or size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size!r}")
         wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        with self._consumer(wanted) as consumer:
-            while self._portal.call(lambda: consumer.advance(size)):
-                yield consumer.take(size)
+        return WholeOrError(self._consumed(wanted, size, lambda each: [each.take(size)]))
 
     def follow(self, database: Any, table: str, *, wait: bool = True) -> None:
         """Stream a table into the topic as JSON: first its rows, then each change exactly once.
@@ -156,15 +174,20 @@ class TopicBody(Generic[Value]):
         source = getattr(database, "_wrapped", database)
         self._portal.call(lambda: self._wrapped.follow(source, table, wait=wait))
 
-    @contextmanager
-    def _consumer(self, wanted: Subscription) -> Iterator[Consumer]:
+    def _consumed(
+        self, wanted: Subscription, size: int, take: Callable[[Consumer], Iterable[Item]]
+    ) -> Generator[Item, None, None]:
         portal = self._portal
-        consumer = portal.run(lambda: Consumer(self._wrapped.destination, wanted))
-        in_hand.enter(consumer)
+
+        async def begin() -> Consumer:
+            return Consumer(self._wrapped.destination, wanted)
+
+        consumer = portal.call(begin, Consumer.close)
         try:
-            yield consumer
-        finally:
-            if portal.is_own_thread:  # the garbage collector has found the iterator
-                consumer.close_soon()
-            elif portal.is_open:
-                portal.call(consumer.close)
+            in_hand.enter(consumer)
+            while portal.call(lambda: consumer.advance(size)):
+                yield from take(consumer)
+            portal.release(consumer.close)
+        except BaseException:
+            portal.release(consumer.close)
+            raise

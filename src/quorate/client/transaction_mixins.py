@@ -7,12 +7,13 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
 
+from quorate.client.blocks import guard, guarded
 from quorate.client.portal import Portal
 from quorate.client.sync_database import SyncDatabase, SyncTransaction
 from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders
-from quorate.transactions.current import enter
+from quorate.transactions.current import enter, open_transaction
 from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.transaction import DistributedTransaction, SessionT
@@ -28,12 +29,15 @@ class DistributedTransactionBody:
     _portal: Portal
     _wrapped: DistributedTransaction
     _before: DistributedTransaction | None = None
+    _is_entered = False
 
     def __enter__(self) -> Self:
         check_not_in_dependency()
+        if not self._is_entered:  # else it is refused, and the outer block goes on
+            self._before = open_transaction()
+            guard(self, self._give_up)
         # If the thread is interrupted meanwhile, the name must not stay reserved.
-        leave = partial(self._wrapped.__aexit__, KeyboardInterrupt, KeyboardInterrupt(), None)
-        wrapped = self._portal.call(self._wrapped.__aenter__, lambda _: leave())
+        wrapped = self._portal.call(self._enter, lambda _: self._undo_unless_left())
         self._before = enter(wrapped)
         if wrapped is self._wrapped:
             return self
@@ -41,6 +45,23 @@ class DistributedTransactionBody:
         joined._wrapped = wrapped  # noqa: SLF001  the same class
         return joined
 
+    async def _enter(self) -> DistributedTransaction:
+        wrapped = await self._wrapped.__aenter__()
+        self._is_entered = True
+        return wrapped
+
+    async def _undo_unless_left(self) -> None:
+        if self._is_entered:
+            self._is_entered = False
+            await self._wrapped.__aexit__(KeyboardInterrupt, KeyboardInterrupt(), None)
+
+    def _give_up(self) -> None:
+        """Undo the transaction of an interrupted `with`, which later ones must not join."""
+        if self._is_entered:
+            enter(self._before)
+            self._portal.finish_later(self._undo_unless_left)
+
+    @guarded()
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -55,9 +76,13 @@ class DistributedTransactionBody:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        async def leave() -> None:
+            self._is_entered = False
+            await self._wrapped.__aexit__(kind, error, trace)
+
         enter(self._before)
         try:
-            self._portal.finish(lambda: self._wrapped.__aexit__(kind, error, trace))
+            self._portal.finish(leave)
         except QuorateError:
             # The error of the body is the one to see.
             if error is None:

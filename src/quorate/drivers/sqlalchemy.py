@@ -15,6 +15,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from types import ModuleType
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
@@ -266,6 +267,17 @@ class AwaitingLink(ThreadLink):
     def roll_back(self) -> None:
         """Roll the transaction back, without blocking the caller's event loop."""
         self.call(self.connection.roll_back)
+
+    # The others of `ThreadLink` would block that loop too.
+    commit = Link.commit
+    begin_again = Link.begin_again
+
+    def settle(self, *, stops: bool = False) -> None:
+        """Wait for a rollback that was left to the client's thread."""
+        del stops
+        if self.interrupted is not None:
+            self.call(partial(self._portal.settled, self.interrupted))
+            self.interrupted = None
 
     def close(self) -> None:
         """Roll back, and give up the connection."""

@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
-from quorate.errors import PathExists, PathIsDirectory, QuorateError, Unavailable
+from quorate.errors import InvalidRequest, PathExists, PathIsDirectory, QuorateError, Unavailable
 from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import FileReader, Files
 from quorate.files.client.links import follow_links
@@ -54,14 +54,14 @@ class Caller(Protocol):
 
 def buffered_reader(caller: Caller, reader: FileReader) -> io.BufferedReader:
     """Return an open file that reads one version."""
-    return io.BufferedReader(_Input(caller, reader, reader.info.path), PIECE_BYTES)
+    return _buffered(io.BufferedReader, _Input(caller, reader, reader.info.path), PIECE_BYTES)
 
 
 def buffered_writer(
     caller: Caller, writer: FileWriter, finish: Callable[[], Coroutine[Any, Any, None]]
 ) -> io.BufferedWriter:
     """Return an open file to write. Closing it calls `finish`, which publishes the file."""
-    return io.BufferedWriter(_Output(caller, writer, finish), PIECE_BYTES)
+    return _buffered(_Writes, _Output(caller, writer, finish), PIECE_BYTES)
 
 
 def buffered_editor(
@@ -69,7 +69,17 @@ def buffered_editor(
 ) -> io.BufferedRandom | io.BufferedWriter:
     """Return an open file to change in place: with "a" at its end, and with "+" to read as well."""
     raw = _Changes(caller, editor, appends="a" in mode)
-    return _ExactWrites(raw, BLOCK_BYTES) if "+" in mode else io.BufferedWriter(raw, PIECE_BYTES)
+    if "+" in mode:
+        return _buffered(_ExactWrites, raw, BLOCK_BYTES)
+    return _buffered(_Writes, raw, PIECE_BYTES)
+
+
+def _buffered(kind: Callable[[Any, int], Result], raw: io.RawIOBase, size: int) -> Result:
+    """Put a buffer around a file. That drops any exception of `tell`, so no Python code answers."""
+    setattr(raw, "tell", raw.tell().__int__)  # noqa: B010  it hides a method
+    file = kind(raw, size)
+    delattr(raw, "tell")
+    return file
 
 
 async def editor_for(files: Files, path: str, mode: str) -> FileEditor:
@@ -93,6 +103,29 @@ async def check_target(files: Files, path: str, *, new: bool) -> str:
     return "/".join(names)
 
 
+def _flush_or_fail(file: io.BufferedWriter | io.BufferedRandom) -> None:
+    """Empty a buffer before it is closed. If that is interrupted, the file must not appear.
+
+    Python's own `close` would close the raw file all the same, which publishes it without its end.
+    """
+    raw = file.raw
+    assert isinstance(raw, _Output)
+    if not (file.closed or raw.is_forgotten or getattr(file, "_finalizing", False)):
+        try:
+            file.flush()
+        except BaseException as error:
+            raw.discard(error)
+            raise
+
+
+class _Writes(io.BufferedWriter):
+    """Publishes all that was written, or nothing."""
+
+    def close(self) -> None:
+        _flush_or_fail(self)
+        super().close()
+
+
 class _ExactWrites(io.BufferedRandom):
     """Writes only what the program has written.
 
@@ -109,12 +142,18 @@ class _ExactWrites(io.BufferedRandom):
         self._end = self.tell()
         return size
 
+    def close(self) -> None:
+        _flush_or_fail(self)
+        super().close()
+
 
 class _Input(io.RawIOBase):
     """Reads a file at any place."""
 
     _place = 0
     """Where the next read or write begins."""
+    _is_cut = False
+    """Whether a read was interrupted. Python's buffers drop what they had for that call."""
 
     def __init__(self, caller: Caller, reader: FileReader | FileEditor, name: str) -> None:
         self.name = name
@@ -132,13 +171,31 @@ class _Input(io.RawIOBase):
         if whence not in starts or starts[whence] + offset < 0:
             raise _NoSuchPlaceError(errno.EINVAL, f"invalid seek: offset {offset}, whence {whence}")
         self._place = starts[whence] + offset
+        self._is_cut &= whence == os.SEEK_CUR  # that is also how `tell` asks
         return self._place
 
     def readinto(self, buffer: Any, /) -> int:
+        return self._reading(self._read_into, buffer)
+
+    def _read_into(self, buffer: Any) -> int:
         view = memoryview(buffer).cast("B")
         data = self._read(self._place + len(view))
         view[: len(data)] = data
         return len(data)
+
+    def _reading(self, read: Callable[[Any], Result], argument: object) -> Result:
+        if self._is_cut:
+            raise InvalidRequest(
+                f"a read of {self.name} was interrupted, so bytes may be missing: seek to where "
+                "you want to continue"
+            )
+        try:
+            return read(argument)
+        except QuorateError:
+            raise
+        except BaseException:
+            self._is_cut = True
+            raise
 
     def close(self) -> None:
         if not self.closed:
@@ -147,7 +204,7 @@ class _Input(io.RawIOBase):
 
     def readall(self) -> bytes:
         # In one call, the next parts are fetched while one arrives.
-        return self._read(None)
+        return self._reading(self._read, None)
 
     def _read(self, end: int | None) -> bytes:
         start = self._place
@@ -173,7 +230,8 @@ class _Output(io.RawIOBase):
         self._handled = sys.exception()
         """An error that was being handled already when the file was opened."""
         self._failure: BaseException | None = None
-        self._forgotten = False
+        self._is_told = False
+        self.is_forgotten = False
 
     def writable(self) -> bool:
         return True
@@ -182,17 +240,23 @@ class _Output(io.RawIOBase):
         return self._size
 
     def write(self, data: Any, /) -> int:
-        # The caller may use its buffer again while an interrupted call still reads from it.
-        copy = bytes(data)
-        # After a failure, buffers are still emptied into this file. `close` tells of the failure.
-        if self._failure is None and not self._forgotten:
-            try:
+        try:
+            # The caller may use its buffer again while an interrupted call still reads from it.
+            copy = bytes(data)
+            size = len(copy)
+            # After a failure, buffers are still emptied into this file. `close` tells of it.
+            if self._failure is None and not self.is_forgotten:
                 self._send(copy)
-            except BaseException as error:
-                self._failure = error
-                raise
-        self._size += len(copy)
-        return len(copy)
+        except BaseException as error:
+            self._failure = error
+            raise
+        self._size += size
+        return size
+
+    def discard(self, error: BaseException) -> None:
+        """Close the file without publishing it. The caller raises the error."""
+        self._failure, self._is_told = error, True
+        self.close()
 
     def _send(self, data: bytes) -> None:
         self._caller.call(lambda: self._writer.write(data))
@@ -202,12 +266,12 @@ class _Output(io.RawIOBase):
             return
         try:
             # Python sets `_finalizing` when it collects an object that is still open.
-            if self._forgotten or getattr(self, "_finalizing", False):
+            if self.is_forgotten or getattr(self, "_finalizing", False):
                 self._forget()
             elif (by_error := self._ends_with_error()) or self._failure is not None:
                 with suppress(QuorateError):  # the first error is the one to see
                     self._caller.call(self._writer.give_up)
-                if not by_error:
+                if not (by_error or self._is_told or _is_on_its_way(self._failure)):
                     raise Unavailable(f"{self.name} was not written: {self._failure}")
                 if isinstance(ending := sys.exception(), SystemExit | GeneratorExit):
                     # No traceback will tell of it.
@@ -221,7 +285,7 @@ class _Output(io.RawIOBase):
 
     def _dealloc_warn(self, _source: object) -> None:
         """Note that nobody closed the file. Python's buffers call this when they are collected."""
-        self._forgotten = True
+        self.is_forgotten = True
 
     def _forget(self) -> None:
         logger.warning("%s was not written, because it was never closed", self.name)
@@ -248,6 +312,15 @@ class _Output(io.RawIOBase):
                 return False
             frame = frame.f_back
         return True
+
+
+def _is_on_its_way(failure: BaseException | None) -> bool:
+    """Return whether only Python's buffers have seen a failure of `write` so far.
+
+    They close the file and then raise it, and another error would replace a KeyboardInterrupt.
+    """
+    trace = None if failure is None else failure.__traceback__
+    return trace is not None and trace.tb_frame.f_code is _Output.write.__code__
 
 
 def _is_leaving(code: bytes, place: int) -> bool:

@@ -19,7 +19,7 @@ from quorate.dht.requests import NEVER, Found, Version
 from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
-from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.changes import Changes, whole_or_error
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 
@@ -209,6 +209,7 @@ class Map(Generic[KeyT, Value]):
         result = await self._encoded_keys.update(encoded_key, path, packed, form, shape)
         return msgspec.msgpack.decode(result)
 
+    @whole_or_error
     async def find(
         self, function: str | Callable[..., Any], value: Key
     ) -> AsyncIterator[tuple[KeyT, Value]]:
@@ -273,6 +274,7 @@ class Map(Generic[KeyT, Value]):
         for batch in in_batches(writes):
             await self._encoded_keys.put_many(batch, consistency)
 
+    @whole_or_error
     async def items(
         self, *, consistency: MapConsistency | None = None
     ) -> AsyncIterator[tuple[KeyT, Value]]:
@@ -285,18 +287,21 @@ class Map(Generic[KeyT, Value]):
             for item in page:
                 yield item
 
+    @whole_or_error
     async def keys(self) -> AsyncIterator[KeyT]:
         """Iterate over the keys, like `items`."""
         async for page in self.pages():
             for key, _ in page:
                 yield key
 
+    @whole_or_error
     async def values(self) -> AsyncIterator[Value]:
         """Iterate over the values, like `items`."""
         async for page in self.pages():
             for _, value in page:
                 yield value
 
+    @whole_or_error
     async def pages(
         self, *, consistency: MapConsistency | None = None
     ) -> AsyncGenerator[list[tuple[KeyT, Value]], None]:

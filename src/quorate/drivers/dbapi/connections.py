@@ -17,6 +17,7 @@ from typing import Any, Final, Literal, Self, TypeAlias, overload
 
 from msgspec.structs import replace
 
+from quorate.client.blocks import guard, guarded
 from quorate.drivers.dbapi.batches import Batch
 from quorate.drivers.dbapi.blobs import Blob
 from quorate.drivers.dbapi.errors import translated
@@ -32,6 +33,7 @@ from quorate.drivers.dbapi.values import (
     with_escaped_text,
     with_text_as_bytes,
 )
+from quorate.runtime.concurrency.changes import CUT_SHORT
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import Isolation
 from quorate.sql.client.parameters import plain
@@ -96,6 +98,8 @@ class Connection:
 
     _link: Link | None = None
     _is_ready = False
+    _owes_begin = False
+    """Whether an interruption may have kept a connection without `autocommit` from its BEGIN."""
 
     def __init__(  # noqa: PLR0913, PLR0917  the arguments of sqlite3
         self,
@@ -129,15 +133,20 @@ class Connection:
         """By thread, what its running `executemany` has taken."""
         self._overrun: Iterator[Given] | None = None
         """The last iterator from which a failed `executemany` has read ahead."""
-        with translated():
-            self._link = link or ThreadLink(
-                parse_url(database), credentials=credentials, tls=tls, timeout=timeout
-            )
         self._functions = DefinedFunctions(is_here=database.startswith("memory:"))
-        self._link.connection.spool_results()
-        self._is_ready = True
-        if self._autocommit is False:
-            self._begin("BEGIN")
+        try:
+            with translated():
+                self._link = link or ThreadLink(
+                    parse_url(database), credentials=credentials, tls=tls, timeout=timeout
+                )
+            self._link.connection.spool_results()
+            self._is_ready = True
+            if self._autocommit is False:
+                self._begin("BEGIN")
+        except BaseException:
+            if self._link is not None and link is None:
+                self._link.close()
+            raise
 
     # Transactions.
 
@@ -169,11 +178,10 @@ class Connection:
     def autocommit(self, value: int) -> None:
         link = self._flushed()
         value = _checked_autocommit(value)
-        self._autocommit = value
+        self._autocommit, self._owes_begin = value, value is False
         if value is True and link.connection.needs_end:
             self._end("COMMIT")
-        if value is False and not link.connection.needs_end:
-            self._begin("BEGIN")
+        self._flushed()
 
     @property
     def in_transaction(self) -> bool:
@@ -220,9 +228,21 @@ class Connection:
 
     def rollback(self) -> None:
         """Roll the transaction back, if there is one."""
-        self._check()
-        if self._autocommit is not True:
-            self._end("ROLLBACK")
+        try:
+            self._check()
+            if self._autocommit is not True:
+                self._end("ROLLBACK")
+        except sqlite3.Error:
+            raise
+        except BaseException:
+            self._roll_back_later()
+            raise
+
+    def _roll_back_later(self) -> None:
+        """Make up for an interrupted rollback, or the next commit would include what it was for."""
+        if self._link is not None and self._autocommit is not True:
+            self._owes_begin = True
+            self._link.roll_back_later()
 
     def _begin(self, text: str, *, at_once: bool = True) -> None:
         link = self._flushed()
@@ -239,19 +259,23 @@ class Connection:
             raise
 
     def _end(self, text: str) -> None:
-        link = self._flushed()
+        link = self._flushed(stops=text == "ROLLBACK")
         connection = link.connection
         if text == "ROLLBACK" and not link.can_wait():
-            connection.abandon(begins_again=self._autocommit is False)
+            self._roll_back_later()
             return
         try:
             if connection.needs_end:
                 self._report(text)
-                with translated():
-                    link.call(connection.commit) if text == "COMMIT" else link.roll_back()
+            with translated():
+                if text == "COMMIT":
+                    link.commit()
+                elif connection.needs_end:
+                    link.roll_back()
         finally:
-            if self._autocommit is False and not connection.needs_end:
-                self._begin("BEGIN")
+            self._owes_begin = self._autocommit is False
+            if link.interrupted is None:
+                self._flushed()
 
     # Statements.
 
@@ -380,6 +404,8 @@ class Connection:
         try:
             yield
         except Exception as error:
+            if link.interrupted is not None:  # any other request would wait for the statement
+                raise
             was_sent = error.__cause__ is not None
             if begins and was_sent and link.connection.lacks_lock:
                 link.call(link.connection.roll_back)  # as after a BEGIN IMMEDIATE that has failed
@@ -530,17 +556,27 @@ class Connection:
         if not self._is_ready:
             raise sqlite3.ProgrammingError("Base Connection.__init__ not called.")
         self._check_thread()
-        if self._link is not None:
+        link = self._link
+        if link is None:
+            return
+        if self._batches:
             self._flushed()
-        link, self._link = self._link, None
-        if link is not None:
+        self._link = None
+        try:
             with translated():
                 link.close()
+        except sqlite3.Error:
+            raise
+        except BaseException:
+            link.finish_closing()
+            raise
 
     def __enter__(self) -> Self:
         self._check()
+        guard(self, self._roll_back_later)
         return self
 
+    @guarded(sqlite3.Error)
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -552,8 +588,11 @@ class Connection:
             return False
         try:
             self.commit()
-        except BaseException:
+        except sqlite3.Error:
             self.rollback()
+            raise
+        except BaseException:
+            self._roll_back_later()
             raise
         return False
 
@@ -581,9 +620,22 @@ class Connection:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
         return self._link
 
-    def _flushed(self) -> Link:
-        """Do the same, and run what an `executemany` has taken whose iterator makes this call."""
+    def _flushed(self, *, stops: bool = False) -> Link:
+        """Do the same, and end what comes before this call.
+
+        That is an interrupted call, which a rollback `stops`, and what an `executemany` has taken
+        whose iterator makes this call.
+        """
         link = self._check()
+        if link.interrupted is not None:
+            with translated():
+                link.settle(stops=stops)
+        if self._owes_begin and link.can_wait():
+            if self._autocommit is False and not link.connection.needs_end:
+                self._report("BEGIN")
+                with translated():
+                    link.begin_again()
+            self._owes_begin = False
         if self._batches and (batch := self._batches.get(threading.get_ident())):
             batch.flush()
         return link
@@ -688,28 +740,46 @@ class Cursor:
 
     def fetchone(self) -> Any:
         """Return the next row, or None."""
-        return next(self, None)
+        for row in self:  # an exception of a signal handler may come when `next` returns
+            return row
+        return None
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         """Return the next `size` rows, or fewer at the end."""
         size = self.arraysize if size is None else size
-        return list(islice(self._made_rows(), None if size < 0 else size))
+        return self._fetch(None if size < 0 else size)
 
     def fetchall(self) -> list[Any]:
         """Return the remaining rows."""
-        return list(self._made_rows())
+        return self._fetch(None)
 
-    def _made_rows(self) -> Iterator[Any]:
-        """Return the remaining rows as they are, if nothing has to be made of them."""
+    def _fetch(self, size: int | None) -> list[Any]:
         self._check()
-        return self if self._converts or self.row_factory is not None else self._rows
+        is_made = self._converts or self.row_factory is not None
+        rows = islice(self if is_made else self._rows, size)
+        try:
+            return list(rows)
+        except sqlite3.Error:
+            raise
+        except BaseException:
+            self._rows = _MissingRows()
+            raise
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Any:
         self._check()
-        row = next(self._rows)
+        try:
+            row = next(self._rows)
+            return self._made(row) if self._converts or self.row_factory is not None else row
+        except (StopIteration, sqlite3.Error):
+            raise
+        except BaseException:
+            self._rows = _MissingRows()
+            raise
+
+    def _made(self, row: tuple[Any, ...]) -> Any:
         if self._converts:
             self._is_busy = True
             try:
@@ -781,6 +851,13 @@ class Cursor:
         return self._shape
 
 
+class _MissingRows(Iterator[tuple[Value, ...]]):
+    """The rest of a result, after an exception has dropped rows that were taken from it."""
+
+    def __next__(self) -> tuple[Value, ...]:
+        raise sqlite3.OperationalError(CUT_SHORT)
+
+
 async def _watched(
     work: Coroutine[Any, Any, Result], handler: Callable[[], object], stop: Callable[[], None]
 ) -> Result:
@@ -790,7 +867,7 @@ async def _watched(
 
     def poll() -> None:
         nonlocal timer
-        with suppress(Exception):
+        with suppress(BaseException):
             if not handler():
                 timer = loop.call_later(PROGRESS_SECONDS, poll)
                 return

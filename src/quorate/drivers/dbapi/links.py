@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.client.async_client import AsyncClient, resolve_url
+from quorate.client.blocks import under_lock
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi.urls import DatabaseUrl
+from quorate.errors import QuorateError
 from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
-from quorate.sql.client.connection import DatabaseConnection
+from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.store.credentials import Credentials
 from quorate.store.port import Store
 
@@ -27,6 +29,8 @@ class Link(Protocol):
 
     connection: DatabaseConnection
     store: Store
+    interrupted: int | None = None
+    """The thread that has left a call, until `settle`. The connection may still change."""
 
     def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result."""
@@ -34,6 +38,23 @@ class Link(Protocol):
     def roll_back(self) -> None:
         """Roll the transaction back, if there is one, even if the caller is interrupted."""
         self.call(self.connection.roll_back)
+
+    def commit(self) -> None:
+        """Commit the transaction, if there is one."""
+        if self.connection.needs_end:
+            self.call(self.connection.commit)
+
+    def begin_again(self) -> None:
+        """Begin the transaction that a connection without `autocommit` always has."""
+        self.call(partial(self.connection.begin, Isolation.DEFERRED))
+
+    def roll_back_later(self) -> None:
+        """Let the transaction be rolled back before the next call, without waiting for it."""
+        self.connection.abandon()
+
+    def settle(self, *, stops: bool = False) -> None:
+        """Wait for the end of an interrupted call. A rollback `stops` a statement."""
+        del stops
 
     def can_wait(self) -> bool:
         """Return False in the thread of the async code, where a collector may free a connection."""
@@ -44,6 +65,10 @@ class Link(Protocol):
 
     def close(self) -> None:
         """Give up the connection. Its transaction is rolled back."""
+
+    def finish_closing(self) -> None:
+        """Do what an interrupted `close` has left undone."""
+        self.roll_back_later()
 
 
 def tls_for(url: DatabaseUrl, given: TlsConfig | None) -> TlsConfig | None:
@@ -56,32 +81,20 @@ def tls_for(url: DatabaseUrl, given: TlsConfig | None) -> TlsConfig | None:
 class SharedClient:
     """A client for all connections of this process to one store."""
 
-    def __init__(
-        self,
-        store: str,
-        credentials: Credentials | None,
-        tls: TlsConfig | None,
-        timeout: float,
-    ) -> None:
-        self.users = 0
-        """How many connections were opened, and not closed."""
-        self.forgotten: list[None] = []
-        """One item for each of them that is garbage. Its collector can't wait for the lock."""
-        self.portal = Portal(shares_data=store.startswith("memory:") and store != "memory:")
-        try:
-            self.client = self.portal.run(
-                lambda: AsyncClient(store, tls=tls, credentials=credentials, timeout=timeout)
-            )
-        except BaseException:
-            self.portal.close()
-            raise
-        self.portal.clean_up_with(self.client.close)
+    client: AsyncClient
 
-    def close(self) -> None:
-        """End the client and its thread."""
-        if self.portal.is_open:
-            self.portal.call(self.client.close)
-        self.portal.close()
+    def __init__(self, store: str) -> None:
+        self.users: set[object] = set()
+        """One item for each open connection. A collector removes it without the lock."""
+        self.portal = Portal(shares_data=store.startswith("memory:") and store != "memory:")
+
+    def start(
+        self, store: str, credentials: Credentials | None, tls: TlsConfig | None, timeout: float
+    ) -> None:
+        """Make the client. Not the constructor does so, whose result an exception may drop."""
+        self.client = self.portal.open(
+            lambda: AsyncClient(store, tls=tls, credentials=credentials, timeout=timeout)
+        )
 
 
 _clients: Final[weakref.WeakValueDictionary[Any, SharedClient]] = weakref.WeakValueDictionary()
@@ -101,14 +114,14 @@ def _unlock_in_child() -> None:
 after_fork(_unlock_in_child)
 
 
-@contextmanager
-def _locked() -> Iterator[None]:
-    _locking.add(threading.get_ident())
+def _locked(work: Callable[[], Result]) -> Result:
+    """Call a function under the lock of `_clients`."""
+    thread = threading.get_ident()
     try:
-        with _lock:
-            yield
+        _locking.add(thread)
+        return under_lock(_lock, work)
     finally:
-        _locking.discard(threading.get_ident())
+        _locking.discard(thread)
 
 
 def client_timeout(timeout: float | None) -> float:
@@ -127,42 +140,106 @@ class ThreadLink(Link):
         tls: TlsConfig | None = None,
         timeout: float | None = None,
     ) -> None:
-        with _locked():
-            made_with = (
-                resolve_url(url.store),
-                credentials,
-                tls_for(url, tls),
-                client_timeout(timeout),
-            )
-            key = (os.getpid(), id(self) if url.is_private else 0, *made_with)
-            client = _clients.get(key)
+        self._user = object()
+        self._client: SharedClient | None = None
+        self._failed_commit: QuorateError | None = None
+        """Why the last call has failed, if it was a commit whose caller has not seen that."""
+        made_with = resolve_url(url.store), credentials, tls_for(url, tls), client_timeout(timeout)
+        key = (os.getpid(), id(self) if url.is_private else 0, *made_with)
+
+        def join() -> SharedClient:
+            client = self._client = _clients.get(key)
             if client is None:
-                client = _clients[key] = SharedClient(*made_with)
-            client.users += 1
-        self._client: SharedClient | None = client
-        self._portal = client.portal
-        self.store = client.client.store
-        self.connection = self._portal.run(
-            lambda: DatabaseConnection(client.client.database(url.name), timeout=timeout)
-        )
-        # If somebody forgets to close a connection, its transaction must not hold up others.
-        self._finalizer = weakref.finalize(self, _forget, client, self.connection.abandon)
-        self._finalizer.atexit = False
+                client = self._client = SharedClient(made_with[0])
+                client.start(*made_with)
+                _clients[key] = client
+            client.users.add(self._user)
+            return client
+
+        try:
+            client = _locked(join)
+            self._portal = client.portal
+            self.store = client.client.store
+            self.connection = self._portal.run(
+                lambda: DatabaseConnection(client.client.database(url.name), timeout=timeout)
+            )
+            # If somebody forgets to close a connection, its transaction must not hold up others.
+            abandon = self.connection.abandon
+            self._finalizer = weakref.finalize(self, _forget, client, self._user, abandon)
+            self._finalizer.atexit = False
+        except BaseException:
+            self._leave_client()
+            raise
 
     def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result.
 
         As with a file, the exception of a signal handler leaves the transaction open.
         """
-        return self._portal.call(lambda: self.connection.shield(function))
+        self._failed_commit = None
+        return self._noting(self._portal.call, lambda: self.connection.shield(function))
+
+    def commit(self) -> None:
+        """Commit the transaction, if there is one. Else raise why an interrupted commit failed."""
+
+        async def commit() -> None:
+            try:
+                await self.connection.commit()
+            except QuorateError as error:
+                self._failed_commit = error
+                raise
+
+        try:
+            if self.connection.needs_end and self._failed_commit is None:
+                self.call(commit)
+            if self._failed_commit is not None:
+                raise self._failed_commit
+        except QuorateError:
+            self._failed_commit = None
+            raise
+
+    def begin_again(self) -> None:
+        """Begin the transaction that a connection without `autocommit` always has."""
+        # This is not the program's call, so it does not forget a failed commit.
+        self._noting(self._portal.call, partial(self.connection.begin, Isolation.DEFERRED))
 
     def roll_back(self) -> None:
         """Roll the transaction back, if there is one, even if the caller is interrupted."""
-        self._portal.finish(self.connection.roll_back)
+        self._failed_commit = None
+        self._noting(self._portal.finish, self.connection.roll_back)
+
+    def roll_back_later(self) -> None:
+        """Let the transaction be rolled back before the next call, without waiting for it."""
+        self.interrupted = threading.get_ident()
+        self._portal.finish_later(self.connection.roll_back)
+
+    def _noting(
+        self,
+        call: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Result],
+        function: Callable[[], Coroutine[Any, Any, Result]],
+    ) -> Result:
+        try:
+            return call(function)
+        except QuorateError:
+            raise
+        except BaseException:
+            self.interrupted = threading.get_ident()
+            raise
+
+    def settle(self, *, stops: bool = False) -> None:
+        """Wait for the end of an interrupted call. A rollback `stops` a statement."""
+
+        async def settle(thread: int) -> None:
+            await self._portal.settled(thread)  # a pool may have passed the connection on
+            await self.connection.settle(stops=stops)
+
+        if self.interrupted is not None and self._portal.is_open and self.can_wait():
+            self._portal.call(partial(settle, self.interrupted))
+            self.interrupted = None
 
     def can_wait(self) -> bool:
-        """Return False in the client's thread."""
-        return not self._portal.is_own_thread
+        """Return False in the client's thread, and while Python shuts down."""
+        return self._portal.can_wait
 
     def interrupt(self) -> None:
         """Stop the call of another thread."""
@@ -170,28 +247,44 @@ class ThreadLink(Link):
 
     def close(self) -> None:
         """Give up the connection. The last one closes the client."""
-        client, self._client = self._client, None
-        if client is None:
+        if self._client is None:
             return
         if not self.can_wait() or threading.get_ident() in _locking:
+            self._client = None
             self._finalizer()  # a garbage collection has called this
             return
-        self._finalizer.detach()
         try:
-            if self._portal.is_open:  # not in a forked process
-                self._portal.call(self.connection.close)
-        finally:
-            with _locked():
-                client.users -= 1
-                is_last = client.users == len(client.forgotten)
-                if is_last:
-                    for key in [key for key, known in _clients.items() if known is client]:
-                        del _clients[key]
-            if is_last:
-                client.close()
+            self._portal.release(self.connection.close)
+        except QuorateError:
+            self._leave_client()
+            raise
+        self._leave_client()
+        self._finalizer.detach()
+
+    def finish_closing(self) -> None:
+        """Do what an interrupted `close` has left undone."""
+        self._portal.finish_later(self.connection.close)
+        self._leave_client(waits=False)
+        self._finalizer.detach()
+
+    def _leave_client(self, *, waits: bool = True) -> None:
+        client = self._client
+        if client is None:
+            return
+
+        def leave() -> bool:
+            client.users.discard(self._user)
+            is_last = not client.users
+            for key in [key for key, known in _clients.items() if is_last and known is client]:
+                del _clients[key]
+            return is_last
+
+        if _locked(leave):
+            client.portal.close() if waits else client.portal.close_later()
+        self._client = None
 
 
-def _forget(client: SharedClient, abandon: Callable[[], None]) -> None:
+def _forget(client: SharedClient, user: object, abandon: Callable[[], None]) -> None:
     """Give up a connection that was never closed."""
-    client.forgotten.append(None)
+    client.users.discard(user)
     client.portal.post(abandon)

@@ -205,6 +205,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
     transaction_mode: str | None
     _has_atomic = False
     """Whether the transaction of an `atomic()` may be open."""
+    _is_switching = False
+    """Whether `set_autocommit` is running."""
 
     def get_connection_params(self) -> dict[str, Any]:
         """Return the arguments of `connect`.
@@ -227,20 +229,40 @@ class DatabaseWrapper(base.DatabaseWrapper):
         with debug_transaction(self, "BEGIN"), self.wrap_database_errors:
             self.connection.begin("IMMEDIATE", at_once=False)
 
-    def _set_autocommit(self, autocommit: bool) -> None:  # noqa: FBT001  Django's argument
-        if autocommit:
-            self._end_atomic()
-        super()._set_autocommit(autocommit)
-
-    def _end_atomic(self) -> None:
-        """Roll back what a signal's exception has left open of an `atomic()`.
+    def set_autocommit(
+        self,
+        autocommit: bool,  # noqa: FBT001  Django's arguments
+        force_begin_transaction_with_broken_autocommit: bool = False,  # noqa: FBT001, FBT002  the same
+    ) -> None:
+        """Roll back what a signal's exception has left open of an `atomic()`, and set the mode.
 
         Otherwise the return to autocommit would commit it, or later writes would join it.
         """
-        if self._has_atomic:
+        if self._has_atomic and not self.in_atomic_block and self.connection is not None:
             with self.wrap_database_errors:
                 self.connection.rollback()
-            self._has_atomic = False
+            if not self.run_commit_hooks_on_set_autocommit_on:
+                self.run_on_commit = []
+        # It opens cursors, and runs the hooks of a commit, which may begin another block.
+        self._is_switching, was_switching = True, self._is_switching
+        try:
+            super().set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit)
+        finally:
+            self._is_switching = was_switching
+        self._has_atomic &= force_begin_transaction_with_broken_autocommit
+
+    def get_autocommit(self) -> bool:
+        """Return whether each statement is its own transaction."""
+        self._end_interrupted_atomic()
+        return bool(super().get_autocommit())
+
+    def _end_interrupted_atomic(self) -> None:
+        """Return to autocommit, if an exception has kept `atomic()` from it.
+
+        Otherwise Django would never commit again.
+        """
+        if self._has_atomic and not (self.in_atomic_block or self._is_switching):
+            self.set_autocommit(True)
 
     def get_database_version(self) -> tuple[int, ...]:
         """Return the version of SQLite on the node."""
@@ -271,8 +293,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that takes `%s` for placeholders."""
         del name
-        if self.autocommit:
-            self._end_atomic()
+        self._end_interrupted_atomic()
         cursor: CursorWrapper = self.connection.cursor(CursorWrapper)
         return cursor
 

@@ -56,7 +56,7 @@ from quorate.files.entries import (
 from quorate.files.quotas import UNLIMITED, Limits
 from quorate.kv.scopes.file_index import NONCE_BYTES, extent_id
 from quorate.recipes.leases import LeaseKeeper
-from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.changes import Changes, whole_or_error
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Ports
@@ -263,6 +263,7 @@ class Files:
         """Return a directory's entries, sorted by name. Raises PathMissing, PathNotDirectory."""
         return [each async for each in self.each(path)]
 
+    @whole_or_error
     async def each(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
         """Iterate over a directory like `list`, without loading all entries at once."""
         async with aclosing(self.pages(path)) as pages:
@@ -270,6 +271,7 @@ class Files:
                 for info in page:
                     yield info
 
+    @whole_or_error
     async def pages(
         self, path: str = "", *, after: str = "", size: int = PAGE
     ) -> AsyncGenerator[Listing, None]:
@@ -281,6 +283,7 @@ class Files:
         async for page in self._tree.pages(directory.entry.id, after=after or HIDDEN, size=size):
             yield [_info((*names, name), found) for name, found in page]
 
+    @whole_or_error
     async def walk(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
         """Iterate recursively over everything in a directory."""
         async with aclosing(self.all_pages(path)) as pages:
@@ -323,6 +326,7 @@ class Files:
         """The names behind the paths, for changes of several in one step."""
         return self._tree
 
+    @whole_or_error
     async def stream(
         self, path: str, start: int = 0, end: int | None = None
     ) -> AsyncGenerator[bytes, None]:

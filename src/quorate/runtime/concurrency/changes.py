@@ -1,17 +1,25 @@
-"""An iterator over changes whose readers may give up waiting, and go on later."""
+"""Iterators whose readers may give up waiting. They go on later, or say that they can't."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
+from functools import wraps
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
+from quorate.errors import InvalidRequest
 from quorate.runtime.concurrency.tasks import ended
 
 Item = TypeVar("Item")
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+CUT_SHORT: Final = (
+    "this iteration was interrupted or has failed, so the rest of its items would be missing: "
+    "start a new one"
+)
 
 
 class Changes(AsyncGenerator[Item, None], Generic[Item]):
@@ -82,6 +90,44 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
         if self._next is not None:
             with suppress(RuntimeError):  # its event loop is closed
                 self._next.get_loop().call_soon_threadsafe(self._next.cancel)
+
+
+def whole_or_error(function: Function) -> Function:
+    """Decorate an async generator, so that it raises InvalidRequest after a cancelled `anext`.
+
+    The cancellation ends it, and it would otherwise seem to be complete.
+    """
+
+    @wraps(function)
+    def start(*given: object, **named: object) -> AsyncGenerator[Any, None]:
+        return _WholeOrError(function(*given, **named))
+
+    return cast("Function", start)
+
+
+class _WholeOrError(AsyncGenerator[Item, None]):
+    def __init__(self, items: AsyncGenerator[Item, None]) -> None:
+        self._items = items
+        self._is_cut = False
+
+    async def __anext__(self) -> Item:
+        if self._is_cut:
+            raise InvalidRequest(CUT_SHORT)
+        try:
+            return await self._items.__anext__()
+        except asyncio.CancelledError:
+            self._is_cut = True
+            raise
+
+    async def asend(self, value: None) -> Item:
+        del value
+        return await anext(self)
+
+    async def athrow(self, *error: Any) -> Item:
+        return await self._items.athrow(*error)
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
 
 
 async def singly(items: AsyncGenerator[Item, None]) -> AsyncGenerator[list[Item], None]:

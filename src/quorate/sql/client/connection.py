@@ -33,7 +33,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.kv.refusals import error_of
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.tasks import ended, shielded
 from quorate.sql.client import pragmas
 from quorate.sql.client.channel import ABORT, COPY, Channel, is_gone
 from quorate.sql.client.database import CONSTRAINT, ROLLED_BACK, Database
@@ -157,6 +157,7 @@ class DatabaseConnection:
         self._running: asyncio.Task[Any] | None = None
         self._shielded: set[asyncio.Task[Any]] = set()
         """Calls that go on although their callers were cancelled."""
+        self._is_committing = False
         self._is_read_only = False
         self._unread: weakref.ref[StreamedRows] | None = None
         """The result of the last statement, if the node may have more of it."""
@@ -193,7 +194,8 @@ class DatabaseConnection:
     async def shield(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Await a call of this connection. In a transaction, it goes on if this is cancelled.
 
-        Stopping it would lose the transaction. The next call waits for it; `roll_back` stops it.
+        Stopping it would lose the transaction. The next call waits for it; `roll_back` stops it,
+        unless it is a commit.
         """
         if self._open is None:
             return await call()
@@ -211,8 +213,16 @@ class DatabaseConnection:
             task.exception()  # its caller has had another error
 
     def _cancel_shielded(self) -> None:
-        for task in self._shielded:
+        # A cancelled commit would still arrive, but later statements could overtake it.
+        for task in () if self._is_committing else self._shielded:
             task.cancel()
+
+    async def settle(self, *, stops: bool) -> None:
+        """Wait for the calls that went on without their callers. A rollback `stops` them."""
+        if stops:
+            self._cancel_shielded()
+        for task in list(self._shielded):
+            await ended(task)
 
     @asynccontextmanager
     async def _own_turn(self) -> AsyncIterator[None]:
@@ -469,7 +479,11 @@ class DatabaseConnection:
 
     async def _end(self, transaction: OpenTransaction, end: End) -> None:
         if end is End.COMMIT:
-            await self._commit(transaction)
+            self._is_committing = True
+            try:
+                await self._commit(transaction)
+            finally:
+                self._is_committing = False
             self._forget_transaction(is_undone=False)
             return
         # Whatever becomes of the request, nothing may commit the transaction later. Without a

@@ -24,7 +24,8 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.kv.refusals import error_of
-from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.changes import Changes, whole_or_error
+from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.checking import CopyCheck, check_copies
@@ -80,6 +81,10 @@ CONSTRAINT: Final = 19
 TRIES_AFTER_CONFLICT: Final = 3
 """How often `run` calls a function whose own statement may have rolled its transaction back."""
 READS_COUNTER: Final = re.compile(r"(?:changes|last_insert_rowid)\W*\(", re.IGNORECASE)
+CANCELLED: Final = (
+    "a statement of the transaction was interrupted, and may have run or not: roll the transaction "
+    "back, and run it again"
+)
 UNCONFIRMED: Final = (
     "the transaction was rolled back, and it read changes that may be lost with their node: run "
     "it again"
@@ -136,6 +141,7 @@ class Database:
         """
         return await self._run(tuple(map(_statement, statements)))
 
+    @whole_or_error
     async def stream(
         self,
         sql: str,
@@ -157,6 +163,7 @@ class Database:
                 for row in rows:
                     yield row
 
+    @whole_or_error
     async def batches(
         self,
         sql: str,
@@ -601,6 +608,10 @@ class Transaction:
         self._conflict: StatementFailed | None = None
         """The error of the last statement, if that has violated a constraint."""
         self._failed_commit: QuorateError | None = None
+        self._is_cut = False
+        """Whether a statement was cancelled. It may have run or not, so no commit may follow."""
+        self._ending: asyncio.Task[None] | None = None
+        """The commit or rollback, until a caller has seen its outcome."""
         self._last_row = self._changed = self._changed_in_all = 0
         """What `last_insert_rowid()`, `changes()` and `total_changes()` return."""
 
@@ -633,6 +644,8 @@ class Transaction:
         """
         if self._ended:
             raise InvalidRequest("the transaction has ended, and can no longer be prepared")
+        if self._is_cut:
+            await self._end(End.COMMIT)  # which rolls back, and says why
         self._ended, self._is_provisional = True, False  # as for a commit
         if not self._begun:
             return False
@@ -664,7 +677,7 @@ class Transaction:
     ) -> None:
         if error is None:
             await self._end(End.COMMIT)
-        else:
+        elif not self._ended:
             with suppress(QuorateError, TimeoutError):  # the body's error is more important
                 async with asyncio.timeout(ROLLBACK_SECONDS if self._is_lost else None):
                     await self._end(End.ROLL_BACK)
@@ -674,6 +687,8 @@ class Transaction:
     async def _run(self, statements: tuple[Statement, ...]) -> list[Result]:
         if self._ended:
             raise InvalidRequest("the transaction has ended: begin another one")
+        if self._is_cut:
+            raise StatementFailed(CANCELLED, ROLLED_BACK)
         begins, self._begun = not self._begun, True
         try:
             return await self._ask(self._with_counters(statements), End.NOT, begins=begins)
@@ -723,24 +738,35 @@ class Transaction:
                 raise error_of(rows.aftermath.error)
 
     async def _end(self, end: End) -> None:
-        ended, self._ended = self._ended, True
-        if ended or not self._begun:
-            return
-        if end is End.ROLL_BACK:
-            await self._ask((), end)
-            self._is_provisional = False
-            return
+        """End it. That goes on if the caller is cancelled, and the next caller waits for it."""
+        was_ended, self._ended = self._ended, True
+        if self._begun and not was_ended:
+            ending = self._commit() if end is End.COMMIT else self._roll_back()
+            self._ending = asyncio.create_task(ending)
+            self._ending.add_done_callback(lambda task: task.cancelled() or task.exception())
+        if (task := self._ending) is not None:
+            await ended(task)
+            self._ending = None
+            if end is End.COMMIT or not was_ended:
+                task.result()
+
+    async def _roll_back(self) -> None:
+        await self._ask((), End.ROLL_BACK)
+        self._is_provisional = False
+
+    async def _commit(self) -> None:
         self._is_provisional = False  # if the commit fails, its own error says what is known
-        self._failed_commit = OutcomeUnknown("the commit was interrupted, and may have succeeded")
         try:
-            await self._ask((), end)
+            if self._is_cut:
+                raise StatementFailed(CANCELLED, ROLLED_BACK)
+            await self._ask((), End.COMMIT)
         except QuorateError as error:
             self._failed_commit = error
-            if _is_conflict(error):  # a deferred foreign key: SQLite keeps the transaction open
+            # After a deferred foreign key has failed, SQLite keeps the transaction open.
+            if self._is_cut or _is_conflict(error):
                 with suppress(QuorateError):
                     await self._ask((), End.ROLL_BACK)
             raise
-        self._failed_commit = None
 
     async def _ask(
         self, statements: tuple[Statement, ...], end: End, *, begins: bool = False
@@ -752,6 +778,9 @@ class Transaction:
                 self._number, statements, end, begins=begins, on_provisional=on_provisional
             )
             self._note_counters(statements, results)
+        except asyncio.CancelledError:
+            self._is_cut = True
+            raise
         except StatementFailed as error:
             if _is_conflict(error):
                 self._conflict = error

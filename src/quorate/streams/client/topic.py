@@ -15,7 +15,7 @@ from quorate.codecs.kafka import compression as compressions
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
-from quorate.runtime.concurrency.changes import Changes
+from quorate.runtime.concurrency.changes import Changes, whole_or_error
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.types import Delete, Operation, Put
@@ -95,6 +95,7 @@ class Topic(Generic[Value]):
             raise InvalidRequest(f"compression must be one of {names}, not {compression!r}")
         return Producer(self.destination, compressions.BY_NAME[compression])
 
+    @whole_or_error
     async def consume(
         self,
         *,
@@ -125,6 +126,7 @@ class Topic(Generic[Value]):
         finally:
             await consumer.close()
 
+    @whole_or_error
     async def batches(  # noqa: PLR0913  those of `consume`, and a size
         self,
         size: int = PAGE,
