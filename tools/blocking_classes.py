@@ -188,6 +188,12 @@ THREAD_SAFE: Final = {"SyncMergingValues"}
 """Classes whose plain methods need not run on the loop."""
 ONLY_NAMING: Final = {"lock", "reentrant_lock", "read_lock", "write_lock", "semaphore", "counter"}
 """The same for methods of the client, which make an object and touch nothing else."""
+GO_ON: Final = {
+    *("put", "delete", "delete_range", "commit", "rollback", "prepare", "add", "change", "set"),
+    *("compare_and_set", "setdefault", "pop", "increment", "decrement", "send", "release"),
+    *(("SyncDatabase", each) for each in ("executemany", "batch")),
+}
+"""Short writes, of any class or of one. They go on if they are interrupted: see `Portal.call`."""
 UNDONE: Final = {("SyncClaim", "acquire"), ("SyncClaim", "try_acquire")}
 """Methods that are undone, by `_undo`, if the thread was interrupted before it got the result."""
 BLOCKING_CHECK: Final = "Callable[[], bool]"
@@ -259,6 +265,7 @@ def _source(name: str, module: Module) -> str:
             into[other] = f"from quorate.{home} import {other}"
     body = _with_lazy_names("\n\n".join(classes), (for_types.keys() & lazy.keys()) - own)
     imports["renamed"] = "from quorate.runtime.interpreter.renamed import renamed"
+    imports["contextmanager"] = "from quorate.client.blocks import contextmanager"
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
     used -= module.classes.keys()
@@ -336,7 +343,7 @@ def _blocking_class(source: ast.ClassDef, name: str, wrapped: str) -> str:
 
 def _method(method: Function, owner: str) -> Iterator[str]:
     """Give the lines of a blocking method."""
-    decorators = {ast.unparse(each) for each in method.decorator_list}
+    decorators = {ast.unparse(each) for each in method.decorator_list} - {"whole_or_error"}
     parameters = ast.unparse(method.args).replace("check: Check", f"check: {BLOCKING_CHECK}")
     assert method.returns is not None
     returns = _translate(method.returns)
@@ -363,6 +370,10 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
     if (owner, method.name) in UNDONE:
         work += ", self._undo"
     run = "call" if isinstance(method, ast.AsyncFunctionDef) else "run"
+    goes_on = ", goes_on=True" * (run == "call" and bool({called, (owner, called)} & GO_ON))
+    work += (
+        ", goes_on=may_write(sql)" if (owner, called) == ("SyncDatabase", "execute") else goes_on
+    )
     kind = re.split(r"\W", returns)[0]
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"
@@ -370,7 +381,7 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
         yield f"        from quorate.client import {module}"
         yield f"        return {module}.{kind}(self._portal, {made})"
     elif (owner, method.name) in DIRECT:
-        yield f"        return self._call(lambda wrapped: {call.removeprefix('self._')})"
+        yield f"        return self._call(lambda wrapped: {call.removeprefix('self._')}{goes_on})"
     elif "property" in decorators:
         yield f"        return {_wrap(target, returns)}"
     elif "asynccontextmanager" in decorators:

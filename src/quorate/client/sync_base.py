@@ -117,11 +117,11 @@ class KV(KVBody):
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
         """Write a key and return the revision."""
-        return self._call(lambda wrapped: wrapped.put(key, value, lease=lease))
+        return self._call(lambda wrapped: wrapped.put(key, value, lease=lease), goes_on=True)
 
     def delete(self, key: Text) -> DeleteResult:
         """Delete a key."""
-        return self._call(lambda wrapped: wrapped.delete(key))
+        return self._call(lambda wrapped: wrapped.delete(key), goes_on=True)
 
     def delete_range(
         self, start: Text = b"", end: Text | None = None, *, prefix: Text | None = None
@@ -131,7 +131,9 @@ class KV(KVBody):
         An empty `end` means no upper bound. Without `end` and `prefix` it also deletes all keys
         after `start`, and warns, because most callers want a prefix.
         """
-        return self._portal.call(lambda: self._wrapped.delete_range(start, end, prefix=prefix))
+        return self._portal.call(
+            lambda: self._wrapped.delete_range(start, end, prefix=prefix), goes_on=True
+        )
 
     def commit(
         self,
@@ -141,7 +143,9 @@ class KV(KVBody):
         otherwise: Sequence[Operation] = (),
     ) -> CommitResult:
         """Atomically run `then` if all conditions in `when` hold, or else `otherwise`."""
-        return self._call(lambda wrapped: wrapped.commit(when=when, then=then, otherwise=otherwise))
+        return self._call(
+            lambda wrapped: wrapped.commit(when=when, then=then, otherwise=otherwise), goes_on=True
+        )
 
     def enqueue(self, prefix: Text, value: Text, *, lease: int = 0) -> Enqueued:
         """Create a key under `prefix` that sorts after all keys enqueued there before."""

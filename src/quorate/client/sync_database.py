@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from os import PathLike
 
-from quorate.client.database_mixins import DatabaseBody, TransactionBody
+from quorate.client.database_mixins import DatabaseBody, TransactionBody, may_write
 from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
@@ -47,7 +47,7 @@ class SyncTransaction(TransactionBody):
 
         If it fails, the transaction has ended, and another call raises the same error.
         """
-        self._portal.call(self._wrapped.commit)
+        self._portal.call(self._wrapped.commit, goes_on=True)
 
     def prepare(self, name: str) -> bool:
         """Prepare the transaction for a two-phase commit, under this `name`.
@@ -55,11 +55,11 @@ class SyncTransaction(TransactionBody):
         Nobody else can write until it is committed or rolled back by that name. Returns False if
         the transaction changed nothing, in which case it has ended.
         """
-        return self._portal.call(lambda: self._wrapped.prepare(name))
+        return self._portal.call(lambda: self._wrapped.prepare(name), goes_on=True)
 
     def rollback(self) -> None:
         """Roll back the transaction. An exception in the `with` also does this."""
-        self._portal.call(self._wrapped.rollback)
+        self._portal.call(self._wrapped.rollback, goes_on=True)
 
 
 class SyncDatabase(DatabaseBody[SyncTransaction]):
@@ -87,13 +87,14 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         it that have the same columns. Use `batch` to get each result separately.
         """
         return self._portal.call(
-            lambda: self._wrapped.execute(sql, parameters, consistency=consistency)
+            lambda: self._wrapped.execute(sql, parameters, consistency=consistency),
+            goes_on=may_write(sql),
         )
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
         """Run a statement once for each set of parameters, atomically."""
         rows = collected(rows)
-        return self._portal.call(lambda: self._wrapped.executemany(sql, rows))
+        return self._portal.call(lambda: self._wrapped.executemany(sql, rows), goes_on=True)
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
         """Run several statements as one transaction, with one request.
@@ -101,7 +102,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         Pass a statement with parameters as a `(statement, parameters)` tuple.
         """
         statements = collected(statements)
-        return self._portal.call(lambda: self._wrapped.batch(statements))
+        return self._portal.call(lambda: self._wrapped.batch(statements), goes_on=True)
 
     def stream(
         self,

@@ -85,26 +85,29 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return self._portal.call(
             lambda: self._wrapped.put(
                 key, value, ttl=ttl, max_idle=max_idle, consistency=consistency
-            )
+            ),
+            goes_on=True,
         )
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a key, if it exists."""
-        return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
+        return self._portal.call(
+            lambda: self._wrapped.delete(key, consistency=consistency), goes_on=True
+        )
 
     def pop(self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.
 
         In serial maps, only one of several clients gets the value.
         """
-        return self._portal.call(lambda: self._wrapped.pop(key, *default))
+        return self._portal.call(lambda: self._wrapped.pop(key, *default), goes_on=True)
 
     def setdefault(self, key: KeyT, default: Value) -> Value:
         """Return a key's value; if it has none, write `default` and return it.
 
         In serial maps, all clients that do this at the same time get the same value.
         """
-        return self._portal.call(lambda: self._wrapped.setdefault(key, default))
+        return self._portal.call(lambda: self._wrapped.setdefault(key, default), goes_on=True)
 
     def clear(self) -> None:
         """Delete all entries. Entries that are written concurrently may remain."""
@@ -133,7 +136,9 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
 
         Only for serial maps; raises `InvalidRequest` for others.
         """
-        return self._portal.call(lambda: self._wrapped.compare_and_set(key, expected, new, ttl=ttl))
+        return self._portal.call(
+            lambda: self._wrapped.compare_and_set(key, expected, new, ttl=ttl), goes_on=True
+        )
 
     def update(self, key: KeyT, function: str | Callable[..., Any], *arguments: object) -> Any:
         """Run a function on a key's entry, on a node, and return its result.
@@ -228,15 +233,15 @@ class SyncMergingCounter:
 
     def add(self, amount: int = 1) -> Version:
         """Add to the counter, as with `client.counter`."""
-        return self._portal.call(lambda: self._wrapped.add(amount))
+        return self._portal.call(lambda: self._wrapped.add(amount), goes_on=True)
 
     def increment(self, by: int = 1) -> Version:
         """Increment the counter."""
-        return self._portal.call(lambda: self._wrapped.increment(by))
+        return self._portal.call(lambda: self._wrapped.increment(by), goes_on=True)
 
     def decrement(self, by: int = 1) -> Version:
         """Decrement the counter."""
-        return self._portal.call(lambda: self._wrapped.decrement(by))
+        return self._portal.call(lambda: self._wrapped.decrement(by), goes_on=True)
 
 
 class SyncMergingSet:
@@ -255,7 +260,7 @@ class SyncMergingSet:
 
     def add(self, *elements: object) -> Version:
         """Add elements."""
-        return self._portal.call(lambda: self._wrapped.add(*elements))
+        return self._portal.call(lambda: self._wrapped.add(*elements), goes_on=True)
 
     def remove(self, *elements: object) -> Version:
         """Remove elements. Those that are not in the set are ignored."""
@@ -275,7 +280,7 @@ class SyncMergingRegister:
 
     def set(self, value: object) -> Version:
         """Replace the value."""
-        return self._portal.call(lambda: self._wrapped.set(value))
+        return self._portal.call(lambda: self._wrapped.set(value), goes_on=True)
 
 
 class SyncMergingSiblings:
@@ -291,7 +296,9 @@ class SyncMergingSiblings:
 
     def set(self, value: object, *, instead_of: Siblings | None = None) -> Version:
         """Replace the values in `instead_of`, a result of `get`; without it, all known values."""
-        return self._portal.call(lambda: self._wrapped.set(value, instead_of=instead_of))
+        return self._portal.call(
+            lambda: self._wrapped.set(value, instead_of=instead_of), goes_on=True
+        )
 
 
 class SyncMergingValues(Generic[NameT]):
@@ -371,7 +378,9 @@ class SyncMergingMap(SyncMergingValues[KeyT]):
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a value. Concurrent changes to it survive."""
-        return self._portal.call(lambda: self._wrapped.delete(key, consistency=consistency))
+        return self._portal.call(
+            lambda: self._wrapped.delete(key, consistency=consistency), goes_on=True
+        )
 
     def info(self) -> MapInfo | None:
         """Return the map's name and kind, or None if it has no entries."""

@@ -52,7 +52,8 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
         return self._portal.call(
             lambda: self._wrapped.send(
                 value, key=key, headers=headers, time=time, partition=partition
-            )
+            ),
+            goes_on=True,
         )
 
     def watch(self, *, timeout: float | None = None) -> Iterator[Message[Value]]:

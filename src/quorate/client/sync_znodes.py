@@ -41,7 +41,7 @@ class SyncZnodes:
         With a `version`, raises InvalidRequest unless the znode exists and has that version. Raises
         LimitExceeded for 1 MiB or more, and OutcomeUnknown if the response is lost.
         """
-        self._portal.call(lambda: self._wrapped.put(path, data, version=version))
+        self._portal.call(lambda: self._wrapped.put(path, data, version=version), goes_on=True)
 
     def delete(self, path: str, *, recursive: bool = False) -> int:
         """Delete a znode, and return how many were deleted: 0 if there was none.
@@ -50,7 +50,9 @@ class SyncZnodes:
         whole subtree atomically. Built-in znodes are kept. Raises OutcomeUnknown if the response is
         lost.
         """
-        return self._portal.call(lambda: self._wrapped.delete(path, recursive=recursive))
+        return self._portal.call(
+            lambda: self._wrapped.delete(path, recursive=recursive), goes_on=True
+        )
 
     def recover(self, *, force: bool = False) -> GroupRecovery:
         """Recover the tree from its best replica, after it has lost its majority.
