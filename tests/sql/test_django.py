@@ -6,7 +6,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from django.conf import settings
 from django.db import IntegrityError, connection, models, transaction
 from django.db.models import Avg, Count, F, StdDev
 from django.db.models.functions import TruncMonth
+from tests.interruptions import Interruption, TimeLimit, at_each_point
 
 import quorate.sql
 from quorate import TlsConfig
@@ -193,6 +194,29 @@ def test_the_functions_of_django_6_exist() -> None:
             "FROM (SELECT NULL AS n UNION ALL VALUES (6), (3))"
         )
         assert cursor.fetchall() == [(6, 2, 7, 5, 32)]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("shop")
+def test_an_atomic_block_is_all_or_nothing_after_an_exception_at_any_point() -> None:
+    made = Shop.objects.filter(name__startswith="point ")
+
+    def job(*names: str) -> None:
+        with suppress(LookupError), transaction.atomic():
+            Shop.objects.bulk_create([Shop(name=f"point {name}") for name in names])
+            if "failed" in names:
+                raise LookupError
+
+    def scenario(interrupt: Interruption) -> None:
+        interrupt(lambda: job("one", "two"))
+        job("failed")
+        job("later")
+        assert not connection.connection.in_transaction
+        names = sorted(name.removeprefix("point ") for name in made.values_list("name", flat=True))
+        assert names in (["later"], ["later", "one", "two"])
+        made.delete()
+
+    at_each_point(scenario, TimeLimit)
 
 
 @pytest.mark.parametrize("step", ["_start_transaction_under_autocommit", "_rollback"])
