@@ -491,6 +491,7 @@ class _Call(Generic[Result]):
         self._undo = undo
         self._earlier = [each for each in list(left) if each.thread == self.thread] if left else []
         self._patience = patience
+        self._has_begun = False
         self._task: asyncio.Task[None] | None = None
         self._results: list[Result] = []
 
@@ -504,7 +505,8 @@ class _Call(Generic[Result]):
 
     def begin(self, settle: Callable[[_Call[Any]], asyncio.Task[None]]) -> None:
         """Start the function, unless it has been started or abandoned."""
-        if self._task is None and self.settling is None:
+        if not self._has_begun and self.settling is None:
+            self._has_begun = True
             earlier, self._earlier = list(map(settle, self._earlier)), []
             work = in_the_name_of(self._owner, partial(self._run, earlier))
             self._task = asyncio.get_running_loop().create_task(work)
@@ -538,6 +540,8 @@ class _Call(Generic[Result]):
         self._end(None, error)
 
     def _resolve(self, task: asyncio.Task[None]) -> None:
+        # Freeing a task runs a callback, which would swallow a Ctrl-C in the caller's thread.
+        self._task = None
         error = None if task.cancelled() else task.exception()
         if task.cancelled() or self.settling is not None:
             self.fail(Unavailable(CLOSED_MEANWHILE))

@@ -242,7 +242,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
             with self.wrap_database_errors:
                 self.connection.rollback()
             if not self.run_commit_hooks_on_set_autocommit_on:
-                self.run_on_commit = []
+                self.run_on_commit.clear()
         # It opens cursors, and runs the hooks of a commit, which may begin another block.
         self._is_switching, was_switching = True, self._is_switching
         try:
