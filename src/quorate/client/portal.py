@@ -659,6 +659,9 @@ class Resuming(Iterator[Thing]):
         self._ready: deque[Thing] = deque()
         self._error: Exception | None = None
 
+    def __iter__(self) -> Iterator[Thing]:
+        return self
+
     def __next__(self) -> Thing:
         ready = self._ready
         if not ready:
