@@ -151,4 +151,5 @@ def at_each_point(scenario: Callable[[Interruption], object], kind: type[BaseExc
             raise
         if not interruption.place:
             assert number, "it has no points"
+            gc.collect()  # the finalizers of half-made objects must not fail either
             return

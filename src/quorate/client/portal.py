@@ -34,7 +34,7 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar, cast
+from typing import Any, Final, Generic, Protocol, Self, TypeVar, cast
 
 from quorate.client.blocks import contextmanager, under_lock
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
@@ -659,7 +659,7 @@ class Resuming(Iterator[Thing]):
         self._ready: deque[Thing] = deque()
         self._error: Exception | None = None
 
-    def __iter__(self) -> Iterator[Thing]:
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Thing:

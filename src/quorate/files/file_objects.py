@@ -154,11 +154,14 @@ class _Input(io.RawIOBase):
     """Where the next read or write begins."""
     _is_cut = False
     """Whether a read was interrupted. Python's buffers drop what they had for that call."""
+    _is_made = False
+    """Python also closes an object whose constructor was interrupted."""
 
     def __init__(self, caller: Caller, reader: FileReader | FileEditor, name: str) -> None:
         self.name = name
         self._caller = caller
         self._reader = reader
+        self._is_made = True
 
     def readable(self) -> bool:
         return True
@@ -198,7 +201,7 @@ class _Input(io.RawIOBase):
             raise
 
     def close(self) -> None:
-        if not self.closed:
+        if self._is_made and not self.closed:
             self._caller.post(self._reader.release)
         super().close()
 
@@ -216,6 +219,8 @@ class _Input(io.RawIOBase):
 class _Output(io.RawIOBase):
     """Writes a file from its beginning to its end."""
 
+    _is_made = False
+
     def __init__(
         self,
         caller: Caller,
@@ -232,6 +237,7 @@ class _Output(io.RawIOBase):
         self._failure: BaseException | None = None
         self._is_told = False
         self.is_forgotten = False
+        self._is_made = True
 
     def writable(self) -> bool:
         return True
@@ -262,7 +268,7 @@ class _Output(io.RawIOBase):
         self._caller.call(lambda: self._writer.write(data))
 
     def close(self) -> None:
-        if self.closed:
+        if self.closed or not self._is_made:
             return
         try:
             # Python sets `_finalizing` when it collects an object that is still open.
