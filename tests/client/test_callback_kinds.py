@@ -15,6 +15,7 @@ import pytest
 import sqlalchemy
 
 import quorate
+import quorate.sql
 from quorate import sorting
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.fencing import FencingMiddleware, MemoryFence, SqlFence
@@ -83,6 +84,22 @@ class Given(NamedTuple):
 
 def update_config(given: Given) -> None:
     given.client.config("settings", None).update(given.function)
+
+
+def run_transaction(given: Given) -> None:
+    given.client.database("shop").run(given.function)
+
+
+def trace_statements(given: Given) -> None:
+    with closing(quorate.sql.connect("memory:")) as connection:
+        connection.set_trace_callback(given.function)
+        connection.execute("SELECT 1")
+
+
+def copy_connection(given: Given) -> None:
+    with closing(quorate.sql.connect("memory:")) as one, closing(sqlite3.connect("")) as other:
+        one.execute("CREATE TABLE a (b)")
+        one.backup(other, progress=given.function)
 
 
 def run_async_transaction(given: Given) -> None:
@@ -164,6 +181,9 @@ class Use(NamedTuple):
 
 USES = [
     Use(update_config, EITHER, "change"),
+    Use(run_transaction, PLAIN_ONLY, "function"),
+    Use(trace_statements, PLAIN_ONLY, "callback"),
+    Use(copy_connection, PLAIN_ONLY, "progress"),
     Use(run_async_transaction, ASYNC_ONLY, "function"),
     Use(save_database, PLAIN_ONLY, "on_progress"),
     Use(load_database, PLAIN_ONLY, "on_progress"),
@@ -227,6 +247,11 @@ def test_what_nodes_and_codecs_would_call_must_be_plain(function: Any) -> None:
             client.map("b", values=codec)
         with pytest.raises(InvalidRequest, match="a codec's encode"):
             client.topic("b", values=codec)
+    with closing(quorate.sql.connect("memory:")) as connection:
+        with pytest.raises(sqlite3.ProgrammingError, match="func"):
+            connection.create_function("a", 0, function)
+        with pytest.raises(sqlite3.ProgrammingError, match="progress_handler"):
+            connection.set_progress_handler(function, 1)
     with pytest.raises(ConfigurationError, match=function.__name__):
         load_function(f"{__name__}:{function.__name__}")
 

@@ -21,9 +21,6 @@ import quorate
 from quorate.runtime.interpreter.signatures import hints_of
 from quorate.transactions import Plan
 
-NOT_YET = set()
-"""Names that break a rule, and are about to be fixed."""
-NOT_YET |= {"TopicBody.consume", "TopicBody.batches", "TopicBody.follow"}
 INTERNAL = {
     "Hold.lease": "the lease that a client's holds share",
     "Message.assignment": "how a transaction consumes the message",
@@ -138,13 +135,13 @@ def test_the_walk_reaches_what_is_returned_yielded_and_kept_in_attributes() -> N
 
 @pytest.mark.slow
 def test_nothing_that_the_blocking_client_gives_is_async() -> None:
-    assert {each.path for each in reachable(quorate.Client) if is_async(each)} <= NOT_YET
+    assert {each.path for each in reachable(quorate.Client) if is_async(each)} == set()
 
 
 @pytest.mark.slow
 def test_every_wait_takes_a_timeout() -> None:
     found = {each.path for each in reachable(quorate.Client) if waits_without_limit(each)}
-    assert found - BOUNDED <= NOT_YET
+    assert found - BOUNDED == set()
 
 
 @pytest.mark.slow
@@ -165,6 +162,10 @@ def test_work_without_an_end_returns_after_its_timeout() -> None:
     with quorate.Client("memory:") as client:
         client.topic("orders").work(print, group="a", timeout=0.01)
         client.transactions.work(timeout=0.01)
+        client.database("shop").execute("CREATE TABLE orders (id INTEGER PRIMARY KEY)")
+        client.topic("orders").follow(client.database("shop"), "orders", timeout=0.01)
+        assert list(client.topic("empty").consume(timeout=0.01)) == []
+        assert list(client.topic("empty").batches(timeout=0.01)) == []
 
 
 async def never() -> None:

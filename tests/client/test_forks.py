@@ -148,6 +148,8 @@ async def prepare():
     transaction = await database.transaction().__aenter__()
     await transaction.execute("INSERT INTO a VALUES (1)")
     reader = await client.files.reader("a/b")
+    events, versions = client.kv.watch("a"), client.config("a", 1).watch(timeout=0.01)
+    [each async for each in versions]
     async def make(method):
         method("b")
     return client, transaction, messages, [
@@ -159,6 +161,7 @@ async def prepare():
         lambda: anext(client.files.walk("a")), lambda: anext(client.files.stream("a/b")),
         lambda: anext(client.kv.watch("a")), lambda: anext(entries.watch()),
         lambda: anext(client.config("a", 1).watch()), lambda: client.queue("a").take().__aenter__(),
+        lambda: anext(events), lambda: anext(versions),
         lambda: make(client.database), lambda: make(client.map),
         lambda: transaction.__aexit__(None, None, None), transaction.rollback, client.close,
     ]
@@ -181,6 +184,7 @@ async def finish():
     assert len(await client.database("a").execute("SELECT b FROM a")) == 1
     await messages.aclose()
     await client.close()
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
 loop.run_until_complete(finish())
 """
 

@@ -6,12 +6,14 @@ import asyncio
 import copy
 import pickle
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import quorate
+import quorate.sql
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +32,7 @@ def objects_of(client: Any, directory: Path) -> Iterator[object]:
     yield client.merging_map("a").counter("b")
     yield client.database("a").transaction()
     yield client.files.writer("a/b")
+    yield from (client.topic("a").producer(), client.config("a", 1).watch(), client.kv.watch("a"))
 
 
 def assert_refused(thing: object) -> None:
@@ -47,10 +50,27 @@ def test_the_blocking_client_and_its_objects_say_what_to_do(tmp_path: Path) -> N
 def test_the_async_client_and_its_objects_say_what_to_do(tmp_path: Path) -> None:
     async def main() -> None:
         async with quorate.AsyncClient(f"file:{tmp_path}") as client:
-            for each in (*objects_of(client, tmp_path), client.topic("a").producer()):
+            for each in objects_of(client, tmp_path):
                 assert_refused(each)
 
     asyncio.run(main())
+
+
+def test_what_a_block_gives_says_what_to_do() -> None:
+    with quorate.Client("memory:") as client:
+        client.queue("a").put(b"b")
+        for block in (
+            *(client.lock("b"), client.queue("a").take(), client.group("c").join()),
+            *(client.group("c").view(), client.registry("d").view()),
+        ):
+            with block as given:
+                assert_refused(given)
+
+
+def test_a_connection_and_its_cursors_say_what_to_do() -> None:
+    with closing(quorate.sql.connect("memory:")) as connection:
+        assert_refused(connection)
+        assert_refused(connection.cursor())
 
 
 def test_a_shallow_copy_uses_the_same_client() -> None:

@@ -7,10 +7,10 @@ key client whose methods block, so that the method returns without an event loop
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import cached_property
 from typing import Any, Final, Generic, TypeVar
 
 from quorate.client.portal import Portal
+from quorate.runtime.interpreter.caching import cached_property
 
 Result = TypeVar("Result")
 Wrapped = TypeVar("Wrapped")
@@ -35,13 +35,19 @@ class DirectCalls(Generic[Wrapped]):
     def _twin(self) -> Wrapped | None:
         return self._make_twin()
 
-    def _call(self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]]) -> Result:
+    def _call(
+        self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]], *, goes_on: bool = False
+    ) -> Result:
         twin = self._twin
         if twin is None or not self._portal.allows_direct_calls(self._timeout):
-            return self._portal.call(lambda: method(self._wrapped))
+            return self._portal.call(lambda: method(self._wrapped), goes_on=goes_on)
+        work = method(twin)
         try:
-            method(twin).send(None)
+            work.send(None)
         except StopIteration as end:
             result: Result = end.value
             return result
+        except BaseException:
+            work.close()  # it may not have begun, of which Python would warn
+            raise
         raise AssertionError("a twin never waits for the loop")

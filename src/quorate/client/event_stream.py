@@ -11,6 +11,7 @@ from typing import Final, Self
 
 from quorate.errors import Unavailable
 from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 from quorate.store.port import Watch
 from quorate.store.types import Event, WatchBatch
 
@@ -19,6 +20,7 @@ AT_ONCE: Final = 1000
 """How many events that have arrived are taken at once."""
 
 
+@not_picklable
 class EventStream:
     """The events of a watch: `async for event in stream`.
 
@@ -38,6 +40,7 @@ class EventStream:
         self._next: asyncio.Task[WatchBatch | None] | None = None
         self._loop = asyncio.get_running_loop()
         self._closed = False
+        self._process = OwningProcess()
 
     @property
     def revision(self) -> int:
@@ -65,6 +68,7 @@ class EventStream:
         return self
 
     async def __anext__(self) -> Event:
+        self._process.check()
         while not self._events:
             self._take_arrived()
             if not self._events and not await self._wait():
@@ -107,14 +111,16 @@ class EventStream:
         await self.close()
 
     async def close(self) -> None:
-        """Stop watching."""
+        """Stop watching. In a forked child it does nothing: the watch is the parent's."""
+        if not self._process.is_current:
+            return
         self._closed = True
         waiting, self._next = self._next, None
         await _close(self._watch, waiting)
 
     def __del__(self) -> None:
         # A loop that ended with `break` leaves the watch open, and its events would pile up.
-        if not self._closed:
+        if not self._closed and self._process.is_current:
             with suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(_begin_to_close, self._watch, self._next)
 

@@ -6,23 +6,27 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine, Generator
-from contextlib import suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, TypeAlias, TypeVar, cast
 
-from quorate.client.portal import Portal
+from quorate.client.portal import Cleanup, Portal
 from quorate.errors import InvalidRequest, LockTimeout, QuorateError
-from quorate.recipes.blocks import Block, exit_of_block, new_block
 from quorate.recipes.callers import Caller, calling_job, calling_thread
 from quorate.recipes.claim import Claim
 from quorate.recipes.election import Election
 from quorate.recipes.held_lock import HeldLock, tenure_of
+from quorate.recipes.holders import Block
 from quorate.recipes.leases import Hold, HoldState
 from quorate.recipes.queues import Element
+from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked_method
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+_Release: TypeAlias = tuple[
+    Portal, Callable[[Caller], Coroutine[Any, Any, None]], Callable[[], Caller], list[bool]
+]
+"""The work, how to find its caller, and whether it has begun. Nothing can interrupt making it."""
 
 
 class _SyncHold(Hold):
@@ -52,12 +56,18 @@ class SyncHeldLock(_SyncHold, HeldLock):
     def release(self) -> None:  # type: ignore[override]  # it blocks
         """Release this hold, and never another one. Raises LockNotHeld if it was released."""
 
-        async def release(caller: Caller) -> None:
+        async def end(caller: Caller) -> None:
             if tenure.let_go(self, caller, is_handover=True):
                 await tenure.withdraw()
 
         tenure = self._tenure
-        _release(self._portal, release, calling_thread if tenure.is_reentrant else calling_job)
+        find_caller = calling_thread if tenure.is_reentrant else calling_job
+        release: _Release = self._portal, end, find_caller, []
+        try:
+            _release(release)
+        except BaseException as error:
+            _release(release, after=error)
+            raise
 
 
 class SyncElement(_SyncHold, Element):
@@ -114,32 +124,40 @@ class ClaimBody:
         Raises LockLost if the store has lost the grant in a failover. If another error is raised,
         the lock may still be held. It is then released in the background, or when its lease ends.
         """
-        _release(self._portal, self._wrapped._holders.release, self._caller)
+        release: _Release = self._portal, self._wrapped._holders.release, self._caller, []
+        try:
+            _release(release)
+        except BaseException as error:
+            _release(release, after=error)
+            raise
 
     def __enter__(self) -> SyncHeldLock:
-        block = new_block(self, self._end_skipped)
+        block = Block()
+        end = partial(self._wrapped._holders.end_interrupted, block)
+        block.pair_with(begin_block(self, partial(_end_later, self._portal, block, end)))
+        acquire = partial(self._acquire, self._caller(), None, block)
+        return self._portal.call(acquire, lambda _: end())
 
-        async def undo(_: HeldLock) -> None:
-            self._wrapped._holders.end_skipped(block)
-
-        return self._portal.call(partial(self._acquire, self._caller(), None, block), undo)
-
-    @exit_of_block
+    @own_exit
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
         *,
-        block: Block | None = None,
+        block: WithBlock | None = None,
     ) -> None:
+        end = partial(self._wrapped._holders.end, block and block.state, error=error, strict=True)
+        release: _Release = self._portal, end, self._caller, []
         try:
-            end = partial(self._wrapped._holders.end, block, error=error, strict=True)
-            _release(self._portal, end, self._caller)
-        except QuorateError:
+            _release(release)
+        except BaseException as raised:
+            _release(release, after=raised)
             # The lease ends by itself, so an error of the body is more important.
-            if error is None:
+            if error is None or not isinstance(raised, QuorateError):
                 raise
+        if block is not None:
+            block.rescue = None
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock; a generator, while it is open."""
@@ -171,10 +189,6 @@ class ClaimBody:
         held = await self._wrapped._acquire_for(caller, seconds, block)
         return SyncHeldLock._of(self._portal, held)
 
-    def _end_skipped(self, block: Block) -> None:
-        if block.held is not None:
-            self._portal.post(partial(self._wrapped._holders.end_skipped, block))
-
 
 class ElectionBody(ClaimBody):
     """Publishes a value in the name of the calling thread."""
@@ -194,27 +208,31 @@ async def _undo(held: HeldLock) -> None:
         await tenure.withdraw()
 
 
-def _release(
-    portal: Portal,
-    release: Callable[[Caller], Coroutine[Any, Any, None]],
-    find_caller: Callable[[], Caller],
-) -> None:
-    """Run a release exactly once, even if the thread is interrupted before it has begun."""
-    has_begun = False
+def _end_later(portal: Portal, block: Block, end: Cleanup) -> None:
+    if block.held is not None:
+        portal.finish_later(end)
+
+
+def _release(release: _Release, *, after: BaseException | None = None) -> None:
+    """Run a release, unless it has begun.
+
+    An interruption may come before the portal knows of it, even at the entry of this function. So
+    callers call it again `after` any exception.
+    """
+
+    portal, work, find_caller, begun = release
 
     async def release_once(caller: Caller) -> None:
-        nonlocal has_begun
-        if not has_begun:
-            has_begun = True
-            await release(caller)
+        if not begun:
+            begun.append(True)
+            await work(caller)
 
-    try:
-        portal.finish(partial(release_once, find_caller()))
-    except BaseException as error:
-        if not has_begun and not isinstance(error, QuorateError):
-            with suppress(QuorateError):
-                portal.finish(partial(release_once, find_caller()))
-        raise
+    if after is None:
+        # A finalizer, such as that of a generator, may run where nobody can wait.
+        run = portal.finish if portal.can_wait else portal.release
+        run(partial(release_once, find_caller()))
+    elif not begun and not isinstance(after, QuorateError):
+        portal.finish_later(partial(release_once, find_caller()))
 
 
 def _not_for_async(function: object) -> InvalidRequest:

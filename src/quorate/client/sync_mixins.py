@@ -5,18 +5,23 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Iterator
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Self
 
 from quorate.client.event_stream import EventStream
-from quorate.client.portal import Portal
+from quorate.client.portal import Portal, Resuming
 from quorate.recipes.registry import CHECK
 from quorate.runtime.interpreter.callbacks import finished, refuse_generator
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.types import Event
 
 
-class Events:
+@not_picklable
+class Events(Resuming[Event]):
     """The events of a watch, for a `for` loop; also a context manager that closes it.
 
     Once it has started, no event is missed, even between two loops. With a `timeout`, a loop ends
@@ -24,26 +29,16 @@ class Events:
     """
 
     def __init__(self, portal: Portal, stream: EventStream) -> None:
-        self._portal = portal
+        super().__init__(portal, functools.partial(_next_event, stream))
         self._stream = stream
         portal.call(stream.started)
 
     @property
     def revision(self) -> int:
         """The last revision whose events have all been returned."""
-        return self._stream.revision
-
-    def __iter__(self) -> Iterator[Event]:
-        return self
-
-    def __next__(self) -> Event:
-        event = self._portal.call(self._next_event)
-        if event is None:
-            raise StopIteration
-        return event
-
-    async def _next_event(self) -> Event | None:
-        return await anext(self._stream, None)
+        # An event stays here if the call that fetched it was interrupted.
+        waiting = list(self._ready)
+        return waiting[0].kv.mod_revision - 1 if waiting else self._stream.revision
 
     def __enter__(self) -> Self:
         return self
@@ -58,7 +53,12 @@ class Events:
 
     def close(self) -> None:
         """Stop watching."""
-        self._portal.call(self._stream.close)
+        self._portal.release(self._stream.close)
+
+
+async def _next_event(stream: EventStream) -> list[Event]:
+    event = await anext(stream, None)
+    return [] if event is None else [event]
 
 
 def in_thread(check: Callable[[], object] | None) -> Callable[[], Awaitable[bool]] | None:
@@ -70,8 +70,20 @@ def in_thread(check: Callable[[], object] | None) -> Callable[[], Awaitable[bool
         return None
     refuse_generator(check, CHECK)
 
-    def run() -> Any:
-        result = check()
-        return asyncio.run(finished(result, CHECK)) if inspect.isawaitable(result) else result
+    def run(verdict: Future[Any]) -> None:
+        try:
+            result = check()
+            is_async = inspect.isawaitable(result)
+            verdict.set_result(asyncio.run(finished(result, CHECK)) if is_async else result)
+        except Exception as error:  # noqa: BLE001  it is passed on
+            verdict.set_exception(error)
 
-    return functools.partial(asyncio.to_thread, run)
+    def start() -> Awaitable[bool]:
+        verdict: Future[Any] = Future()
+        verdict.set_running_or_notify_cancel()
+        # Not in a pool, whose threads the interpreter would wait for: a check may hang.
+        work = functools.partial(copy_context().run, run, verdict)
+        threading.Thread(target=work, name="quorate-health-check", daemon=True).start()
+        return asyncio.wrap_future(verdict)
+
+    return start

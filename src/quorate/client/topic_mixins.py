@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, TypeVar
 
-from quorate.client.portal import Portal
+from quorate.client.portal import Portal, WholeOrError
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
+from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.streams.client import in_hand
 from quorate.streams.client.consumer import PAGE, Consumer, Subscription
 from quorate.streams.client.destination import GivenHeaders
@@ -23,7 +25,10 @@ from quorate.streams.client.sender import Outgoing
 from quorate.streams.client.topic import Compression, Topic
 from quorate.streams.client.values import Value
 
+Item = TypeVar("Item")
 
+
+@not_picklable
 class SyncProducer(Generic[Value]):
     """Sends messages exactly once and in order for each partition, even across failovers.
 
@@ -40,6 +45,8 @@ class SyncProducer(Generic[Value]):
         """Messages on their way to the loop."""
         self._queued_bytes = 0
         self._is_posted = False
+        self._closes_at_exit = False
+        self._closing: asyncio.Task[None] | None = None
 
     def send(
         self,
@@ -52,15 +59,21 @@ class SyncProducer(Generic[Value]):
     ) -> None:
         """Queue a message, as for `Topic.send`. Waits only while 8 MiB are unacknowledged."""
         message = self._encode(value, key, headers, time, partition)
-        if not self._wrapped.takes(message, self._queued_bytes) or not self._portal.is_open:
+        takes = self._closes_at_exit and self._wrapped.takes(message, self._queued_bytes)
+        if not takes or not self._portal.is_open:
             self._portal.call(lambda: self._wrapped.prepare(message))
-            atexit.unregister(self._close_at_exit)
-            atexit.register(self._close_at_exit)
-        self._queue.append(message)
-        self._queued_bytes += message[5]
-        if not self._is_posted:
-            self._is_posted = True
-            self._portal.post(self._hand_over)
+            if not self._closes_at_exit:
+                atexit.register(self._close_at_exit)
+                self._closes_at_exit = True
+        try:
+            self._queue.append(message)
+            self._queued_bytes += message[5]
+            if not self._is_posted:
+                self._is_posted = True
+                self._portal.post(self._hand_over)
+        except BaseException:
+            self._portal.post(self._hand_over)  # else this and all later messages would stay here
+            raise
 
     def flush(self) -> None:
         """Wait until a majority has all queued messages on disk."""
@@ -69,9 +82,19 @@ class SyncProducer(Generic[Value]):
 
     def close(self) -> None:
         """Wait for all messages like `flush`, and stop accepting new ones."""
+        try:
+            self._portal.finish(self._close)
+        except QuorateError:
+            atexit.unregister(self._close_at_exit)
+            raise
         atexit.unregister(self._close_at_exit)
-        self._portal.run(self._hand_over)
-        self._portal.call(self._wrapped.close)
+
+    async def _close(self) -> None:
+        """Close it once, so that a call after an interrupted one gets the true outcome."""
+        if self._closing is None:
+            self._hand_over()
+            self._closing = asyncio.create_task(self._wrapped.close())
+        await shielded(self._closing)
 
     def _close_at_exit(self) -> None:
         if self._portal.is_open:  # else the client has closed it, or this is a forked process
@@ -89,7 +112,8 @@ class SyncProducer(Generic[Value]):
         try:
             self.close()
         except QuorateError as failure:
-            if failure is not error:
+            # A generator may be collected where nobody can wait.
+            if failure is not error and not (kind is GeneratorExit and not self._portal.can_wait):
                 raise
 
     def _hand_over(self) -> None:
@@ -109,7 +133,7 @@ class TopicBody(Generic[Value]):
         made = self._portal.run(lambda: self._wrapped.producer(compression=compression))
         return SyncProducer(self._portal, self._wrapped, made)
 
-    def consume(
+    def consume(  # noqa: PLR0913  all are keywords
         self,
         *,
         group: str | None = None,
@@ -118,12 +142,11 @@ class TopicBody(Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> Iterator[Message[Value]]:
         """Iterate over the messages; see `Topic.consume`. A thread keeps the membership alive."""
-        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        with self._consumer(wanted) as consumer:
-            while self._portal.call(consumer.advance):
-                yield from consumer.each()
+        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl, timeout)
+        return WholeOrError(self._consumed(wanted, PAGE, Consumer.each))
 
     def batches(  # noqa: PLR0913  those of `consume`, and a size
         self,
@@ -135,36 +158,42 @@ class TopicBody(Generic[Value]):
         wait: bool = True,
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
+        timeout: float | None = None,
     ) -> Iterator[list[Message[Value]]]:
         """Iterate like `consume`, in lists of up to `size` messages that are available."""
         if type(size) is not int or size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size!r}")
-        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl)
-        with self._consumer(wanted) as consumer:
-            while self._portal.call(lambda: consumer.advance(size)):
-                yield consumer.take(size)
+        wanted = Subscription(group, start, partitions, wait, skip_lost, ttl, timeout)
+        return WholeOrError(self._consumed(wanted, size, lambda each: [each.take(size)]))
 
-    def follow(self, database: Any, table: str, *, wait: bool = True) -> None:
+    def follow(
+        self, database: Any, table: str, *, wait: bool = True, timeout: float | None = None
+    ) -> None:
         """Stream a table into the topic as JSON: first its rows, then each change exactly once.
 
         A message's key holds the primary key, and its value holds `op`, `before` and `after`. It
         resumes where the last follower stopped, and several followers may run at once. If the
         database no longer has the changes since then, all rows are appended again. Without `wait`,
-        it returns once it has caught up. Raises InvalidRequest unless the table exists and has a
-        primary key.
+        it returns once it has caught up, and in any case after `timeout` seconds. Raises
+        InvalidRequest unless the table exists and has a primary key.
         """
         source = getattr(database, "_wrapped", database)
-        self._portal.call(lambda: self._wrapped.follow(source, table, wait=wait))
+        self._portal.call(lambda: self._wrapped.follow(source, table, wait=wait, timeout=timeout))
 
-    @contextmanager
-    def _consumer(self, wanted: Subscription) -> Iterator[Consumer]:
+    def _consumed(
+        self, wanted: Subscription, size: int, take: Callable[[Consumer], Iterable[Item]]
+    ) -> Generator[Item, None, None]:
         portal = self._portal
-        consumer = portal.run(lambda: Consumer(self._wrapped.destination, wanted))
-        in_hand.enter(consumer)
+
+        async def begin() -> Consumer:
+            return Consumer(self._wrapped.destination, wanted)
+
+        consumer = portal.call(begin, Consumer.close)
         try:
-            yield consumer
-        finally:
-            if portal.is_own_thread:  # the garbage collector has found the iterator
-                consumer.close_soon()
-            elif portal.is_open:
-                portal.call(consumer.close)
+            in_hand.enter(consumer)
+            while portal.call(lambda: consumer.advance(size)):
+                yield from take(consumer)
+            portal.release(consumer.close)
+        except BaseException:
+            portal.release(consumer.close)
+            raise

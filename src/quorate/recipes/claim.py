@@ -28,13 +28,14 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.recipes.blocks import Block, BodyCanceller, exit_of_block, new_block
+from quorate.recipes.body_canceller import BodyCanceller
 from quorate.recipes.callers import Caller, asking_task, calling_task, knows_callers
 from quorate.recipes.changes import deadline, in_time, read_range
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, tenure_of
-from quorate.recipes.holders import Holders
+from quorate.recipes.holders import Block, Holders
 from quorate.recipes.leases import SharedLease
+from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked, checked_method
 from quorate.store.compare import create_revision
 from quorate.store.types import (
@@ -217,21 +218,24 @@ class Claim(abc.ABC):
 
     @checked_method
     async def __aenter__(self) -> HeldLock:
-        block = new_block(self)
+        block = Block()
+        block.pair_with(begin_block(self))
         held = await self._acquire_for(calling_task(), None, block)
         block.canceller = BodyCanceller(held, inspect.currentframe())
         return held
 
-    @exit_of_block
+    @own_exit
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
         *,
-        block: Block | None = None,
+        block: WithBlock | None = None,
     ) -> None:
-        await self._holders.end(block, asking_task(), error, strict=self._holders.is_reentrant)
+        await self._holders.end(
+            block and block.state, asking_task(), error, strict=self._holders.is_reentrant
+        )
 
     def __call__(self, function: Function) -> Function:
         """Decorate an async function, so that each call holds the lock."""

@@ -21,6 +21,7 @@ from quorate.recipes.ephemeral_key import EphemeralKey, is_member_key
 from quorate.recipes.leases import RETRY_SECONDS
 from quorate.runtime.concurrency.changes import Changes, singly
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
@@ -100,6 +101,7 @@ class Membership:
                     await asyncio.sleep(RETRY_SECONDS)
 
 
+@not_picklable
 class View:
     """The current members of a group, updated in the background."""
 

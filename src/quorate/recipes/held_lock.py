@@ -18,6 +18,7 @@ from quorate.recipes.callers import Caller, asking_task, has_ended
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
 from quorate.runtime.concurrency.tasks import current_owner, shielded
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.optional import is_lost
 from quorate.store.port import Store
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Delete
@@ -71,6 +72,7 @@ async def delete_if_created_at(store: Store, key: bytes, token: int) -> None:
         await store.commit(when=(same,), then=(Delete(key),))
 
 
+@not_picklable
 class HeldLock(Hold):
     """A lock that is held: its fencing token, and whether it was lost.
 
@@ -188,11 +190,6 @@ class Tenure:
                 f"{self.title} (token {token}) was lost in a failover of the store while it was "
                 "held: another client may have held it, too"
             )
-
-    def withdraw_later(self) -> None:
-        """Delete the key in the background."""
-        if self._is_in_store:
-            self.ticket.give_up()
 
     def _abandon(self) -> None:
         """Free a lock that nobody can release. For its ttl, the program may still rely on it."""

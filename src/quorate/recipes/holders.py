@@ -10,9 +10,27 @@ from contextvars import Context
 from weakref import WeakValueDictionary
 
 from quorate.errors import LockLost, LockNotHeld, QuorateError
-from quorate.recipes.blocks import Block
+from quorate.recipes.body_canceller import BodyCanceller
 from quorate.recipes.callers import Caller, has_ended, in_same_thread
 from quorate.recipes.held_lock import HeldLock, tenure_of
+from quorate.runtime.interpreter.with_blocks import WithBlock
+
+
+class Block:
+    """A `with` block of a lock."""
+
+    caller: Caller
+
+    def __init__(self) -> None:
+        self.held: HeldLock | None = None
+        """None before the block has the lock, and after its end."""
+        self.canceller: BodyCanceller | None = None
+        self.is_paired = False
+
+    def pair_with(self, statement: WithBlock | None) -> None:
+        """Let the `__exit__` of a statement find this block."""
+        if statement is not None:
+            statement.state, self.is_paired = self, True
 
 
 class Holders:
@@ -85,12 +103,10 @@ class Holders:
         if error is None and was_released and strict:
             raise LockNotHeld(f"{self._title} was released before the end of its block")
 
-    def end_skipped(self, block: Block) -> None:
+    async def end_interrupted(self, block: Block) -> None:
         """End a block whose thread was interrupted before it could do so, if it is still open."""
         if block.held is not None:
-            held = self._close(block)
-            if not held.released and tenure_of(held).let_go(held, block.caller):
-                tenure_of(held).withdraw_later()
+            await self.end(block, block.caller, asyncio.CancelledError(), strict=False)
 
     def _open(self) -> list[HeldLock]:
         return [each for each in self._holds if not each.released]
@@ -116,7 +132,7 @@ class Holders:
 
     def _unpaired_block(self, caller: Caller) -> Block | None:
         """Return the block that a plain call of `__exit__` ends: the caller's, or the oldest."""
-        blocks = [each for each in self._blocks if each.exit is None] or self._blocks
+        blocks = [each for each in self._blocks if not each.is_paired] or self._blocks
         own = (each for each in reversed(blocks) if each.caller == caller)
         return next(own, None) or min(blocks, key=lambda x: not has_ended(x.caller), default=None)
 
@@ -134,7 +150,7 @@ class Holders:
     def _close(self, block: Block) -> HeldLock:
         held = block.held
         assert held is not None
-        block.held = block.exit = block.canceller = None
+        block.held = block.canceller = None
         self._blocks.remove(block)
         tenure_of(held).blocks -= 1
         return held

@@ -25,6 +25,7 @@ from quorate.platforms import forks
 from quorate.recipes.changes import deadline, in_time
 from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.ports import Clock
 from quorate.store.arguments import checked_method
 from quorate.store.optional import follow_losses
@@ -49,6 +50,7 @@ RETIRE_PAUSES: Final = (0.01, 0.1, 1.0, 0.0)
 logger: logging.Logger = logging.getLogger("quorate.client")
 
 
+@not_picklable
 class SharedLease:
     """A lease. `lost` is set, once, when the lease may have ended.
 
@@ -119,6 +121,7 @@ class HoldState(enum.Enum):
     RELEASED_AFTER_LOSS = "released after its loss"
 
 
+@not_picklable
 class Hold:
     """A key by which this client holds something, such as a lock.
 

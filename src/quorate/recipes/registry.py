@@ -29,6 +29,7 @@ from quorate.recipes.groups import ChangeKind, Group, MemberChange, members_pref
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
 from quorate.runtime.concurrency.changes import Changes, singly
 from quorate.runtime.interpreter.callbacks import finished, refuse_generator
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.arguments import checked
@@ -266,6 +267,7 @@ class InstanceTable:
         return InstanceChange(kind, now)
 
 
+@not_picklable
 class InstanceView:
     """The instances of a service, updated in the background. Reading it is a local operation.
 

@@ -9,6 +9,7 @@ from operator import index
 from types import TracebackType
 from typing import Any, Final, Self
 
+from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.sql.entry import Value
 from quorate.sql.names import quoted
 from quorate.sql.settings import NO_TRIGGERS
@@ -34,6 +35,7 @@ TRIGGERS: Final = (
 )
 
 
+@not_picklable
 class Blob:
     """A fixed-size value in one row, like `sqlite3.Blob`.
 

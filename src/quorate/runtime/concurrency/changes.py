@@ -1,19 +1,29 @@
-"""An iterator over changes whose readers may give up waiting, and go on later."""
+"""Iterators whose readers may give up waiting. They go on later, or say that they can't."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
+from functools import wraps
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
+from quorate.errors import InvalidRequest
 from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 
 Item = TypeVar("Item")
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+CUT_SHORT: Final = (
+    "this iteration was interrupted or has failed, so the rest of its items would be missing: "
+    "start a new one"
+)
 
 
+@not_picklable
 class Changes(AsyncGenerator[Item, None], Generic[Item]):
     """Iterates over the items of `pages`.
 
@@ -25,6 +35,7 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
     def __init__(self, pages: AsyncGenerator[list[Item], None], timeout: float | None) -> None:
         self._pages = pages
         self._timeout = timeout
+        self._process = OwningProcess()
         self._items: deque[Item] = deque()
         self._next: asyncio.Task[list[Item]] | None = None
 
@@ -37,6 +48,7 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
 
     async def next_page(self) -> list[Item]:
         """Return all items that are there, after waiting for one. None are there at the end."""
+        self._process.check()
         if self._items:
             page = list(self._items)
             self._items.clear()
@@ -71,7 +83,9 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
         raise value if isinstance(value, BaseException) else kind
 
     async def aclose(self) -> None:
-        """End it."""
+        """End it. In a forked child it does nothing: its task is the parent's."""
+        if not self._process.is_current:
+            return
         task, self._next = self._next, None
         if task is not None:
             task.cancel()
@@ -79,9 +93,48 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
         await self._pages.aclose()
 
     def __del__(self) -> None:
-        if self._next is not None:
+        if self._next is not None and self._process.is_current:
             with suppress(RuntimeError):  # its event loop is closed
                 self._next.get_loop().call_soon_threadsafe(self._next.cancel)
+
+
+def whole_or_error(function: Function) -> Function:
+    """Decorate an async generator, so that it raises InvalidRequest after a cancelled `anext`.
+
+    The cancellation ends it, and it would otherwise seem to be complete.
+    """
+
+    @wraps(function)
+    def start(*given: object, **named: object) -> AsyncGenerator[Any, None]:
+        return _WholeOrError(function(*given, **named))
+
+    return cast("Function", start)
+
+
+@not_picklable
+class _WholeOrError(AsyncGenerator[Item, None]):
+    def __init__(self, items: AsyncGenerator[Item, None]) -> None:
+        self._items = items
+        self._is_cut = False
+
+    async def __anext__(self) -> Item:
+        if self._is_cut:
+            raise InvalidRequest(CUT_SHORT)
+        try:
+            return await self._items.__anext__()
+        except asyncio.CancelledError:
+            self._is_cut = True
+            raise
+
+    async def asend(self, value: None) -> Item:
+        del value
+        return await anext(self)
+
+    async def athrow(self, *error: Any) -> Item:
+        return await self._items.athrow(*error)
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
 
 
 async def singly(items: AsyncGenerator[Item, None]) -> AsyncGenerator[list[Item], None]:
