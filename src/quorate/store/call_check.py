@@ -83,10 +83,12 @@ class CallCheck:
                     continue
                 if type(value) not in parameter.exact:
                     arguments = self._admit(parameter, value, arguments, named)
-        if self._waits:
+        if self._needs_client:
             home: OwningLoop | None = getattr(getattr(arguments[0], "_store", None), "home", None)
-            if home is not None:
+            if home is not None and self._waits:
                 home.check()
+            elif home is not None:  # a blocking caller makes an iterator in its own thread
+                home.check_process()
         count = forks.count if self._needs_client else 0
         if count and getattr(arguments[0], "_forks", count) != count:
             raise InvalidRequest(FORKED)

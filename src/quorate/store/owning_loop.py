@@ -25,10 +25,14 @@ class OwningLoop:
         self._forks = forks.count
         self._thread_id = threading.get_ident()
 
-    def check(self) -> None:
-        """Raise InvalidRequest in another process or event loop."""
+    def check_process(self) -> None:
+        """Raise InvalidRequest in a forked child."""
         if forks.count != self._forks:
             raise InvalidRequest(FORKED)
+
+    def check(self) -> None:
+        """Raise InvalidRequest in another process or event loop."""
+        self.check_process()
         if self._loop.is_running() and threading.get_ident() == self._thread_id:
             return  # a thread runs one loop at a time
         # Without a loop the call fails by itself, or needs none.

@@ -23,7 +23,12 @@ class ScratchDirectory:
 
     def remove(self) -> None:
         """Delete it with all that it contains, unless this is a forked child."""
-        if self._process.is_current:
+        if not self._process.is_current:
+            return
+        try:
+            rmtree(self.path)
+        except OSError:
+            # Not at once: on Python 3.11 this would also ignore a signal handler's exception.
             rmtree(self.path, ignore_errors=True)
 
 
