@@ -248,7 +248,7 @@ def a_release(world: World, interrupt: Interruption) -> None:
     lock = world.client.semaphore(new_name(), 2)
     own, other = lock.acquire(), in_a_thread(lock.acquire).result()
     interrupt(lock.release)
-    if interrupt.place.endswith("entry of ClaimBody.release"):
+    if "entry of ClaimBody.release," in interrupt.place:
         lock.release()  # it has not begun
     assert [each.token for each in lock.queue()] == [other.token]
     assert own.released

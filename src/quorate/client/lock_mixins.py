@@ -147,7 +147,8 @@ class ClaimBody:
         *,
         block: WithBlock | None = None,
     ) -> None:
-        end = partial(self._wrapped._holders.end, block and block.state, error=error, strict=True)
+        own = None if block is None else block.state
+        end = partial(self._wrapped._holders.end, own, error=error, strict=True)
         release: _Release = self._portal, end, self._caller, []
         try:
             _release(release)
@@ -219,7 +220,6 @@ def _release(release: _Release, *, after: BaseException | None = None) -> None:
     An interruption may come before the portal knows of it, even at the entry of this function. So
     callers call it again `after` any exception.
     """
-
     portal, work, find_caller, begun = release
 
     async def release_once(caller: Caller) -> None:

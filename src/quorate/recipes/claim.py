@@ -233,9 +233,8 @@ class Claim(abc.ABC):
         *,
         block: WithBlock | None = None,
     ) -> None:
-        await self._holders.end(
-            block and block.state, asking_task(), error, strict=self._holders.is_reentrant
-        )
+        own = None if block is None else block.state
+        await self._holders.end(own, asking_task(), error, strict=self._holders.is_reentrant)
 
     def __call__(self, function: Function) -> Function:
         """Decorate an async function, so that each call holds the lock."""

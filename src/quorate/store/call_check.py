@@ -84,15 +84,17 @@ class CallCheck:
                 if type(value) not in parameter.exact:
                     arguments = self._admit(parameter, value, arguments, named)
         if self._needs_client:
-            home: OwningLoop | None = getattr(getattr(arguments[0], "_store", None), "home", None)
-            if home is not None and self._waits:
-                home.check()
-            elif home is not None:  # a blocking caller makes an iterator in its own thread
-                home.check_process()
-        count = forks.count if self._needs_client else 0
-        if count and getattr(arguments[0], "_forks", count) != count:
-            raise InvalidRequest(FORKED)
+            self._check_caller(arguments[0])
         return arguments
+
+    def _check_caller(self, called: object) -> None:
+        home: OwningLoop | None = getattr(getattr(called, "_store", None), "home", None)
+        if home is not None and self._waits:
+            home.check()
+        elif home is not None:  # a blocking caller makes an iterator in its own thread
+            home.check_process()
+        if forks.count and getattr(called, "_forks", forks.count) != forks.count:
+            raise InvalidRequest(FORKED)
 
     def _admit(
         self,

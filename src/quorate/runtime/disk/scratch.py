@@ -6,9 +6,10 @@ A forked child inherits its parent's finalizers, and runs them when it exits. So
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
-from contextlib import contextmanager
-from shutil import rmtree
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from tempfile import mkdtemp
 
 from quorate.runtime.interpreter.process_bound import OwningProcess
@@ -25,11 +26,13 @@ class ScratchDirectory:
         """Delete it with all that it contains, unless this is a forked child."""
         if not self._process.is_current:
             return
-        try:
-            rmtree(self.path)
-        except OSError:
-            # Not at once: on Python 3.11 this would also ignore a signal handler's exception.
-            rmtree(self.path, ignore_errors=True)
+        # `shutil.rmtree` loses a descriptor to a signal handler's exception, and may ignore it.
+        for directory, _, names in os.walk(self.path, topdown=False):
+            for name in names:
+                with suppress(OSError):
+                    Path(directory, name).unlink()
+            with suppress(OSError):
+                Path(directory).rmdir()
 
 
 @contextmanager
