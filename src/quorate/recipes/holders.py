@@ -132,7 +132,7 @@ class Holders:
 
     def _unpaired_block(self, caller: Caller) -> Block | None:
         """Return the block that a plain call of `__exit__` ends: the caller's, or the oldest."""
-        blocks = [each for each in self._blocks if not each.is_paired] or self._blocks
+        blocks = [each for each in self._blocks if not each.is_paired]
         own = (each for each in reversed(blocks) if each.caller == caller)
         return next(own, None) or min(blocks, key=lambda x: not has_ended(x.caller), default=None)
 
