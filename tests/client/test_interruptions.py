@@ -244,6 +244,14 @@ def a_reentrant_lock(world: World, interrupt: Interruption) -> None:
     assert lock.holder() is None
 
 
+def an_acquisition(world: World, interrupt: Interruption) -> None:
+    lock = world.client.lock(new_name())
+    was_interrupted = interrupt(lock.try_acquire)
+    assert lock.locked() == (lock.held is not None) == (not was_interrupted)
+    if not was_interrupted:
+        lock.release()
+
+
 def a_release(world: World, interrupt: Interruption) -> None:
     lock = world.client.semaphore(new_name(), 2)
     own, other = lock.acquire(), in_a_thread(lock.acquire).result()
@@ -485,6 +493,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     "client.transaction": a_distributed_transaction,
     "lock": a_lock,
     "re-entrant lock": a_reentrant_lock,
+    "try_acquire": an_acquisition,
     "release": a_release,
     "queue.take": a_queues_element,
     "group.join": a_member,

@@ -9,7 +9,14 @@ from contextlib import aclosing, suppress
 import pytest
 from tests.engines.virtual_time import run
 
-from quorate.errors import InvalidRequest, LockLost, LockNotHeld, LockTimeout, WaitTimeout
+from quorate.errors import (
+    InvalidRequest,
+    LockLost,
+    LockNotHeld,
+    LockTimeout,
+    Unavailable,
+    WaitTimeout,
+)
 from quorate.recipes import (
     DoubleBarrier,
     Election,
@@ -20,6 +27,7 @@ from quorate.recipes import (
     ReentrantLock,
     Registry,
     Semaphore,
+    leases,
 )
 from quorate.recipes.holders import Holds
 from quorate.runtime.real.ports import RealRandomness
@@ -135,7 +143,7 @@ def test_a_leader_that_finds_its_loss_is_not_cancelled_after_its_block(virtual) 
     virtual(test)
 
 
-@pytest.mark.parametrize("generator_waits", [0, 0.1])
+@pytest.mark.parametrize("generator_waits", [0, 0.0001])
 def test_the_consumer_of_a_generator_gets_the_loss_as_an_error(virtual, generator_waits) -> None:
     async def test(one, two) -> None:
         async def rows():
@@ -145,6 +153,7 @@ def test_the_consumer_of_a_generator_gets_the_loss_as_an_error(virtual, generato
                     yield row
                     if generator_waits:
                         await asyncio.sleep(generator_waits)
+                        assert not held.lost, "it went on after an await"
 
         seen = []
         with pytest.raises(LockLost):
@@ -153,6 +162,94 @@ def test_the_consumer_of_a_generator_gets_the_loss_as_an_error(virtual, generato
                     seen.append(row)
                     await asyncio.sleep(1)
         assert len(seen) < TTL if generator_waits else len(seen) == 100
+
+    virtual(test)
+
+
+def test_a_lost_generator_is_also_cancelled_in_a_task_that_did_not_begin_it(virtual) -> None:
+    async def test(one, two) -> None:
+        async def rows():
+            async with Lock(one, "a") as held:
+                yield held
+                await forever()
+
+        reader = rows()
+        held = await asyncio.ensure_future(anext(reader))
+        await two.store.revoke(held.lease.id)
+        await held.wait_lost()
+        with pytest.raises(LockLost, match="cancelled"):
+            await anext(reader)
+
+    virtual(test)
+
+
+@each_lock
+@pytest.mark.parametrize("cause", ["revoked lease", "deleted key"])
+def test_a_lost_hold_that_nobody_releases_keeps_no_task_waiting(
+    virtual, make, cause, caplog
+) -> None:
+    async def test(one, two) -> None:
+        held = await make(one).acquire()
+        waiting = asyncio.create_task(make(one).acquire())
+        await asyncio.sleep(1)
+        is_revoked = cause == "revoked lease"
+        await (two.store.revoke(held.lease.id) if is_revoked else two.store.delete(held.key))
+        later = await asyncio.wait_for(waiting, 2 * TTL)
+        await held.wait_lost()
+        await held.release()
+        await asyncio.sleep(TTL)
+        assert "was lost before its release" in caplog.text
+        assert later.state is HoldState.HELD
+        assert await make(two).try_acquire() is None
+        await later.release()
+
+    virtual(test)
+
+
+def test_closing_a_client_ends_the_task_that_waits_behind_its_hold(virtual) -> None:
+    async def test(one, _) -> None:
+        held = await Lock(one, "a").acquire()
+        waiting = asyncio.create_task(Lock(one, "a").acquire())
+        await asyncio.sleep(1)
+        await one.keeper.close()
+        with pytest.raises(Unavailable, match="closed"):
+            await waiting
+        assert held.lost
+
+    virtual(test)
+
+
+def test_a_deleted_key_is_noticed_within_the_ttl_among_many(virtual, monkeypatch) -> None:
+    monkeypatch.setattr(leases, "CHECKED_KEYS_MAX", 2)
+
+    async def test(one, two) -> None:
+        holds = [await Lock(one, f"a{number}").acquire() for number in range(30)]
+        await two.store.delete(holds[-1].key)
+        await holds[-1].wait_lost(timeout=TTL)
+        for each in holds:
+            await each.release()
+
+    virtual(test)
+
+
+def test_work_that_outlives_a_cancelled_block_fails_its_check(virtual) -> None:
+    async def test(one, _) -> None:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(1), Lock(one, "a") as held:
+                await forever()
+        with pytest.raises(LockLost, match="ended with an exception"):
+            held.check()
+
+    virtual(test)
+
+
+def test_a_caller_that_waits_for_its_own_hold_of_another_object_is_warned(virtual, caplog) -> None:
+    async def test(one, _) -> None:
+        async with Lock(one, "a"):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await Lock(one, "a").acquire()
+        assert "through another lock object" in caplog.text
 
     virtual(test)
 

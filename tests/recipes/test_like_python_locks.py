@@ -178,7 +178,7 @@ class Machine:
                     self.holder.lock is not self.shared or not self.losers
                 )
         if self.ttl == SHORT and self.holder is None:
-            steps += [self.drop_a_hold] * (not self.losers)
+            steps += [self.drop_a_hold]
         elif self.ttl == SHORT:
             steps += [self.let_time_pass]
             steps += [self.lose_the_lease] * (self.waiter is None)
@@ -265,9 +265,6 @@ class Machine:
             assert self.ttl == SHORT, "it was lost without a reason"
             self.note_loss()
         if self.holder is None and (use := self.waiter) is not None:
-            # As with Python's locks, who waits in this client may wait for the release.
-            while self.ttl == SHORT and self.losers and not wait([use.ours.entered], 0.5).done:
-                self.loser_leaves()
             for user in (use.twin, use.ours):
                 wait([user.entered, user.outcome], PATIENCE, return_when="FIRST_COMPLETED")
                 assert user.entered.done(), f"{use.way.__name__} did not get it: {user.outcome}"

@@ -60,7 +60,7 @@ class SyncHeldLock(_SyncHold, HeldLock):
             if tenure.let_go(self, caller, is_handover=True):
                 await tenure.withdraw()
 
-        tenure = self._tenure
+        tenure = tenure_of(self)
         find_caller = calling_thread if tenure.is_reentrant else calling_job
         release: _Release = self._portal, end, find_caller, []
         try:
@@ -98,7 +98,6 @@ class ClaimBody:
         """Ask whether any client holds the lock, or all permits of a semaphore."""
         return self._portal.call(self._wrapped._is_locked)
 
-    @checked_method
     def acquire(self, *, timeout: float | None = None) -> SyncHeldLock:
         """Wait for the lock and return it.
 
@@ -184,10 +183,15 @@ class ClaimBody:
         # As with a `threading.RLock`, the jobs that one thread of a pool runs are one owner.
         return calling_thread() if self._wrapped._holders.is_reentrant else calling_job()
 
+    # Not `acquire` itself: an interruption may come when a wrapper's call returns, with the lock.
+    @checked_method
     async def _acquire(
-        self, caller: Caller, seconds: float | None, block: Block | None = None
+        self,
+        caller: Caller,
+        timeout: float | None,  # noqa: ASYNC109  as in `acquire`
+        block: Block | None = None,
     ) -> SyncHeldLock:
-        held = await self._wrapped._acquire_for(caller, seconds, block)
+        held = await self._wrapped._acquire_for(caller, timeout, block)
         return SyncHeldLock._of(self._portal, held)
 
 

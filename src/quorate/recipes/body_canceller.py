@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import inspect
 from types import FrameType
-from typing import Any, Final
+from typing import Any, ClassVar, Final
+from weakref import WeakValueDictionary
 
 from quorate.recipes.callers import awaiting_frames
 from quorate.recipes.held_lock import HeldLock
 
-POLL_SECONDS: Final = 0.01
-"""How often a lost lock looks whether its generator runs again."""
+POLL_SECONDS: Final = 0.05
+"""How often all tasks are searched for the generators of lost locks."""
 POLL_SECONDS_PER_TASK: Final = 0.0001
-"""With many tasks it looks less often, since it has to look at each."""
+"""With many tasks, that happens less often."""
 
 
 class BodyCanceller:
@@ -28,9 +29,9 @@ class BodyCanceller:
         assert task is not None
         self._task: asyncio.Task[Any] = task
         self._cancellations_before = task.cancelling()
-        self._generator = _iterated_generator(entering)
+        self.generator = _iterated_generator(entering)
         self._has_cancelled = False
-        self._is_armed = True
+        self.is_armed = True
         self.watch(held)
 
     def watch(self, held: HeldLock) -> None:
@@ -40,29 +41,68 @@ class BodyCanceller:
 
     def stop(self) -> bool:
         """Stop watching. Return True if this has cancelled the body, and nobody else has."""
-        self._is_armed = False
-        self._generator = None
+        self.is_armed = False
+        self.generator = None
         self._held.listeners.remove(self._on_end)
         return self._has_cancelled and self._task.uncancel() <= self._cancellations_before
 
+    def cancel(self, task: asyncio.Task[Any]) -> None:
+        """Cancel the task in which the body waits now."""
+        if task is not self._task:
+            self._task, self._cancellations_before = task, 0
+        self.is_armed = False
+        self._has_cancelled = task.cancel()
+
     def _on_end(self) -> None:
-        if not self._is_armed or not self._held.lost:
+        if self.is_armed and self._held.lost:
+            if self.generator is not None:
+                _Search.add(self._task.get_loop(), self)
+            self._try_to_cancel()
+
+    def _try_to_cancel(self, _: object = None) -> None:
+        task = self._task
+        if not self.is_armed or task.done():
             return
-        loop = self._task.get_loop()
-        if self._generator is not None:
-            tasks = asyncio.all_tasks(loop)
-            task = next((each for each in tasks if self._generator in awaiting_frames(each)), None)
-            if task is None:
-                loop.call_later(POLL_SECONDS + POLL_SECONDS_PER_TASK * len(tasks), self._on_end)
-                return
-            if task is not self._task:
-                self._task, self._cancellations_before = task, 0
-        if self._task is asyncio.current_task(loop):
-            # If the block ended before its next `await`, the cancellation would hit what follows.
-            loop.call_soon(self._on_end)
+        # Cancelled by itself, a task may leave the block before its next `await`.
+        is_waiting = task is not asyncio.current_task(task.get_loop())
+        if is_waiting and (self.generator is None or self.generator in awaiting_frames(task)):
+            self.cancel(task)
+        elif (awaited := getattr(task, "_fut_waiter", None)) is not None:
+            # This runs right after the task's next step. asyncio has no public hook for that.
+            awaited.add_done_callback(self._try_to_cancel)
         else:
-            self._is_armed = False
-            self._has_cancelled = self._task.cancel()
+            task.get_loop().call_soon(self._try_to_cancel)
+
+
+class _Search:
+    """Finds the generators of lost locks that other tasks iterate than those that began them."""
+
+    _running: ClassVar[WeakValueDictionary[asyncio.AbstractEventLoop, _Search]] = (
+        WeakValueDictionary()
+    )
+    """One for each event loop. Only its timer keeps it."""
+
+    def __init__(self) -> None:
+        self.wanted: dict[BodyCanceller, None] = {}
+
+    @classmethod
+    def add(cls, loop: asyncio.AbstractEventLoop, canceller: BodyCanceller) -> None:
+        search = cls._running.get(loop)
+        if search is None or not search.wanted:
+            search = cls._running[loop] = cls()
+            loop.call_soon(search._run)
+        search.wanted[canceller] = None
+
+    def _run(self) -> None:
+        tasks = asyncio.all_tasks()
+        task_of = {frame: task for task in tasks for frame in awaiting_frames(task)}
+        for canceller in self.wanted:
+            if canceller.is_armed and canceller.generator in task_of:
+                canceller.cancel(task_of[canceller.generator])
+        self.wanted = {each: None for each in self.wanted if each.is_armed}
+        if self.wanted:
+            pause = POLL_SECONDS + POLL_SECONDS_PER_TASK * len(tasks)
+            asyncio.get_running_loop().call_later(pause, self._run)
 
 
 def _iterated_generator(frame: FrameType | None) -> FrameType | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import abc
 import asyncio
 import inspect
+import logging
 from collections.abc import Awaitable, Callable, Generator
 from functools import wraps
 from types import TracebackType
@@ -34,7 +35,7 @@ from quorate.recipes.changes import deadline, in_time, read_range
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, tenure_of
 from quorate.recipes.holders import Block, Holders
-from quorate.recipes.leases import SharedLease
+from quorate.recipes.leases import Hold, SharedLease
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked, checked_method
 from quorate.store.compare import create_revision
@@ -61,6 +62,8 @@ ANSWER_SECONDS: Final = 2.0
 
 Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 class Claimant(NamedTuple):
@@ -274,9 +277,11 @@ class Claim(abc.ABC):
             key = self._key(lease)
             with lease:
                 if not self._turns.begin(key):
+                    if until is None:
+                        self._warn_of_own_hold(lease.holds.get(key), caller)
                     wait = self._in_time if self._turns.taken(key) else self._answer_of
                     await wait(self._turns.enter(key), until)
-                if token := await self._take_with(key, lease, until):
+                if lease.proven and (token := await self._take_with(key, lease, until)):
                     return self._hold(Ticket(self._context, key, token, lease), caller)
             self._turns.exit(key)
 
@@ -297,6 +302,15 @@ class Claim(abc.ABC):
             raise LockError(
                 f"the caller already holds {self._title} through this object: release it first, "
                 "or use a re-entrant lock"
+            )
+
+    def _warn_of_own_hold(self, hold: Hold | None, caller: Caller) -> None:
+        """It is no error, since another task may release that hold, or it may have been dropped."""
+        if isinstance(hold, HeldLock) and tenure_of(hold).caller == caller:
+            logger.warning(
+                "the caller waits for %s, which it holds through another lock object: call "
+                "release() on that object, or on its hold",
+                self._title,
             )
 
     async def _answer_of(self, request: Awaitable[Result], until: float | None) -> Result:

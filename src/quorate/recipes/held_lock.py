@@ -46,12 +46,16 @@ class Ticket(NamedTuple):
             # The client was closed, which has ended its leases and deleted their keys.
             self.context.turns.exit(self.key)
 
+    async def delete(self) -> None:
+        """Delete the key, and repeat that until it succeeds or the lease has ended."""
+        while not await self._deleted() and self.lease.proven:  # noqa: ASYNC110  it asks the store
+            await asyncio.sleep(RETRY_SECONDS)
+
     async def _remove(self, creation: asyncio.Task[None] | None) -> None:
         try:
             if creation is not None:
                 await shielded(creation)
-            while not await self._deleted() and self.lease.proven:  # noqa: ASYNC110  it asks the store
-                await asyncio.sleep(RETRY_SECONDS)
+            await self.delete()
         finally:
             self.context.turns.exit(self.key)
 
@@ -80,18 +84,23 @@ class HeldLock(Hold):
     the lock object.
     """
 
-    _tenure: Tenure
-
     def __init__(self, name: str, key: bytes, token: int, lease: SharedLease) -> None:
         super().__init__(key, token, lease)
         self.name = name
+        self._tenure: Tenure | None = None
 
     def check(self) -> None:
         """Raise LockLost if the lock may have been lost.
 
-        After a release, this raises only once the lease has ended: it is up to a fence to reject
-        the old token.
+        It also raises after an exception has ended the lock's block, since a thread that the body
+        has started may still be working. After any other release, it raises only once the lease has
+        ended: it is up to a fence to reject the old token.
         """
+        if self.released and self._tenure is not None and self._tenure.was_cut_short:
+            raise LockLost(
+                f"the block of the lock {self.name!r} (token {self.token}) has ended with an "
+                "exception: stop writing, because another client may hold it"
+            )
         if self.lost or not self.lease.proven:
             raise LockLost(
                 f"the lock {self.name!r} (token {self.token}) may have been lost, and its lease "
@@ -103,7 +112,7 @@ class HeldLock(Hold):
 
         Raises LockNotHeld if it was released before, and InvalidRequest in another thread.
         """
-        tenure = self._tenure
+        tenure = tenure_of(self)
         if not tenure.is_on_its_loop():
             raise InvalidRequest(
                 "a lock of AsyncClient must be released in the client's event loop: use "
@@ -114,6 +123,12 @@ class HeldLock(Hold):
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done
+
+    def end(self, *, deleted: bool = False) -> None:
+        """Tell those who wait for its end. With `deleted`, it is lost although its lease lives."""
+        super().end(deleted=deleted)
+        if self._tenure is not None and self.lost:
+            self._tenure.pass_turn()
 
 
 class Tenure:
@@ -134,7 +149,12 @@ class Tenure:
         self.title = title
         self._loop = asyncio.get_running_loop()
         self.on_release: Callable[[], None] | None = None
-        self._is_in_store = True
+        self.is_ended_by_block = False
+        self.was_cut_short = False
+        """Whether its block has ended with an exception."""
+        self._has_turn = True
+        """Whether other tasks of this client have to wait for the key."""
+        self._must_withdraw = False
 
     def hold(self, name: str) -> HeldLock:
         """Return the hold, which the program gets."""
@@ -163,22 +183,34 @@ class Tenure:
         self.depth -= 1
         if self.depth:
             return False
-        self.released_by, self._is_in_store = by, not held.lost
+        self.released_by = by
+        if held.lost:
+            self._log_loss()
+            # The store may be unreachable, and the end of the lease releases the lock anyway.
+            self._give_up()
+        else:
+            self._must_withdraw, self._has_turn = True, False
         if by != self.caller and (self.blocks or not (is_handover or has_ended(self.caller))):
             held.end(deleted=True)
         Hold.release(held)
         if self.on_release is not None:
             self.on_release()
             self.on_release = None
-        if not self._is_in_store:
-            # The store may be unreachable, and the end of the lease releases the lock anyway.
-            self.ticket.give_up()
         return True
+
+    def pass_turn(self) -> None:
+        """Let the client's other tasks go on after a loss: the holder may never release it.
+
+        The key stays until the release, so the holder has the rest of its lease to stop.
+        """
+        if self._has_turn:
+            self._has_turn = False
+            self.ticket.context.turns.exit(self.ticket.key)
 
     async def withdraw(self) -> None:
         """Delete the key. If that fails, it is repeated in the background."""
         context, key, token, _ = self.ticket
-        if self._is_in_store:
+        if self._must_withdraw:
             try:
                 await delete_if_created_at(context.store, key, token)
             except BaseException:
@@ -189,6 +221,22 @@ class Tenure:
             raise LockLost(
                 f"{self.title} (token {token}) was lost in a failover of the store while it was "
                 "held: another client may have held it, too"
+            )
+
+    def _give_up(self) -> None:
+        if self._has_turn:
+            self._has_turn = False
+            self.ticket.give_up()
+        elif not self.ticket.lease.is_inherited:
+            self.ticket.context.scope.clean_up(self.ticket.delete(), name="claim-withdraw")
+
+    def _log_loss(self) -> None:
+        """A block raises an error, but a release is often in a `finally`, and does not."""
+        if not (self.is_ended_by_block or self.ticket.lease.is_inherited):
+            logger.warning(
+                "%s (token %d) was lost before its release: another client may have held it",
+                self.title,
+                self.ticket.token,
             )
 
     def _abandon(self) -> None:
@@ -204,7 +252,7 @@ class Tenure:
             with suppress(TimeoutError):
                 async with asyncio.timeout(lease.ttl):
                     await lease.lost.wait()
-            self.ticket.give_up()
+            self._give_up()
 
         if lease.proven:
             logger.warning(
@@ -218,4 +266,6 @@ class Tenure:
 
 def tenure_of(held: HeldLock) -> Tenure:
     """Return the tenure of a hold that a lock has granted."""
-    return held._tenure  # noqa: SLF001  hidden from programs, not from the locks
+    tenure = held._tenure  # noqa: SLF001  hidden from programs, not from the locks
+    assert tenure is not None
+    return tenure

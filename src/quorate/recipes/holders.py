@@ -85,7 +85,9 @@ class Holders:
         else:
             is_cancelled_by_us = block.canceller is not None and block.canceller.stop()
             held, caller = self._close(block), block.caller
-        was_released = held.released
+        was_released, tenure = held.released, tenure_of(held)
+        if not was_released and tenure.depth == 1:
+            tenure.is_ended_by_block, tenure.was_cut_short = True, error is not None
         try:
             if not was_released:
                 await self._release(held, caller)

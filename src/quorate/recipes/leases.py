@@ -16,11 +16,12 @@ import enum
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorate.errors import LeaseNotFound, QuorateError
+from quorate.errors import CLIENT_CLOSED, LeaseNotFound, QuorateError, Unavailable
 from quorate.platforms import forks
 from quorate.recipes.changes import deadline, in_time
 from quorate.runtime.concurrency.setup_lock import SetupLock
@@ -41,7 +42,7 @@ WAKE_SECONDS: Final = 0.2
 CLOSE_SECONDS: Final = 2.0
 """How long `close` waits for the store. After that the leases end by themselves."""
 CHECKED_KEYS_MAX: Final = 100
-"""The most keys that one renewal looks at. The others follow with the next ones."""
+"""The most keys that one renewal reads. Those that the lease no longer lists come first."""
 SPARE_LEASES: Final = 8
 """How many unused leases a client keeps for the next use of their ttl."""
 RETIRE_PAUSES: Final = (0.01, 0.1, 1.0, 0.0)
@@ -223,10 +224,16 @@ class LeaseKeeper:
         self._granting: WeakValueDictionary[float, SetupLock] = WeakValueDictionary()
         self._spare: dict[float, SharedLease] = {}
         """The unused leases, the least recently used first."""
+        self._is_closed = False
         follow_losses(store, self._give_up_all)
 
     async def lease(self, ttl: float) -> SharedLease:
-        """Return the client's lease with this ttl. Grant one if there is none."""
+        """Return the client's lease with this ttl. Grant one if there is none.
+
+        Raises Unavailable after `close`, which wakes waiters that would start again.
+        """
+        if self._is_closed:
+            raise Unavailable(CLIENT_CLOSED)
         if (lease := self.living(ttl)) is not None:
             return lease
         granting = self._granting.setdefault(ttl, SetupLock())
@@ -254,9 +261,10 @@ class LeaseKeeper:
 
     async def close(self) -> None:
         """Revoke all leases, so that other clients don't have to wait for their ends."""
+        self._is_closed = True
         leases, self._leases = list(self._leases.values()), {}
         for lease in leases:
-            lease.lost.set()
+            self._give_up(lease)
         try:
             async with asyncio.timeout(CLOSE_SECONDS):
                 await asyncio.gather(*map(self._revoke, leases))
@@ -378,15 +386,21 @@ class LeaseKeeper:
         exist now, in the order in which to look at them.
         """
         holds = [lease.holds[key] for key in before if key in lease.holds]
-        looked = holds[:CHECKED_KEYS_MAX]
         try:
             # Not longer, or the next renewal would be late.
             async with asyncio.timeout(lease.ttl * MARGIN):
-                await asyncio.gather(*map(self._look_at, looked))
+                if len(holds) > CHECKED_KEYS_MAX:
+                    await self._put_missing_first(lease, holds)
+                await asyncio.gather(*map(self._look_at, holds[:CHECKED_KEYS_MAX]))
         except TimeoutError:
             logger.info("the store did not answer in time whether all locks still exist")
         following = (*(hold.key for hold in holds[CHECKED_KEYS_MAX:]), *lease.holds)
         return dict.fromkeys(following)
+
+    async def _put_missing_first(self, lease: SharedLease, holds: list[Hold]) -> None:
+        with suppress(QuorateError):
+            present = set((await self._store.time_to_live(lease.id)).keys)
+            holds.sort(key=lambda hold: hold.key in present)
 
     async def _look_at(self, hold: Hold) -> None:
         """Note that a hold is lost if somebody deleted its key."""

@@ -69,7 +69,7 @@ def checked_when_made(cls: Class) -> Class:
 def checked_method(method: Method) -> Method:
     """Check the calls of one method, as `checked` does."""
     function = cast("types.FunctionType", method)
-    return cast("Method", _checked(method.__name__, function, _parameters_of))
+    return cast("Method", _checked(method.__name__.lstrip("_"), function, _parameters_of))
 
 
 def _checked(
