@@ -195,6 +195,12 @@ ONLY_NAMING: Final = {"lock", "reentrant_lock", "read_lock", "write_lock", "sema
 GO_ON: Final = {
     *("put", "delete", "delete_range", "commit", "rollback", "prepare", "add", "change", "set"),
     *("compare_and_set", "setdefault", "pop", "increment", "decrement", "send"),
+    *("enqueue", "revoke", "resize", "count_down", "raise_", "lift", "retry", "roll_back"),
+    *("rename", "make_directory", "commit_prepared", "rollback_prepared", "seek"),
+    *("add_user", "delete_user", "change_password", "add_role", "delete_role", "enable", "disable"),
+    *("grant_role", "revoke_role", "grant_permission", "revoke_permission"),
+    *((each, "update") for each in ("SyncMembership", "SyncConfig", "SyncRegistration", "SyncMap")),
+    *((each, "remove") for each in ("SyncMergingSet", "SyncMergingFields")),
     *(("SyncDatabase", each) for each in ("executemany", "batch")),
 }
 """Short writes, of any class or of one. They go on if they are interrupted: see `Portal.call`."""

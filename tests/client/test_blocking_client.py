@@ -257,3 +257,25 @@ if os.fork() == 0:
 assert os.waitstatus_to_exitcode(os.wait()[1]) == 0
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_a_cancelled_call_that_never_ends_does_not_hold_up_the_next(monkeypatch) -> None:
+    async def stuck() -> None:
+        has_begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.Event().wait()
+
+    def interrupt(_: object) -> None:
+        has_begun.wait()
+        raise KeyboardInterrupt
+
+    has_begun = threading.Event()
+    monkeypatch.setattr("quorate.client.portal.CANCEL_SECONDS", 0)
+    with quorate.Client("memory:") as client:
+        with monkeypatch.context() as patch:
+            patch.setattr("quorate.client.portal.acquire", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                client._portal.call(stuck)
+        assert client.kv.get("a") is None

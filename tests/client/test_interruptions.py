@@ -78,6 +78,14 @@ def a_counter(world: World, interrupt: Interruption) -> None:
     assert counter.get() + 1 == counter.add()
 
 
+def the_writes_of_recipes(world: World, interrupt: Interruption) -> None:
+    latch, config = world.client.latch(new_name(), 9), world.client.config(new_name(), 0)
+    interrupt(lambda: (latch.count_down(), config.update(lambda number: number + 1)))
+    seen = config.get().value
+    assert (latch.count_down(), seen) in ((8, 0), (7, 0), (7, 1))
+    assert config.get().value == seen
+
+
 def a_map(world: World, interrupt: Interruption) -> None:
     prices = world.client.map("prices", values=int)
     interrupt(lambda: prices.__setitem__("tea", 1))
@@ -491,6 +499,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     "db.transaction": a_databases_transaction,
     "transaction.execute": a_statement_in_a_databases_transaction,
     "client.transaction": a_distributed_transaction,
+    "latch and config": the_writes_of_recipes,
     "lock": a_lock,
     "re-entrant lock": a_reentrant_lock,
     "try_acquire": an_acquisition,

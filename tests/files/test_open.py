@@ -8,7 +8,7 @@ import io
 import logging
 import zipfile
 from collections.abc import Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
@@ -234,3 +234,34 @@ def test_of_two_who_must_create_a_file_the_second_is_refused(files: SyncFiles) -
     with pytest.raises(FileExistsError):
         second.close()
     assert files.read("a/new") == b"first"
+
+
+@pytest.mark.parametrize("mode", ["w", "wb", "r+", "ab"])
+def test_an_error_of_an_inner_exit_of_a_stack_publishes_nothing(mode: str) -> None:
+    def write() -> None:
+        with ExitStack() as stack:
+            file = stack.enter_context(client.files.open("a/b", mode))
+            stack.callback(lambda: 1 / 0)
+            file.write(b"new" if "b" in mode else "new")
+
+    with quorate.Client("memory:") as client:
+        client.files.write("a/b", b"old")
+        with pytest.raises(ZeroDivisionError):
+            write()
+        assert client.files.read("a/b") == b"old"
+
+
+def test_text_is_not_published_after_an_interruption_in_pythons_buffer() -> None:
+    def interrupt(_: object) -> None:
+        raise KeyboardInterrupt
+
+    with quorate.Client("memory:") as client:
+        file = client.files.open("a/b", "w")
+        file.write("kept by Python")
+        file.buffer.write = interrupt
+        with pytest.raises(KeyboardInterrupt):
+            file.write("x" * 100_000)
+        del file.buffer.write
+        with pytest.raises(quorate.Unavailable, match="was not written"):
+            file.close()
+        assert not client.files.exists("a/b")

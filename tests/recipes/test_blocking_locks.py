@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import quorate
+from quorate.client import portal
 from quorate.errors import InvalidRequest, LockError, LockLost, LockTimeout, WaitTimeout
 from quorate.recipes import HeldLock, HoldState
 
@@ -125,14 +126,39 @@ def test_each_block_of_a_shared_semaphore_ends_its_own_hold_in_any_thread(client
     stacks[0].close()
 
 
-def test_a_permit_that_is_released_for_another_thread_is_no_loss_for_the_rest(client) -> None:
-    semaphore = client.semaphore("a", 2)
-    own = semaphore.acquire()
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(contextvars.copy_context().run, semaphore.acquire).result()
-        pool.submit(semaphore.release).result()
-    assert own.state is HoldState.HELD
-    semaphore.release()
+def test_a_reader_whose_hold_another_thread_released_is_told(client) -> None:
+    lock = client.read_lock("a")
+    with ThreadPoolExecutor(1) as other:
+        own, theirs = lock.acquire(), other.submit(client.read_lock("a").acquire).result()
+        other.submit(lock.release).result()
+    assert (own.state, theirs.state) == (HoldState.RELEASED_AFTER_LOSS, HoldState.HELD)
+    theirs.release()
+
+
+def test_a_thread_takes_permits_for_its_workers_which_release_them(client) -> None:
+    semaphore = client.semaphore("a", 3)
+    with semaphore as own, ThreadPoolExecutor(2) as pool:
+        for _ in range(8):
+            semaphore.acquire()
+            pool.submit(int).add_done_callback(lambda _: semaphore.release())
+    assert own.state is HoldState.RELEASED
+    assert semaphore.queue() == []
+
+
+def test_a_signal_handler_shares_the_reentrant_lock_that_its_thread_is_acquiring(
+    client, monkeypatch
+) -> None:
+    def handler(waiting) -> None:
+        monkeypatch.undo()
+        in_a_thread(other.release)
+        with client.reentrant_lock("a", timeout=60) as held:
+            tokens.append(held.token)
+        portal.acquire(waiting)
+
+    other, tokens = client.lock("a").acquire(), []
+    monkeypatch.setattr(portal, "acquire", handler)
+    with client.reentrant_lock("a") as held:
+        assert tokens == [held.token]
 
 
 def test_a_hold_of_the_async_client_is_not_released_in_another_thread() -> None:

@@ -120,6 +120,25 @@ def test_a_timeout_around_a_lost_block_stays_a_timeout(virtual) -> None:
     virtual(test)
 
 
+@pytest.mark.parametrize("pauses", range(5))
+def test_a_body_is_cancelled_although_wait_for_has_a_result(virtual, pauses) -> None:
+    async def test(one, _) -> None:
+        async def lose() -> None:
+            for _ in range(pauses):
+                await asyncio.sleep(0)
+            one.keeper._give_up_all()
+
+        with pytest.raises(LockLost, match="cancelled"):
+            async with Lock(one, "a"):
+                losing = asyncio.create_task(lose())
+                for _ in range(100):
+                    await asyncio.wait_for(asyncio.sleep(0), TTL)
+        await losing
+        assert not asyncio.current_task().cancelling()
+
+    virtual(test)
+
+
 def test_two_locks_that_are_lost_together_raise_one_error(virtual) -> None:
     async def test(one, two) -> None:
         with pytest.raises(LockLost, match="'a'"):
@@ -369,6 +388,22 @@ def test_a_party_that_was_lost_between_enter_and_leave_is_told(virtual) -> None:
         block_the_loop(one, 2 * TTL)
         with pytest.raises(LockLost, match="left without it"):
             await meeting.leave()
+
+    virtual(test)
+
+
+def test_a_cancelled_job_fails_its_check_and_keeps_its_earlier_failures(virtual) -> None:
+    async def test(one, _) -> None:
+        queue, counts = Queue(one, "a", tries=3, backoff=0), []
+        await queue.put("job")
+        for error in (ValueError, ValueError, asyncio.CancelledError, ValueError):
+            with pytest.raises(error):
+                async with queue.take() as job:
+                    raise error
+            counts.append(job.tries)
+            with pytest.raises(LockLost):
+                job.check()
+        assert counts == [1, 2, 3, 3]
 
     virtual(test)
 

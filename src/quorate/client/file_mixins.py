@@ -14,6 +14,7 @@ from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import Files
 from quorate.files.client.writers import FileWriter
 from quorate.files.file_objects import (
+    TextWriter,
     buffered_editor,
     buffered_reader,
     buffered_writer,
@@ -122,4 +123,7 @@ def _with_text(
     encoding: str,
     newline: str | None,
 ) -> IO[Any]:
-    return file if "b" in mode else io.TextIOWrapper(file, encoding, newline=newline)
+    if "b" in mode:
+        return file
+    kind = io.TextIOWrapper if isinstance(file, io.BufferedReader) else TextWriter
+    return kind(file, encoding, newline=newline)

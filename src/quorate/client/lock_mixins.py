@@ -57,7 +57,7 @@ class SyncHeldLock(_SyncHold, HeldLock):
         """Release this hold, and never another one. Raises LockNotHeld if it was released."""
 
         async def end(caller: Caller) -> None:
-            if tenure.let_go(self, caller, is_handover=True):
+            if tenure.let_go(self, caller, is_named=True):
                 await tenure.withdraw()
 
         tenure = tenure_of(self)
@@ -203,7 +203,7 @@ class ElectionBody(ClaimBody):
     @checked_method
     def proclaim(self, value: bytes | str) -> None:
         """Publish a new value as the leader. Raises LockNotHeld and LockLost."""
-        self._portal.call(partial(self._wrapped._proclaim, self.held, value))
+        self._portal.call(partial(self._wrapped._proclaim, self.held, value), goes_on=True)
 
 
 async def _undo(held: HeldLock) -> None:

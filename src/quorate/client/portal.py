@@ -55,6 +55,8 @@ END_SECONDS: Final = 1.0
 """How long tasks that are still running may take to end when the loop stops."""
 SETTLE_SECONDS: Final = 2.0
 """How long closing waits for interrupted calls, so that Ctrl-C also works without a server."""
+CANCEL_SECONDS: Final = 5.0
+"""How long the next call waits for a cancelled one, which may wait for a handler that is stuck."""
 CLOSED: Final = "the client is closed: create a new one"
 CLOSED_MEANWHILE: Final = "the client was closed while this call was waiting for a response"
 EXITING: Final = (
@@ -533,7 +535,10 @@ class _Call(Generic[Result]):
 
     async def _settle(self) -> None:
         if self._task is not None:
-            await ended(self._task)
+            has_effect = self.goes_on or self._undo is not None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if has_effect else CANCEL_SECONDS):
+                    await ended(self._task)
         if self._results and self._undo is not None:
             await _quietly(self._undo(self._results[0]))
 

@@ -151,7 +151,9 @@ class KV(KVBody):
 
     def enqueue(self, prefix: Text, value: Text, *, lease: int = 0) -> Enqueued:
         """Create a key under `prefix` that sorts after all keys enqueued there before."""
-        return self._portal.call(lambda: self._wrapped.enqueue(prefix, value, lease=lease))
+        return self._portal.call(
+            lambda: self._wrapped.enqueue(prefix, value, lease=lease), goes_on=True
+        )
 
     def watch(
         self,
@@ -189,7 +191,7 @@ class KV(KVBody):
 
     def revoke(self, lease: int) -> None:
         """End a lease and delete its keys, in one atomic step."""
-        self._portal.call(lambda: self._wrapped.revoke(lease))
+        self._portal.call(lambda: self._wrapped.revoke(lease), goes_on=True)
 
     def time_to_live(self, lease: int) -> LeaseStatus:
         """Return a lease's remaining time and its keys."""
@@ -222,47 +224,47 @@ class SyncAccounts:
 
     def enable(self) -> None:
         """Require a login from now on. A user `root` with the role `root` must exist."""
-        self._portal.call(self._wrapped.enable)
+        self._portal.call(self._wrapped.enable, goes_on=True)
 
     def disable(self) -> None:
         """Stop requiring a login."""
-        self._portal.call(self._wrapped.disable)
+        self._portal.call(self._wrapped.disable, goes_on=True)
 
     def add_user(self, name: str, password: str | None = None) -> None:
         """Add a user; without a password it needs a certificate or a token."""
-        self._portal.call(lambda: self._wrapped.add_user(name, password))
+        self._portal.call(lambda: self._wrapped.add_user(name, password), goes_on=True)
 
     def delete_user(self, name: str) -> None:
         """Delete a user and end its logins."""
-        self._portal.call(lambda: self._wrapped.delete_user(name))
+        self._portal.call(lambda: self._wrapped.delete_user(name), goes_on=True)
 
     def change_password(self, name: str, password: str) -> None:
         """Change a user's password and end its logins."""
-        self._portal.call(lambda: self._wrapped.change_password(name, password))
+        self._portal.call(lambda: self._wrapped.change_password(name, password), goes_on=True)
 
     def grant_role(self, user: str, role: str) -> None:
         """Grant a role to a user."""
-        self._portal.call(lambda: self._wrapped.grant_role(user, role))
+        self._portal.call(lambda: self._wrapped.grant_role(user, role), goes_on=True)
 
     def revoke_role(self, user: str, role: str) -> None:
         """Revoke a role from a user."""
-        self._portal.call(lambda: self._wrapped.revoke_role(user, role))
+        self._portal.call(lambda: self._wrapped.revoke_role(user, role), goes_on=True)
 
     def add_role(self, name: str) -> None:
         """Add a role without permissions."""
-        self._portal.call(lambda: self._wrapped.add_role(name))
+        self._portal.call(lambda: self._wrapped.add_role(name), goes_on=True)
 
     def delete_role(self, name: str) -> None:
         """Delete a role, and remove it from all users."""
-        self._portal.call(lambda: self._wrapped.delete_role(name))
+        self._portal.call(lambda: self._wrapped.delete_role(name), goes_on=True)
 
     def grant_permission(self, role: str, permission: Permission) -> None:
         """Grant a permission to a role; it replaces the role's permission on the same range."""
-        self._portal.call(lambda: self._wrapped.grant_permission(role, permission))
+        self._portal.call(lambda: self._wrapped.grant_permission(role, permission), goes_on=True)
 
     def revoke_permission(self, role: str, start: bytes, end: bytes | None = None) -> None:
         """Remove a role's permission on exactly this range."""
-        self._portal.call(lambda: self._wrapped.revoke_permission(role, start, end))
+        self._portal.call(lambda: self._wrapped.revoke_permission(role, start, end), goes_on=True)
 
 
 @not_picklable

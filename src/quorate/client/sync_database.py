@@ -242,11 +242,11 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
 
         Raises StatementFailed if there is no such transaction, and none has finished recently.
         """
-        self._portal.call(lambda: self._wrapped.commit_prepared(name))
+        self._portal.call(lambda: self._wrapped.commit_prepared(name), goes_on=True)
 
     def rollback_prepared(self, name: str) -> None:
         """Roll back a transaction that was prepared with this name, if there is one."""
-        self._portal.call(lambda: self._wrapped.rollback_prepared(name))
+        self._portal.call(lambda: self._wrapped.rollback_prepared(name), goes_on=True)
 
     def prepared(self) -> str | None:
         """Return the name of the prepared transaction that awaits its decision, or None."""

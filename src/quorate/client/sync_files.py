@@ -347,7 +347,9 @@ class SyncFiles(FilesBody):
 
     def make_directory(self, path: str, *, exist_ok: bool = True) -> None:
         """Create a directory, including any missing parents."""
-        self._portal.call(lambda: self._wrapped.make_directory(path, exist_ok=exist_ok))
+        self._portal.call(
+            lambda: self._wrapped.make_directory(path, exist_ok=exist_ok), goes_on=True
+        )
 
     def remove(self, path: str, *, recursive: bool = False, for_good: bool = False) -> int:
         """Remove a file or an empty directory, or with `recursive` a whole directory tree.
@@ -370,7 +372,9 @@ class SyncFiles(FilesBody):
         A file can replace a file, and a directory can replace an empty directory. Without
         `replace`, an existing target raises PathExists.
         """
-        self._portal.call(lambda: self._wrapped.rename(source, target, replace=replace))
+        self._portal.call(
+            lambda: self._wrapped.rename(source, target, replace=replace), goes_on=True
+        )
 
     def copy(
         self,

@@ -150,7 +150,9 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         `InvalidRequest` for others, when the function raises an error, and when its value does not
         have the map's type.
         """
-        return self._portal.call(lambda: self._wrapped.update(key, function, *arguments))
+        return self._portal.call(
+            lambda: self._wrapped.update(key, function, *arguments), goes_on=True
+        )
 
     def find(self, function: str | Callable[..., Any], value: Key) -> Iterator[tuple[KeyT, Value]]:
         """Iterate over the entries for which a function returns `value`, or a list containing it.
@@ -268,7 +270,7 @@ class SyncMergingSet:
 
     def remove(self, *elements: object) -> Version:
         """Remove elements. Those that are not in the set are ignored."""
-        return self._portal.call(lambda: self._wrapped.remove(*elements))
+        return self._portal.call(lambda: self._wrapped.remove(*elements), goes_on=True)
 
 
 @not_picklable
@@ -363,7 +365,7 @@ class SyncMergingFields(SyncMergingValues[str]):
 
     def remove(self, name: str) -> Version:
         """Remove a field. Concurrent changes to it survive."""
-        return self._portal.call(lambda: self._wrapped.remove(name))
+        return self._portal.call(lambda: self._wrapped.remove(name), goes_on=True)
 
 
 @not_picklable

@@ -73,7 +73,7 @@ class SyncSemaphore(SyncClaim):
         Nobody loses a permit. If there are too many holders, released permits are not given to
         others.
         """
-        self._portal.call(lambda: self._wrapped.resize(permits))
+        self._portal.call(lambda: self._wrapped.resize(permits), goes_on=True)
 
 
 @not_picklable
@@ -150,7 +150,7 @@ class SyncLatch:
 
     def count_down(self) -> int:
         """Count down once, and return how many calls are still needed."""
-        return self._portal.call(self._wrapped.count_down)
+        return self._portal.call(self._wrapped.count_down, goes_on=True)
 
     def wait(self, *, timeout: float | None = None) -> None:
         """Wait until the latch is open.
@@ -195,11 +195,11 @@ class SyncBarrier:
 
     def raise_(self) -> None:
         """Close the barrier: later calls of `wait` block."""
-        self._portal.call(self._wrapped.raise_)
+        self._portal.call(self._wrapped.raise_, goes_on=True)
 
     def lift(self) -> None:
         """Open the barrier: all waiting clients continue."""
-        self._portal.call(self._wrapped.lift)
+        self._portal.call(self._wrapped.lift, goes_on=True)
 
     def wait(self, *, timeout: float | None = None) -> None:
         """Wait until the barrier is lifted. Returns at once if it is not up.
@@ -291,7 +291,7 @@ class SyncQueue:
 
     def retry(self, element: str) -> bool:
         """Requeue a set-aside element at its old position. Return False if there is none."""
-        return self._portal.call(lambda: self._wrapped.retry(element))
+        return self._portal.call(lambda: self._wrapped.retry(element), goes_on=True)
 
     def delete(self, element: str) -> bool:
         """Delete an element that was set aside. Return False if there is none."""
@@ -324,7 +324,7 @@ class SyncMembership:
 
     def update(self, data: bytes | str) -> None:
         """Publish new data. Raises LockLost if it is no member now; then nothing is published."""
-        self._portal.call(lambda: self._wrapped.update(data))
+        self._portal.call(lambda: self._wrapped.update(data), goes_on=True)
 
 
 @not_picklable
@@ -394,11 +394,11 @@ class SyncConfig(Generic[Value]):
 
         If another client writes first, `change` is called again with the new value.
         """
-        return self._portal.call(lambda: self._wrapped.update(change))
+        return self._portal.call(lambda: self._wrapped.update(change), goes_on=True)
 
     def roll_back(self, revision: int) -> Version[Value]:
         """Write the value of an older revision again."""
-        return self._portal.call(lambda: self._wrapped.roll_back(revision))
+        return self._portal.call(lambda: self._wrapped.roll_back(revision), goes_on=True)
 
     def watch(self, *, timeout: float | None = None) -> Iterator[Version[Value]]:
         """Iterate over the current version, and then each new one.
@@ -441,7 +441,9 @@ class SyncRegistration:
 
         If the instance is not registered now, the change is published with the next registration.
         """
-        self._portal.call(lambda: self._wrapped.update(metadata=metadata, weight=weight))
+        self._portal.call(
+            lambda: self._wrapped.update(metadata=metadata, weight=weight), goes_on=True
+        )
 
 
 @not_picklable

@@ -114,7 +114,7 @@ class SyncTopic(TopicBody[Value], Generic[Value]):
 
         Raises InvalidRequest while the group has active consumers, or if an offset does not exist.
         """
-        self._portal.call(lambda: self._wrapped.seek(group, to))
+        self._portal.call(lambda: self._wrapped.seek(group, to), goes_on=True)
 
     def trim(self, before: Start) -> None:
         """Delete the messages before a position; with "latest", delete all of them."""

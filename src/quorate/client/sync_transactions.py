@@ -250,7 +250,7 @@ class SyncTransactions:
 
         Raises TransactionMissing.
         """
-        self._portal.call(lambda: self._wrapped.retry(identifier))
+        self._portal.call(lambda: self._wrapped.retry(identifier), goes_on=True)
 
     def skip(self, identifier: str, part: int) -> None:
         """Mark a part of a parked transaction as finished, after you have resolved it manually.

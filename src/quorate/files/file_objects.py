@@ -16,6 +16,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from types import TracebackType
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.errors import InvalidRequest, PathExists, PathIsDirectory, QuorateError, Unavailable
@@ -103,13 +104,12 @@ async def check_target(files: Files, path: str, *, new: bool) -> str:
     return "/".join(names)
 
 
-def _flush_or_fail(file: io.BufferedWriter | io.BufferedRandom) -> None:
+def _flush_or_fail(file: io.IOBase) -> None:
     """Empty a buffer before it is closed. If that is interrupted, the file must not appear.
 
     Python's own `close` would close the raw file all the same, which publishes it without its end.
     """
-    raw = file.raw
-    assert isinstance(raw, _Output)
+    raw = _output_of(file)
     if not (file.closed or raw.is_forgotten or getattr(file, "_finalizing", False)):
         try:
             file.flush()
@@ -118,7 +118,53 @@ def _flush_or_fail(file: io.BufferedWriter | io.BufferedRandom) -> None:
             raise
 
 
-class _Writes(io.BufferedWriter):
+class _DiscardingExit(io.IOBase):
+    """Tells the raw file of an error that ends a block. That of an `ExitStack` it can't see."""
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is not None and not self.closed:
+            _output_of(self).has_failed_block = True
+        self.close()
+
+
+def _output_of(file: Any) -> _Output:
+    raw: _Output = getattr(file, "buffer", file).raw
+    return raw
+
+
+class TextWriter(_DiscardingExit, io.TextIOWrapper):
+    """Publishes no text after an interruption, at which Python drops the lines that it has kept."""
+
+    def write(self, text: str, /) -> int:
+        """Write text, and return its length."""
+        try:
+            return super().write(text)
+        except (TypeError, ValueError):  # it has refused the text, and dropped nothing
+            raise
+        except BaseException as error:
+            _output_of(self).note_failure(error)
+            raise
+
+    def flush(self) -> None:
+        """Empty the buffers."""
+        try:
+            super().flush()
+        except BaseException as error:
+            _output_of(self).note_failure(error)
+            raise
+
+    def close(self) -> None:
+        """Publish all that was written, or nothing."""
+        _flush_or_fail(self)
+        super().close()
+
+
+class _Writes(_DiscardingExit, io.BufferedWriter):
     """Publishes all that was written, or nothing."""
 
     def close(self) -> None:
@@ -126,7 +172,7 @@ class _Writes(io.BufferedWriter):
         super().close()
 
 
-class _ExactWrites(io.BufferedRandom):
+class _ExactWrites(_DiscardingExit, io.BufferedRandom):
     """Writes only what the program has written.
 
     Python's buffer also writes back what lies between two writes, which others may have changed.
@@ -236,7 +282,7 @@ class _Output(io.RawIOBase):
         """An error that was being handled already when the file was opened."""
         self._failure: BaseException | None = None
         self._is_told = False
-        self.is_forgotten = False
+        self.is_forgotten = self.has_failed_block = False
         self._is_made = True
 
     def writable(self) -> bool:
@@ -258,6 +304,10 @@ class _Output(io.RawIOBase):
             raise
         self._size += size
         return size
+
+    def note_failure(self, error: BaseException) -> None:
+        """Note that bytes may be missing, so that `close` publishes nothing and says so."""
+        self._failure = self._failure or error
 
     def discard(self, error: BaseException) -> None:
         """Close the file without publishing it. The caller raises the error."""
@@ -310,6 +360,8 @@ class _Output(io.RawIOBase):
         library that owns the `with`. An error alone says nothing, since it may be handled: then, a
         call of `close` means that the file is complete.
         """
+        if self.has_failed_block:
+            return True
         if sys.exception() in (None, self._handled):
             return False
         frame = sys._getframe(1)  # noqa: SLF001  the only way to the callers

@@ -74,11 +74,17 @@ def asking_task() -> Caller:
 def calling_task() -> Caller:
     """Return the running task, or the one that called the method and awaits it by `wait_for`."""
     asking, running = current_owner(), asyncio.current_task()
-    if asking is not running and isinstance(asking, asyncio.Task):
-        for frame in awaiting_frames(asking):
-            if frame.f_code.co_name == "wait_for" and frame.f_locals.get("fut") is running:
-                return ref(asking)
-    return ref(running)
+    if asking is running or not isinstance(asking, asyncio.Task):
+        return ref(running)
+    return ref(asking if any(each is running for each in waited_for(asking)) else running)
+
+
+def waited_for(task: asyncio.Task[Any]) -> Iterator[asyncio.Future[Any]]:
+    """Yield the futures and tasks that a task awaits through `asyncio.wait_for`."""
+    for frame in awaiting_frames(task):
+        found = frame.f_locals.get("fut") if frame.f_code.co_name == "wait_for" else None
+        if isinstance(found, asyncio.Future):
+            yield found
 
 
 def has_ended(caller: Caller) -> bool:

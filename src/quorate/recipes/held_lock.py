@@ -118,7 +118,7 @@ class HeldLock(Hold):
                 "a lock of AsyncClient must be released in the client's event loop: use "
                 "`loop.call_soon_threadsafe(held.release)`, or the blocking Client"
             )
-        if tenure.let_go(self, asking_task(), is_handover=True):
+        if tenure.let_go(self, asking_task(), is_named=True):
             return shielded(tenure.ticket.context.scope.spawn(tenure.withdraw(), "claim-release"))
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         done.set_result(None)
@@ -172,11 +172,11 @@ class Tenure:
         except RuntimeError:
             return False
 
-    def let_go(self, held: HeldLock, by: Caller, *, is_handover: bool = False) -> bool:
+    def let_go(self, held: HeldLock, by: Caller, *, is_named: bool = False) -> bool:
         """Release once, in this process. Return True if `withdraw` has to follow.
 
-        If another caller releases it, a holder that may still be working has lost it. In a
-        handover, that is only so for a block.
+        If another caller releases it, a holder that may still be working has lost it. If that
+        caller has named the hold, it was handed over, unless a block has it.
         """
         if held.released:
             raise LockNotHeld(f"{self.title} (token {held.token}) was released before")
@@ -190,7 +190,7 @@ class Tenure:
             self._give_up()
         else:
             self._must_withdraw, self._has_turn = True, False
-        if by != self.caller and (self.blocks or not (is_handover or has_ended(self.caller))):
+        if by != self.caller and (self.blocks or not (is_named or has_ended(self.caller))):
             held.end(deleted=True)
         Hold.release(held)
         if self.on_release is not None:

@@ -45,8 +45,9 @@ class Holders:
         self._blocks: list[Block] = []
 
     def of(self, caller: Caller) -> HeldLock | None:
-        """Return the caller's own hold, also if it is lost."""
-        return next((each for each in self._open() if tenure_of(each).caller == caller), None)
+        """Return the caller's own hold, also if it is lost. Of several, one outside a block."""
+        own = (each for each in self._open() if tenure_of(each).caller == caller)
+        return min(own, key=lambda each: tenure_of(each).blocks, default=None)
 
     def shown_to(self, caller: Caller) -> HeldLock | None:
         """Return the caller's own hold, or else the newest one."""
@@ -127,8 +128,7 @@ class Holders:
 
     async def _release(self, held: HeldLock, caller: Caller) -> None:
         tenure = tenure_of(held)
-        # Of several permits of a semaphore, any one may be the caller's.
-        if tenure.let_go(held, caller, is_handover=len(self._open()) > 1):
+        if tenure.let_go(held, caller):
             self._holds = self._open()
             await tenure.withdraw()
 

@@ -32,7 +32,7 @@ from quorate.recipes.claim import (
 )
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.held_lock import HeldLock, Ticket
-from quorate.recipes.holders import Holds, ReentrantHolders
+from quorate.recipes.holders import Block, Holds, ReentrantHolders
 from quorate.recipes.leases import SharedLease
 from quorate.store.arguments import checked
 from quorate.store.types import (
@@ -289,6 +289,11 @@ class Semaphore(SharedClaim):
     def _is_enough(self, place: Place) -> bool:
         return len(place.before) < self._permits
 
+    def _check_free(self, caller: Caller) -> None:
+        # A caller may take permits for its workers, which release them.
+        if self._permits == 1:
+            super()._check_free(caller)
+
     def _capacity(self, items: list[KeyValue]) -> int:
         resized = (int(item.value) for item in items if item.key == self._prefix + SIZE)
         return next(resized, self._declared)
@@ -412,3 +417,16 @@ class ReentrantLock(Lock):
     ) -> None:
         super().__init__(workshop, name, ttl=ttl, timeout=timeout)
         self._holders = ReentrantHolders(self._title, name, holds)
+
+    async def _acquire_for(
+        self, caller: Caller, seconds: float | None, block: Block | None = None
+    ) -> HeldLock:
+        # A signal handler may come while its thread acquires the lock, and is the same owner.
+        turn = b"%s\0%d" % (self._prefix, id(caller()))
+        if not self._turns.begin(turn):
+            until = deadline(self._timeout if seconds is None else seconds)
+            await self._in_time(self._turns.enter(turn), until)
+        try:
+            return await super()._acquire_for(caller, seconds, block)
+        finally:
+            self._turns.exit(turn)

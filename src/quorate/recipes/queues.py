@@ -83,6 +83,7 @@ class Element(Hold):
 
     value: bytes
     tries: int
+    _is_given_back = False
 
     @overload
     def __init__(
@@ -107,11 +108,16 @@ class Element(Hold):
 
     def check(self) -> None:
         """Raise LockLost unless this client is guaranteed to still hold the element."""
-        if self.lost:
+        if self.lost or self._is_given_back:
             raise LockLost(
                 f"the element with token {self.token} may be lost: stop working on it, another "
                 "client may have it"
             )
+
+    def _give_back(self) -> None:
+        """Note that it returns to the queue. A thread that its block started may still work."""
+        self._is_given_back = True
+        self.release()
 
 
 class FailedElement(NamedTuple):
@@ -563,7 +569,7 @@ class Queue:
 
     async def _give_back(self, taken: _Taken, *, failed: bool) -> None:
         """Return an element to the queue. If the store does not answer, repeat it later."""
-        taken.element.release()
+        taken.element._give_back()  # noqa: SLF001  not for programs
         try:
             await self._return(taken, failed=failed)
         except BaseException as error:
@@ -590,7 +596,21 @@ class Queue:
             exists = create_revision(item.key) == item.create_revision
             if (await self._store.commit(when=[still_mine, exists], then=then)).succeeded:
                 return
+        elif 1 < tries <= self._tries:
+            with suppress(LeaseNotFound):  # the element has ended, and its count with it
+                await self._uncount(taken)
+            await self._store.commit(when=[still_mine], then=[Delete(claim)])
+            return
         await self._store.commit(when=[still_mine], then=[Delete(claim), Delete(claim + COUNT)])
+
+    async def _uncount(self, taken: _Taken) -> None:
+        """Count the earlier failures again, without this attempt. A version can only rise."""
+        claim = taken.element.key
+        still_mine = create_revision(claim) == taken.element.token
+        put = Put(claim + COUNT, b"", self._lease_of(taken.item))
+        changes: list[Operation] = [Delete(claim + COUNT), *[put] * (taken.element.tries - 1)]
+        for change in changes:
+            await self._store.commit(when=[still_mine], then=[change])
 
     def _claim_of(self, element: bytes) -> bytes:
         return self._claims + element.removeprefix(self._elements)

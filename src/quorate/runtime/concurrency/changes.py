@@ -32,12 +32,14 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
     an item, and another one goes on where it ended.
     """
 
+    _next: asyncio.Task[list[Item]] | None = None
+    """Python also finalizes an object whose constructor was interrupted."""
+
     def __init__(self, pages: AsyncGenerator[list[Item], None], timeout: float | None) -> None:
         self._pages = pages
         self._timeout = timeout
         self._process = OwningProcess()
         self._items: deque[Item] = deque()
-        self._next: asyncio.Task[list[Item]] | None = None
 
     async def __anext__(self) -> Item:
         if not self._items:

@@ -192,10 +192,9 @@ _OWNERS: Final[dict[asyncio.Task[object], object]] = {}
 
 def current_owner() -> object:
     """Return the current caller: its task or thread, or the owner set by `in_the_name_of`."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:
-        task = None
+    # Not `except RuntimeError`, which would also catch that of a signal handler.
+    loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()  # noqa: SLF001  exported
+    task = None if loop is None else asyncio.current_task(loop)
     if task is None:
         # The object, not its id: another thread may get the same id when this one has ended.
         return threading.current_thread()
