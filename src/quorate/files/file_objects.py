@@ -140,6 +140,8 @@ def _output_of(file: Any) -> _Output:
 class TextWriter(_DiscardingExit, io.TextIOWrapper):
     """Publishes no text after an interruption, at which Python drops the lines that it has kept."""
 
+    _is_complete = False
+
     def write(self, text: str, /) -> int:
         """Write text, and return its length."""
         try:
@@ -155,12 +157,14 @@ class TextWriter(_DiscardingExit, io.TextIOWrapper):
         try:
             super().flush()
         except BaseException as error:
-            _output_of(self).note_failure(error)
+            if not self._is_complete:
+                _output_of(self).note_failure(error)
             raise
 
     def close(self) -> None:
         """Publish all that was written, or nothing."""
         _flush_or_fail(self)
+        self._is_complete = True
         super().close()
 
 
