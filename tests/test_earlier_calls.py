@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 from contextlib import closing
 from functools import partial
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -57,6 +58,26 @@ async def test_an_element_without_a_claim_is_held_as_long_as_its_lease(client: A
 
 
 @with_client
+async def test_a_block_calls_acquire_which_a_test_may_replace(client: AsyncClient) -> None:
+    with patch.object(Lock, "acquire", side_effect=quorate.LockTimeout("busy")):
+        with pytest.raises(quorate.LockTimeout):
+            await client.lock("a").__aenter__()
+        assert isinstance(Lock.acquire, AsyncMock)
+    with patch.object(Lock, "acquire"):
+        async with client.lock("a"):
+            assert not await client.lock("a").locked()
+
+
+@with_client
+async def test_async_methods_are_known_as_such(client: AsyncClient) -> None:
+    writer = client.files.writer("a/b")
+    with patch.object(writer, "publish"), patch.object(Lock, "__aexit__"):
+        assert isinstance(writer.publish, AsyncMock)
+        assert isinstance(Lock.__aexit__, AsyncMock)
+    await writer.give_up()
+
+
+@with_client
 async def test_a_registration_takes_a_seat(client: AsyncClient) -> None:
     registry = client.registry("shop")
     async with registry.register("127.0.0.1:1") as first:
@@ -105,6 +126,14 @@ def connection(request: pytest.FixtureRequest):
     with closing(quorate.sql.connect(f"memory:{request.node.name}/shop")) as connection:
         connection.execute("CREATE TABLE items(number)")
         yield connection
+
+
+def test_a_cursor_goes_on_after_its_row_factory_has_rejected_a_row(connection) -> None:
+    connection.row_factory = lambda _, row: 6 // row[0]
+    cursor = connection.execute("VALUES (0), (2)")
+    with pytest.raises(ZeroDivisionError):
+        cursor.fetchone()
+    assert cursor.fetchall() == [3]
 
 
 def test_a_statement_runs_for_each_set_of_parameters(connection) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import csv
 import io
 import logging
+import sys
 import zipfile
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
@@ -265,3 +266,20 @@ def test_text_is_not_published_after_an_interruption_in_pythons_buffer() -> None
         with pytest.raises(quorate.Unavailable, match="was not written"):
             file.close()
         assert not client.files.exists("a/b")
+
+
+def test_no_line_is_skipped_after_an_interruption_in_the_decoder() -> None:
+    def interrupt(frame, event: str, _) -> None:
+        if event == "call" and frame.f_code.co_name == "decode":
+            raise KeyboardInterrupt
+
+    with quorate.Client("memory:") as client:
+        client.files.write("a/b", b"".join(b"%d\n" % number for number in range(10_000)))
+        with client.files.open("a/b", "r") as file:
+            sys.setprofile(interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                next(file)
+            with pytest.raises(quorate.InvalidRequest, match="seek"):
+                next(file)
+            file.seek(0)
+            assert list(map(int, file)) == list(range(10_000))

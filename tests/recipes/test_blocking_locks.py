@@ -179,6 +179,31 @@ def test_a_block_whose_lock_another_thread_released_ends_with_an_error(client) -
     later.release()
 
 
+def test_a_pushed_exit_is_not_paired_with_the_next_lock_that_is_entered(client) -> None:
+    first, second = client.lock("a"), client.lock("b")
+    with ExitStack() as stack:
+        first.acquire()
+        stack.push(first)
+        second.__enter__()
+        second.__exit__(None, None, None)
+        assert (first.locked(), second.locked()) == (True, False)
+    assert not first.locked()
+
+
+def test_an_owner_stays_one_if_another_threads_context_is_copied_back(client) -> None:
+    def take_another() -> None:
+        with client.reentrant_lock("b"):
+            pass
+
+    with client.reentrant_lock("a"):
+        context = contextvars.copy_context()
+        in_a_thread(context.run, take_another).result()
+        for variable, value in context.items():  # as asgiref does
+            variable.set(value)
+        with client.reentrant_lock("a", timeout=0):
+            pass
+
+
 def test_a_dropped_exit_stack_releases_nothing(client) -> None:
     held = ExitStack().enter_context(client.lock("a"))
     assert client.lock("a").locked()

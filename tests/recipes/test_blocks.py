@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from contextlib import aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 
 import pytest
 from tests.engines.virtual_time import run
@@ -284,6 +284,28 @@ def test_a_block_does_not_end_the_next_hold_of_its_object(virtual, make) -> None
         assert (first.state, second.state) == (HoldState.RELEASED, HoldState.HELD)
         assert await make(two).try_acquire() is None
         await lock.release()
+
+    virtual(test)
+
+
+@pytest.mark.parametrize("by_stack", [False, True])
+def test_each_block_of_a_shared_semaphore_ends_its_own_hold_in_any_task(virtual, by_stack) -> None:
+    async def test(one, _) -> None:
+        async def rows():
+            if by_stack:
+                async with AsyncExitStack() as stack:
+                    yield await stack.enter_async_context(semaphore)
+            else:
+                async with semaphore as held:
+                    yield held
+
+        semaphore = Semaphore(one, "a", 3)
+        readers = [rows() for _ in range(3)]
+        holds = [await asyncio.ensure_future(anext(each)) for each in readers]
+        await readers[1].aclose()
+        assert [each.released for each in holds] == [False, True, False]
+        for each in readers:
+            await each.aclose()
 
     virtual(test)
 

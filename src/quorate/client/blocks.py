@@ -23,7 +23,9 @@ def guarded(outcome: type[Exception] = QuorateError) -> Callable[[Method], Metho
 
     def decorate(leave: Method) -> Method:
         @wraps(leave)
-        def run(*given: object, block: WithBlock) -> Any:
+        def run(*given: object, block: WithBlock | None = None) -> Any:
+            if block is None:
+                return leave(*given)
             try:
                 result = leave(*given)
             except outcome:

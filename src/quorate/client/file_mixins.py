@@ -14,6 +14,7 @@ from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import Files
 from quorate.files.client.writers import FileWriter
 from quorate.files.file_objects import (
+    TextReader,
     TextWriter,
     buffered_editor,
     buffered_reader,
@@ -125,5 +126,5 @@ def _with_text(
 ) -> IO[Any]:
     if "b" in mode:
         return file
-    kind = io.TextIOWrapper if isinstance(file, io.BufferedReader) else TextWriter
+    kind = TextReader if isinstance(file, io.BufferedReader) else TextWriter
     return kind(file, encoding, newline=newline)

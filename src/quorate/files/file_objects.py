@@ -55,7 +55,7 @@ class Caller(Protocol):
 
 def buffered_reader(caller: Caller, reader: FileReader) -> io.BufferedReader:
     """Return an open file that reads one version."""
-    return _buffered(io.BufferedReader, _Input(caller, reader, reader.info.path), PIECE_BYTES)
+    return _buffered(_Reads, _Input(caller, reader, reader.info.path), PIECE_BYTES)
 
 
 def buffered_writer(
@@ -137,7 +137,58 @@ def _output_of(file: Any) -> _Output:
     return raw
 
 
-class TextWriter(_DiscardingExit, io.TextIOWrapper):
+def _without_gaps(read: Callable[..., Any]) -> Any:
+    """Return a read method that refuses to go on after an interruption, until a `seek`.
+
+    Python's buffers and decoders drop what they had for that call, unseen by the raw file.
+    """
+
+    def read_whole(self: Any, argument: Any = -1, /) -> Any:
+        if self.is_cut:
+            raise _cut_short(self.name)
+        try:
+            return read(self, argument)
+        except (QuorateError, TypeError, ValueError):
+            raise
+        except BaseException:
+            self.is_cut = True
+            raise
+
+    return read_whole
+
+
+def _cut_short(name: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"a read of {name} was interrupted, so bytes may be missing: seek to where you want to "
+        "continue"
+    )
+
+
+class _Resumable(io.IOBase):
+    is_cut = False
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
+        position = super().seek(offset, whence)
+        self.is_cut &= whence == os.SEEK_CUR
+        return position
+
+
+class _Reads(_Resumable, io.BufferedReader):
+    """Skips no bytes after an interruption."""
+
+    read = _without_gaps(io.BufferedReader.read)
+    readline = _without_gaps(io.BufferedReader.readline)
+    readinto = _without_gaps(io.BufferedReader.readinto)
+
+
+class TextReader(_Resumable, io.TextIOWrapper):
+    """Skips no lines after an interruption."""
+
+    read = _without_gaps(io.TextIOWrapper.read)
+    readline = _without_gaps(io.TextIOWrapper.readline)
+
+
+class TextWriter(_DiscardingExit, TextReader):
     """Publishes no text after an interruption, at which Python drops the lines that it has kept."""
 
     _is_complete = False
@@ -238,10 +289,7 @@ class _Input(io.RawIOBase):
 
     def _reading(self, read: Callable[[Any], Result], argument: object) -> Result:
         if self._is_cut:
-            raise InvalidRequest(
-                f"a read of {self.name} was interrupted, so bytes may be missing: seek to where "
-                "you want to continue"
-            )
+            raise _cut_short(self.name)
         try:
             return read(argument)
         except QuorateError:

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from weakref import ReferenceType, ref
 
 from quorate.runtime.concurrency.tasks import current_owner, in_the_name_of
+from quorate.runtime.interpreter.signatures import marked_as_async
 
 Caller: TypeAlias = ReferenceType[Any]
 """The reference is weak, since a task keeps its result, which may be the hold."""
@@ -36,20 +37,23 @@ class _ThreadInContext:
         self.task: Caller | None = None
 
 
-_thread_in_context: Final[ContextVar[_ThreadInContext]] = ContextVar("quorate.caller")
+_threads: Final[ContextVar[tuple[_ThreadInContext, ...]]] = ContextVar(
+    "quorate.callers", default=()
+)
+"""One for each thread, since asgiref copies a context's changes back to the calling thread."""
 
 
 def calling_thread() -> Caller:
     """Return the caller of a blocking method."""
     thread, task = threading.current_thread(), _current_task()
-    found = _thread_in_context.get(None)
+    known = _threads.get()
+    found = next((each for each in known if each.thread is thread), None)
     # A notebook may run each cell in a new task, which goes on where the last one ended.
-    if (
-        found is None
-        or found.thread is not thread
-        or not (found.task == task or (found.task is not None and has_ended(found.task)))
+    if found is None or not (
+        found.task == task or (found.task is not None and has_ended(found.task))
     ):
-        _thread_in_context.set(found := _ThreadInContext(thread))
+        others = (each for each in known if each is not found and each.thread.is_alive())
+        _threads.set((*others, found := _ThreadInContext(thread)))
     found.task = task
     return ref(found)
 
@@ -126,7 +130,7 @@ def _knowing_its_caller(method: Callable[..., Awaitable[Any]]) -> Callable[..., 
     def call(*arguments: Any, **named: Any) -> Any:
         return run(current_owner(), functools.partial(method, *arguments, **named))
 
-    return call
+    return marked_as_async(call)
 
 
 def awaiting_frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:

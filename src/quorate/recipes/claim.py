@@ -147,6 +147,7 @@ class Claim(abc.ABC):
         self._timeout = timeout
         self._title = f"the {self.kind} {name!r}"
         self._holders = Holders(self._title)
+        self._entering: dict[Caller, Block] = {}
         self._creations: dict[bytes, asyncio.Task[None]] = {}
 
     @abc.abstractmethod
@@ -188,7 +189,8 @@ class Claim(abc.ABC):
         Raises Unavailable if the store does not answer, and LockError if the caller would wait for
         itself. If the call fails or is cancelled, its place in the queue is removed.
         """
-        return await self._acquire_for(calling_task(), timeout)
+        block = self._entering.pop(asking_task(), None)
+        return await self._acquire_for(calling_task(), timeout, block)
 
     async def try_acquire(self) -> HeldLock | None:
         """Return the lock if it is free now, else None. Does not wait for others."""
@@ -219,12 +221,17 @@ class Claim(abc.ABC):
         claims = sorted(filter(self._is_claim, items), key=lambda item: item.create_revision)
         return [claimant_of(item) for item in claims]
 
-    @checked_method
     async def __aenter__(self) -> HeldLock:
         block = Block()
         block.pair_with(begin_block(self))
-        held = await self._acquire_for(calling_task(), None, block)
-        block.canceller = BodyCanceller(held, inspect.currentframe())
+        # By `acquire`, which a subclass or a test may replace.
+        self._entering[caller := asking_task()] = block
+        try:
+            held = await self.acquire()
+        finally:
+            self._entering.pop(caller, None)
+        if block.held is not None:
+            block.canceller = BodyCanceller(held, inspect.currentframe())
         return held
 
     @own_exit

@@ -78,31 +78,24 @@ class Holders:
 
         If it is `strict`, it also raises LockNotHeld if the body has released the lock.
         """
-        if block is None or block.held is None:
+        if block is None:
             block = self._unpaired_block(caller)
+        elif block.held is None:  # it has ended, or a test has replaced `acquire`
+            return
         is_cancelled_by_us = False
         if block is None:  # as with `lock.acquire()` and `ExitStack.push(lock)`
             held = self._meant_by(caller)
         else:
             is_cancelled_by_us = block.canceller is not None and block.canceller.stop()
             held, caller = self._close(block), block.caller
-        was_released, tenure = held.released, tenure_of(held)
-        if not was_released and tenure.depth == 1:
-            tenure.is_ended_by_block, tenure.was_cut_short = True, error is not None
-        try:
-            if not was_released:
-                await self._release(held, caller)
-        except QuorateError:
-            # The lease ends by itself, so an error of the body is more important.
-            if error is None and not held.lost:
-                raise
-        lost = f"{self._title} (token {held.token}) was lost while it was held"
+        was_released = held.released
+        if not was_released:
+            await self._release_at_end(held, caller, error)
         if is_cancelled_by_us and isinstance(error, asyncio.CancelledError):
-            raise LockLost(
-                f"{lost}: the block was cancelled, because another client may hold it"
-            ) from error
+            reason = "the block was cancelled, because another client may hold it"
+            raise self._loss(held, reason) from error
         if error is None and held.lost:
-            raise LockLost(f"{lost}: another client may have held it before the block finished")
+            raise self._loss(held, "another client may have held it before the block finished")
         if error is None and was_released and strict:
             raise LockNotHeld(f"{self._title} was released before the end of its block")
 
@@ -148,6 +141,22 @@ class Holders:
             ):
                 return block
         return None
+
+    def _loss(self, held: HeldLock, reason: str) -> LockLost:
+        return LockLost(f"{self._title} (token {held.token}) was lost while it was held: {reason}")
+
+    async def _release_at_end(
+        self, held: HeldLock, caller: Caller, error: BaseException | None
+    ) -> None:
+        tenure = tenure_of(held)
+        if tenure.depth == 1:
+            tenure.is_ended_by_block, tenure.was_cut_short = True, error is not None
+        try:
+            await self._release(held, caller)
+        except QuorateError:
+            # The lease ends by itself, so an error of the body is more important.
+            if error is None and not held.lost:
+                raise
 
     def _close(self, block: Block) -> HeldLock:
         held = block.held

@@ -92,7 +92,7 @@ def _checked(
             raise
         return function(*arguments, **named)
 
-    return call
+    return signatures.marked_as_async(call) if waits else call
 
 
 async def _refuse(error: InvalidRequest) -> None:

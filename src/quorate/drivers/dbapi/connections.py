@@ -786,13 +786,16 @@ class Cursor:
 
     def __next__(self) -> Any:
         self._check()
+        row = None
         try:
             row = next(self._rows)
             return self._made(row) if self._converts or self.row_factory is not None else row
         except (StopIteration, sqlite3.Error):
             raise
-        except BaseException:
-            self._rows = _MissingRows()
+        except BaseException as error:
+            # As in `sqlite3`, a converter or a row factory may reject a row, and the rest follows.
+            if row is None or not isinstance(error, Exception):
+                self._rows = _MissingRows()
             raise
 
     def _made(self, row: tuple[Any, ...]) -> Any:

@@ -58,3 +58,14 @@ def hints_of(
             except Exception:  # noqa: BLE001  an annotation is any expression
                 break
     return hints
+
+
+def marked_as_async(wrapper: Callable[..., Any]) -> Callable[..., Any]:
+    """Let frameworks and `unittest.mock` know that a plain function returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(wrapper)
+    else:
+        from asyncio import coroutines
+
+        vars(wrapper)["_is_coroutine"] = vars(coroutines)["_is_coroutine"]
+    return wrapper

@@ -14,13 +14,18 @@ import dis
 import sys
 import threading
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import partial
+from types import MethodType
 from typing import Any, Final, TypeVar, cast
 from weakref import ReferenceType, ref
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
-_BEGINS_WITH: Final = {dis.opmap.get(name) for name in ("BEFORE_WITH", "LOAD_SPECIAL")}
+_BEGINS_WITH: Final = {
+    dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+}
+_ENTERS_STACK: Final = ("enter_context", "enter_async_context")
+"""Only these two and a statement are known to call `__enter__` right after the lookup."""
 _looked_up: Final = threading.local()
 """Its `exit` describes the `__exit__` that this thread has looked up last."""
 
@@ -28,10 +33,10 @@ _looked_up: Final = threading.local()
 class WithBlock:
     """One execution of a `with` statement, or one entry of an `ExitStack`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_statement: bool) -> None:
         self.state: Any = None
         """What `__enter__` leaves for `__exit__`."""
-        self.is_statement = False
+        self.is_statement = is_statement
         self.rescue: ReferenceType[Any] | None = None
         """Set it to None when the block has ended properly."""
 
@@ -41,21 +46,19 @@ class _OwnExit:
         self._method = method
 
     def __get__(self, manager: object, kind: type | None = None) -> Callable[..., Any]:
-        block, method = WithBlock(), self._method
-        own: Callable[..., Any]
-        if manager is None:  # an ExitStack asks the class
-            own = wraps(method)(lambda *given, **named: method(*given, **named, block=block))
-        else:
-            # Not a function, which the traceback of an interruption would keep alive.
-            own = partial(method, manager, block=block)
-            asking = sys._getframe(1)  # noqa: SLF001  documented, in spite of its name
-            block.is_statement = asking.f_code.co_code[asking.f_lasti] in _BEGINS_WITH
+        method, asking = self._method, sys._getframe(1)  # noqa: SLF001  documented
+        is_statement = asking.f_code.co_code[asking.f_lasti] in _BEGINS_WITH
+        if not is_statement and asking.f_code.co_name not in _ENTERS_STACK:
+            return method if manager is None else MethodType(method, manager)
+        block = WithBlock(is_statement=is_statement)
+        # Not a function, which the traceback of an interruption would keep alive.
+        own = partial(method, *(() if manager is None else (manager,)), block=block)
         _looked_up.exit = ref(own), ref(block), None if manager is None else id(manager)
         return own
 
 
 def own_exit(method: Method) -> Method:
-    """Give `__exit__` or `__aexit__` the keyword `block`: what `begin_block` has returned."""
+    """Give `__exit__` or `__aexit__` the keyword `block`, if `begin_block` has returned one."""
     return cast("Method", _OwnExit(method))
 
 
