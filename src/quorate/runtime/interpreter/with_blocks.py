@@ -47,6 +47,8 @@ class _OwnExit:
 
     def __get__(self, manager: object, kind: type | None = None) -> Callable[..., Any]:
         method, asking = self._method, sys._getframe(1)  # noqa: SLF001  documented
+        if asking.f_code.co_name == "_lookup_special":  # how a stack asks from Python 3.15 on
+            asking = asking.f_back or asking
         is_statement = asking.f_code.co_code[asking.f_lasti] in _BEGINS_WITH
         if not is_statement and asking.f_code.co_name not in _ENTERS_STACK:
             return method if manager is None else MethodType(method, manager)
