@@ -47,8 +47,9 @@ class _OwnExit:
 
     def __get__(self, manager: object, kind: type | None = None) -> Callable[..., Any]:
         method, asking = self._method, sys._getframe(1)  # noqa: SLF001  documented
-        if asking.f_code.co_name == "_lookup_special":  # how a stack asks from Python 3.15 on
-            asking = asking.f_back or asking
+        # From Python 3.15 on, a stack asks through these two.
+        while asking.f_back and asking.f_code.co_name in ("_descriptor_get", "_lookup_special"):
+            asking = asking.f_back
         is_statement = asking.f_code.co_code[asking.f_lasti] in _BEGINS_WITH
         if not is_statement and asking.f_code.co_name not in _ENTERS_STACK:
             return method if manager is None else MethodType(method, manager)
