@@ -173,10 +173,12 @@ class Machine:
             steps += [self.arrive] * 2
         if self.holder is not None:
             steps += [self.leave]
-            if self.kind != "re-entrant lock" and self.holder.way in ways.BLOCKS:
-                steps += [self.another_releases] * (
-                    self.holder.lock is not self.shared or not self.losers
-                )
+            # Only then it is certain which hold a release without a name ends.
+            is_alone = self.holder.lock is not self.shared or not (
+                self.losers or (self.ttl == SHORT and self.waiter)
+            )
+            if self.kind != "re-entrant lock" and self.holder.way in ways.BLOCKS and is_alone:
+                steps += [self.another_releases]
         if self.ttl == SHORT and self.holder is None:
             steps += [self.drop_a_hold]
         elif self.ttl == SHORT:
@@ -228,7 +230,8 @@ class Machine:
         assert found in allowed, f"{use.way.__name__} ended with {found}"
 
     def another_releases(self) -> None:
-        self.call(self.holder.lock.release)
+        with suppress(*[quorate.LockNotHeld] * (self.ttl == SHORT)):  # it may have left already
+            self.call(self.holder.lock.release)
         assert self.holder.held.lost, "its holder is not told"
         self.note_loss()
 
