@@ -230,10 +230,19 @@ def test_closing_a_client_ends_the_task_that_waits_behind_its_hold(virtual) -> N
         held = await Lock(one, "a").acquire()
         waiting = asyncio.create_task(Lock(one, "a").acquire())
         await asyncio.sleep(1)
-        await one.keeper.close()
+        await one.keeper.close(for_good=True)
         with pytest.raises(Unavailable, match="closed"):
             await waiting
         assert held.lost
+
+    virtual(test)
+
+
+def test_a_keeper_that_has_revoked_its_leases_grants_new_ones(virtual) -> None:
+    async def test(one, _) -> None:
+        first = await one.keeper.lease(TTL)
+        await one.keeper.close()
+        assert (first.proven, (await one.keeper.lease(TTL)).proven) == (False, True)
 
     virtual(test)
 

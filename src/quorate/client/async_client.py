@@ -714,7 +714,7 @@ class AsyncClient:
             await self._znodes.router.close()
         if self._objects is not None and self._files is not None:
             await cast("ObjectFiles", self._files).stop_collecting()
-        await self._keeper.close()
+        await self._keeper.close(for_good=True)
         await self._scope.close()
         if self._chunks is not None:
             await self._chunks.close()

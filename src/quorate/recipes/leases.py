@@ -230,7 +230,7 @@ class LeaseKeeper:
     async def lease(self, ttl: float) -> SharedLease:
         """Return the client's lease with this ttl. Grant one if there is none.
 
-        Raises Unavailable after `close`, which wakes waiters that would start again.
+        Raises Unavailable once it is closed for good, which wakes waiters that would start again.
         """
         if self._is_closed:
             raise Unavailable(CLIENT_CLOSED)
@@ -259,9 +259,12 @@ class LeaseKeeper:
         self._spare.pop(ttl, None)
         return lease
 
-    async def close(self) -> None:
-        """Revoke all leases, so that other clients don't have to wait for their ends."""
-        self._is_closed = True
+    async def close(self, *, for_good: bool = False) -> None:
+        """Revoke all leases, so that other clients don't have to wait for their ends.
+
+        It grants new ones afterwards, unless it is closed `for_good`.
+        """
+        self._is_closed |= for_good
         leases, self._leases = list(self._leases.values()), {}
         for lease in leases:
             self._give_up(lease)
