@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial, wraps
@@ -191,7 +192,12 @@ class ClaimBody:
         timeout: float | None,  # noqa: ASYNC109  as in `acquire`
         block: Block | None = None,
     ) -> SyncHeldLock:
-        held = await self._wrapped._acquire_for(caller, timeout, block)
+        try:
+            held = await self._wrapped._acquire_for(caller, timeout, block)
+        except asyncio.CancelledError:
+            # The thread's next call waits for this one, and should not find its key.
+            await self._wrapped._until_withdrawn()
+            raise
         return SyncHeldLock._of(self._portal, held)
 
 

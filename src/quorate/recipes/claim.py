@@ -12,6 +12,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from functools import wraps
 from types import TracebackType
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar, cast
@@ -298,6 +299,14 @@ class Claim(abc.ABC):
         given_up = self._turns.ending()
         claims = sum(self._is_claim(item) and item.key not in given_up for item in items)
         return claims >= self._capacity(items)
+
+    async def _until_withdrawn(self) -> None:
+        """Wait until the keys that this client has given up are gone, unless the store is slow."""
+        keys = {key for key in self._turns.ending() if key.startswith(self._prefix)}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_SECONDS):
+                while keys := keys & self._turns.ending():  # noqa: ASYNC110  rare, and short
+                    await asyncio.sleep(0.001)
 
     def _capacity(self, _items: list[KeyValue]) -> int:
         """Return how many keys in the queue make the lock count as locked."""
