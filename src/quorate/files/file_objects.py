@@ -118,6 +118,15 @@ def _flush_or_fail(file: io.IOBase) -> None:
             raise
 
 
+def _close_buffer(file: io.IOBase, close: Callable[[], None]) -> None:
+    try:
+        close()
+    except ValueError:
+        # An interrupted `close` has freed the buffer, and left the raw file to the collector.
+        if not _output_of(file).is_forgotten:
+            raise
+
+
 class _DiscardingExit(io.IOBase):
     """Tells the raw file of an error that ends a block. That of an `ExitStack` it can't see."""
 
@@ -224,7 +233,7 @@ class _Writes(_DiscardingExit, io.BufferedWriter):
 
     def close(self) -> None:
         _flush_or_fail(self)
-        super().close()
+        _close_buffer(self, super().close)
 
 
 class _ExactWrites(_DiscardingExit, io.BufferedRandom):
@@ -245,7 +254,7 @@ class _ExactWrites(_DiscardingExit, io.BufferedRandom):
 
     def close(self) -> None:
         _flush_or_fail(self)
-        super().close()
+        _close_buffer(self, super().close)
 
 
 class _Input(io.RawIOBase):
