@@ -11,7 +11,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 # Before any late import begins, since a fork must wait for those.
-from quorate.platforms import forks as _forks  # noqa: F401
+from quorate.platforms import forks as _forks  # noqa: F401  it registers its hooks
 
 if TYPE_CHECKING:
     from quorate.public import *  # noqa: F403  its list of names says which

@@ -38,8 +38,8 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar, cast
 
 from quorate.client.blocks import contextmanager, under_lock
 from quorate.errors import ConfigurationError, InvalidRequest, QuorateError, Unavailable
+from quorate.platforms.forks import free_in_child
 from quorate.platforms.loops import new_event_loop
-from quorate.platforms.processes import after_fork
 from quorate.platforms.signals import acquire
 from quorate.runtime.concurrency.changes import CUT_SHORT, Changes
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor
@@ -167,15 +167,7 @@ class LoopThread:
 
 _shared: list[LoopThread] = []
 _sharing: Final = threading.Lock()
-
-
-def _unlock_in_child() -> None:
-    """Another thread may have held the lock at the fork, and does not exist in the child."""
-    if _sharing.locked():
-        _sharing.release()
-
-
-after_fork(_unlock_in_child)
+free_in_child(_sharing)
 
 
 def _shared_thread() -> LoopThread:

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 # These two take a lock before each fork. The last hook that was registered runs first, so ours
 # waits while their locks are still free: the import that it waits for may need them.
-import concurrent.futures.thread  # noqa: F401
-import logging  # noqa: F401
+import concurrent.futures.thread  # noqa: F401  for its hook
+import logging  # noqa: F401  for its hook
 import os
 import sys
 import time
@@ -52,7 +52,7 @@ def keep_from_children(descriptor: int) -> None:
 def _end_connections() -> None:
     if not _connections:
         return
-    import socket  # whoever has made a connection has loaded it
+    import socket  # loaded already, since a connection exists
 
     ended, other = socket.socketpair()
     other.close()

@@ -101,7 +101,7 @@ class Holders:
 
     async def end_interrupted(self, block: Block) -> None:
         """End a block whose thread was interrupted before it could do so, if it is still open."""
-        if block.held is not None:
+        if block.held is not None:  # else it may have no caller yet
             await self.end(block, block.caller, asyncio.CancelledError(), strict=False)
 
     def _open(self) -> list[HeldLock]:

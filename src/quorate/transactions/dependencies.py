@@ -34,7 +34,7 @@ def check_not_in_dependency() -> None:
     """Raise InvalidRequest if the `with` that calls this spans the `yield` of such a dependency."""
     if "fastapi" not in sys.modules:
         return
-    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001  the only way to the callers
     is_held = False
     while frame is not None:
         code, module = frame.f_code, frame.f_globals.get("__name__", "")

@@ -15,6 +15,7 @@ from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi.urls import DatabaseUrl
 from quorate.errors import QuorateError
+from quorate.platforms.forks import free_in_child
 from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import DatabaseConnection, Isolation
@@ -102,16 +103,8 @@ _clients: Final[weakref.WeakValueDictionary[Any, SharedClient]] = weakref.WeakVa
 _lock: Final = threading.Lock()
 _locking: Final[set[int]] = set()
 """The threads that hold the lock, or wait for it."""
-
-
-def _unlock_in_child() -> None:
-    """Another thread may have held the lock at the fork, and does not exist in the child."""
-    if _lock.locked():
-        _lock.release()
-    _locking.clear()
-
-
-after_fork(_unlock_in_child)
+free_in_child(_lock)
+after_fork(_locking.clear)
 
 
 def _locked(work: Callable[[], Result]) -> Result:
