@@ -90,12 +90,16 @@ def test_five_clients_go_on_while_each_node_is_killed(
         values = [f"{number:05}{'-' * 200}" for number in range(len(sent), len(sent) + count)]
         sent.extend(values)
         for producer in producers:
-            with suppress(BrokenPipeError):  # `all_have` tells why it has exited
+            with suppress(BrokenPipeError):  # `has` tells why it has exited
                 producer.stdin.write("".join(f"{each}\n" for each in values).encode())
 
-    def all_have(value: str) -> bool:
+    def until_all_have(value: str) -> None:
+        for client in clients:
+            until(lambda client=client: has(client, value))
+
+    def has(client: str, value: str) -> bool:
         assert_running(*producers, *consumers)
-        return all(value in consumed(tmp_path / client).values() for client in clients)
+        return value in consumed(tmp_path / client).values()
 
     with ExitStack() as stack:
         producers, consumers = [], []
@@ -108,11 +112,11 @@ def test_five_clients_go_on_while_each_node_is_killed(
             )
         for node in cluster.nodes:
             send(30)
-            until(lambda: all_have(sent[-30]))
+            until_all_have(sent[-30])
             send(30)
             node.kill()
             send(30)
-            until(lambda: all_have(sent[-30]))
+            until_all_have(sent[-30])
             start(node)
         for producer in producers:
             producer.stdin.close()
@@ -232,6 +236,27 @@ def test_a_node_without_a_majority_sends_clients_to_the_others(cluster: LocalClu
         for node in others:
             node.kill()
         until(lambda: leaders() in [[each.gateways["kafka"]] for each in others])
+
+
+def test_metadata_names_a_majority_while_a_restarted_node_has_no_gateway_yet(
+    cluster: LocalCluster,
+) -> None:
+    """A client that knows of one broker only is stuck for good when that one is restarted next."""
+    asked = leader_of(cluster)
+    starting, stopping = (node for node in cluster.nodes if node is not asked)
+    address = starting.gateways["kafka"]
+    with Wire(asked.gateways["kafka"]) as wire:
+        until(lambda: len(wire.ask("DescribeCluster").brokers) == 3)
+        try:
+            starting.kill()
+            starting.gateways["kafka"] = ""
+            start(starting)
+            stopping.kill()
+            until(lambda: len(wire.ask("DescribeCluster").brokers) == 1)
+            assert len(wire.ask("Metadata", topics=[]).brokers) > 1
+        finally:
+            starting.kill()
+            starting.gateways["kafka"] = address
 
 
 def test_members_that_die_with_all_nodes_are_expelled_without_any_client(

@@ -106,12 +106,15 @@ class Brokers:
         # Clients forget the brokers that are not named, and would be stuck with this one.
         return self._addresses(caller, self._last_known if self._is_cut_off() else self._gateways)
 
-    def recent(self, caller: Caller) -> dict[int, BrokerAddress]:
+    def recent(self, caller: Caller, live: int) -> dict[int, BrokerAddress]:
         """Return the gateways that have stopped answering a moment ago, for those who need that.
 
+        Every client needs them while the `live` ones are no majority, as in a rolling restart. It
+        may not ask again for minutes, and would be stuck if the few that it knows failed next.
         Other clients would wait for them: some admin calls go to each broker that is named.
         """
-        if not _LIBRDKAFKA.search(caller.software):
+        is_majority = 2 * live > len(self._node.configuration.members)
+        if is_majority and not _LIBRDKAFKA.search(caller.software):
             return {}
         since = asyncio.get_running_loop().time() - GRACE_SECONDS
         nodes = (node for node, at in self._failed_at.items() if at > since)

@@ -84,7 +84,7 @@ class MetadataApi:
         described = [_described(name, topic, replicas) for name, topic in topics.items()]
         for each in described if request.include_topic_authorized_operations else ():
             each.topic_authorized_operations = _operations(caller, each.name or "")
-        listed = sorted((self._brokers.recent(caller) | live).items())
+        listed = sorted((self._brokers.recent(caller, len(live)) | live).items())
         return responses.MetadataResponse(
             brokers=[responses.MetadataResponseBroker(*each) for _, each in listed],
             cluster_id=f"{self._brokers.cluster_id:x}",
