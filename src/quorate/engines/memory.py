@@ -34,6 +34,7 @@ from quorate.kv.watch_hub import WatchHub
 from quorate.runtime.concurrency.loop_local import LoopLocal
 from quorate.runtime.ports import Clock, Randomness
 from quorate.runtime.real.ports import RealClock, RealRandomness
+from quorate.store.clock import OwnClock
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
     Commit,
@@ -226,6 +227,7 @@ class MemoryStore:
     ) -> None:
         self._limits = limits or Limits()
         self._clock = clock or RealClock()
+        self.server_clock = OwnClock(self._clock)
         self._randomness = randomness or RealRandomness()
         self._name = name
         # Derived classes may wait, for example to be slow in a test.

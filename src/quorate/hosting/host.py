@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.damage import DamageLog
 from quorate.hosting.peers import Peers
 from quorate.hosting.placement import PlacementDriver
@@ -84,6 +85,8 @@ class Host:
     machine: StoreState
     replay: Replay
     peers: Peers
+    time: ClusterTime
+    """The time by most nodes. Ages and expiry go by it, never by `ports.clock.wall`."""
     placement: PlacementDriver
     replication: Replication
     damage: DamageLog

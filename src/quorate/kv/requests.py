@@ -337,6 +337,9 @@ class Status(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
     """The address of each gateway that the node serves, as clients are to be told."""
     relied_on: tuple[int, ...] = ()
     """The members whose votes or copies this node has counted. They can't start empty again."""
+    agreed_ms: tuple[int, int] | None = None
+    """The earliest and the latest that the time may be, by the clocks of most nodes. None until the
+    node has heard a majority, and from older releases."""
 
 
 class Metrics(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):

@@ -13,4 +13,6 @@ HEALING_VERSION: Final = 2
 RECOVERY_VERSION: Final = 3
 """Online recovery of all groups, leaders that spread, and accounts for full nodes. NOT_LEADER
 means that nothing was done, also for databases."""
-HOSTING_VERSION: Final = RECOVERY_VERSION
+CLOCKS_VERSION: Final = 4
+"""Nodes send each other the readings of their clocks."""
+HOSTING_VERSION: Final = CLOCKS_VERSION

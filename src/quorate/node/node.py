@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.errors import ConfigurationError, HandshakeRefused
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.damage import DamageLog
 from quorate.hosting.groups.groups import Groups
 from quorate.hosting.groups.messages import MESSAGES as GROUP_MESSAGES
@@ -58,6 +59,7 @@ from quorate.node.members.admission import (
     known_of,
     versions_of,
 )
+from quorate.node.members.clocks import ClockExchange, ClockReading
 from quorate.node.members.gossip import Gossiped, NodeGossip
 from quorate.node.members.newer_accounts import AccountsSent, NewerAccounts, WantsAccounts
 from quorate.node.members.participation import Participation
@@ -131,6 +133,7 @@ class Node:
     _host: NodeParts
     _groups: Groups
     health: Health
+    time: ClusterTime
 
     def __init__(
         self,
@@ -313,7 +316,7 @@ class Node:
 
     def status(self, request: int) -> Status:
         """Return this node's status, as the answer to a request."""
-        raft, fault = self._group.raft, self._fault()
+        raft, fault, passed_ms = self._group.raft, self._fault(), self.time.passed_ms
         return Status(
             id=request,
             cluster_id=self._identity.cluster_id,
@@ -331,11 +334,12 @@ class Node:
             etcd=self.etcd,
             quota_bytes=self._machine.limits.quota_bytes,
             http=self.config.http,
-            time_ms=self._clock.wall() // 1_000_000,
+            time_ms=self.time.wall_ms,
             fault=fault,
             services=VERSIONS,
             gateways=self.config.advertised_gateways,
             relied_on=self._part.relied_on.members,
+            agreed_ms=(passed_ms, self.time.stamp_ms) if passed_ms else None,
         )
 
     def _fault(self) -> str:
@@ -434,6 +438,7 @@ class Node:
             self.config, self._identity, self._ports, raft, others=others, fail=self._fail
         )
         self._part.on_admitted = self._take_part
+        self.time = ClusterTime(self._clock, self._identity.node_id, lambda: self.configuration)
         self.gossip = NodeGossip(
             self.config, self._tuning.gossip, self._ports, self.timeline, status=self.status
         )
@@ -456,6 +461,7 @@ class Node:
         self._spill.is_short = lambda: self._journal.is_short
         self._scope.spawn(self._reserve.run(), "reserve")
         self._scope.spawn(self._newer_accounts.run(), "accounts")
+        self._scope.spawn(self._clocks.run(), "clocks")
         self._care.start(log_damage)
         self._scope.spawn(stop_if_disk_hangs(self._host, self.health.survey), "disk-watch")
         for service in self._services:
@@ -477,6 +483,7 @@ class Node:
         inbox.on_old_copy = self._part.refuse_old_copy
         inbox.handlers = {
             Gossiped: self.gossip.received,
+            ClockReading: self._clocks.received,
             DiskIsFull: self._reserve.received,
             **dict.fromkeys((WantsAccounts, AccountsSent), self._newer_accounts.received),
             **dict.fromkeys((Begin, Prepared), self.ring.received),
@@ -576,6 +583,7 @@ class Node:
             machine=self._machine,
             replay=replay,
             peers=peers,
+            time=self.time,
             placement=self.ring,
             replication=replication,
             damage=self.damage,
@@ -589,11 +597,15 @@ class Node:
         replay.assembled()
         self._reserve = Reserve(host, self._groups, self._services)
         self._newer_accounts = NewerAccounts(host, self._machine, self._follow_rights)
+        self._clocks = ClockExchange(host)
         self._care = StoreCare(host, self._snapshots)
         self._scrubs = {STORE: ScrubSchedule(self._care.scrub, self._clock)} | {
             each.name: ScrubSchedule(partial(self._scrub_service, each), self._clock)
             for each in self._services
         }
+        self._serve_cluster_requests(host)
+
+    def _serve_cluster_requests(self, host: NodeParts) -> None:
         self.health = Health(host, self._services)
         self.health.survey.last_scrub_ms = lambda: min(e.finished_ms for e in self._scrubs.values())
         cluster = ClusterRequests(host, self._services, self.health)
@@ -748,6 +760,7 @@ class Node:
         ):
             raise HandshakeRefused(refusal.message)
         self._host.peers.met(node, welcome.services or versions_of(AdmissionInfo(welcome.features)))
+        self._clocks.send(node)
         own = self.configuration.member(self._identity.node_id)
         is_ahead = welcome.commit_index > self._group.raft.commit_index
         if own is not None and is_ahead and own.address not in welcome.members:

@@ -17,6 +17,7 @@ from quorate.hosting.placement import RingMessage
 from quorate.kv.requests import Request
 from quorate.kv.versions import HOSTING, HOSTING_VERSION
 from quorate.node.disk.reserve import DiskIsFull
+from quorate.node.members.clocks import ClockReading
 from quorate.node.members.gossip import Gossiped
 from quorate.node.members.newer_accounts import AccountsSent, WantsAccounts
 from quorate.node.monitoring.survey import SurveyMessage
@@ -33,6 +34,7 @@ _REQUEST: Final = _union((Request, *(kind for each in SERVICES for kind in each.
 _OWN_MESSAGES: Final = (
     Message,
     Gossiped,
+    ClockReading,
     RingMessage,
     GroupMessage,
     SurveyMessage,

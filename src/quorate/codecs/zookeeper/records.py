@@ -314,8 +314,14 @@ def multi(parts: Sequence[tuple[Operation, bytes]]) -> bytes:
     return b"".join([*pieces, _part(-1, done=1)])
 
 
-def multi_failure(reader: Reader, count: int) -> tuple[int, int] | None:
-    """Return the index and the error code of the part that failed; None if all succeeded."""
+def multi_failure(
+    reader: Reader, count: int, stats: list[Stat] | None = None
+) -> tuple[int, int] | None:
+    """Return the index and the error code of the part that failed; None if all succeeded.
+
+    The result of each `SET_DATA` is appended to `stats`.
+    """
+    stats = [] if stats is None else stats
     for place in range(count):
         kind, _, code = reader.integer(), reader.boolean(), reader.integer()
         if kind == -1:
@@ -323,7 +329,7 @@ def multi_failure(reader: Reader, count: int) -> tuple[int, int] | None:
             if code not in (Code.OK, Code.RUNTIME_INCONSISTENCY):
                 return place, code
         elif kind == Operation.SET_DATA:
-            stat(reader)
+            stats.append(stat(reader))
         elif kind in (Operation.CREATE, Operation.CREATE_WITH_STAT):
             reader.text()
             if kind == Operation.CREATE_WITH_STAT:

@@ -91,7 +91,7 @@ class AntiEntropy:
         return agreed
 
     async def ask_time(self, node: int) -> None:
-        """Compare the clocks with another node's."""
+        """Ask for a node's clock. Those of earlier releases don't send it by themselves."""
         epoch = self._coordinator.placement().epoch
         reply = await ask(self._operations, node, lambda at: Compare(at, epoch, (), 0))
         if isinstance(reply, Compared):
@@ -135,7 +135,7 @@ class AntiEntropy:
 
     async def _purge(self, placement: KeyPlacement, nodes: Sequence[int], partition: int) -> None:
         """Purge old tombstones of a partition if every owner has them."""
-        floor = hybrid_time(self._coordinator.clock.now_ms - self._grace_ms)
+        floor = hybrid_time(self._coordinator.clock.cluster.passed_ms - self._grace_ms)
         if not self._replica.has_traces(partition, floor):
             return
         epoch = placement.epoch

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.dht.server.cluster_time import ClusterTime
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.protocol.leaderless.messages import hybrid_time
 from quorate.protocol.paxos.messages import Ballot, BallotSource
 from quorate.runtime.disk.storage import LOCAL, Storage
@@ -37,13 +37,15 @@ _decode = msgspec.msgpack.Decoder(int).decode
 class HybridClock:
     """Draws increasing numbers (hybrid times) for one node."""
 
-    def __init__(self, node: int, storage: Storage, ports: Ports) -> None:
+    def __init__(
+        self, node: int, storage: Storage, ports: Ports, time: ClusterTime | None = None
+    ) -> None:
         upto = storage.get(RESERVED_KEY)
         self._reserved = 0 if upto is None else _decode(upto)
         self.first = self._reserved + 1
         """The lowest number since this start: above all that this node gave or promised before."""
         self._storage = storage
-        self.cluster = ClusterTime(ports.clock)
+        self.cluster = time or ClusterTime(ports.clock, node)
         self._source = BallotSource(
             node=node,
             incarnation=ports.randomness.bits(INCARNATION_BITS),

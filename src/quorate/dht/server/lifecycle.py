@@ -180,6 +180,7 @@ class MapLifecycle:
             tuning=host.settings.tuning(MapTuning),
             functions=Functions(self._functions.find, ports.background),
             drop_log=self._drop_log,
+            time=host.time,
         )
         if self._last is not None:
             maps.succeed(self._last)

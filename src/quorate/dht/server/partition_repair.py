@@ -16,10 +16,10 @@ from typing import Final
 
 from quorate.dht.messages import Compare, Compared
 from quorate.dht.server.anti_entropy import ALWAYS, AT_ONCE
-from quorate.dht.server.cluster_time import ClusterTime
 from quorate.dht.server.partition_transfer import RETRY_SECONDS, PartitionTransfer
 from quorate.dht.server.peer_requests import PeerRequests, ask
 from quorate.dht.server.replica import Replica
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.protocol.placement.table import View
 from quorate.runtime.disk.storage import LOCAL
 from quorate.runtime.ports import PREFIX_BYTES, Gap

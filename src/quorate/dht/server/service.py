@@ -81,6 +81,7 @@ from quorate.dht.server.serial_coordinator import (
     outcome_of,
 )
 from quorate.dht.server.validation import check_request
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.leaderless import (
@@ -168,12 +169,13 @@ class MapService:
         tuning: MapTuning,
         functions: Functions,
         drop_log: DropLog,
+        time: ClusterTime | None = None,
     ) -> None:
         self._placement: KeyPlacement | None = None
         self.storage = storage = self._drops = DroppingStorage(storage)
         self._drop_log = drop_log
         self._post = post
-        self._clock = HybridClock(node, storage, ports)
+        self._clock = HybridClock(node, storage, ports, time)
         self._replica = Replica(storage, self._clock, self._epoch)
         self._votes = PacedVotes(self._answer)
         self._operations = PeerRequests(node, self._replica, ports.clock, post, is_up)

@@ -87,6 +87,7 @@ from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import FOR_OTHERS, ConnectionLimits
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.accounts import AccountList
+from quorate.store.clock import MILLISECOND, StoreClock, medians
 from quorate.store.connection import ServerConnection
 from quorate.store.credentials import Credentials
 from quorate.store.health import ClusterHealth
@@ -194,6 +195,7 @@ class ClusterStore:
             self._writer.write, self._account_book, self, ports, self._serves_kafka
         )
         """The users and roles."""
+        self.server_clock = StoreClock(self._ask_time, ports.clock)
         self._reads: list[Get | Range] = []
         self._read_futures: list[asyncio.Future[Any]] = []
 
@@ -367,6 +369,12 @@ class ClusterStore:
     async def status(self) -> Status:
         """Return the status of the leader."""
         return await self._ask(AskStatus, Status)
+
+    async def _ask_time(self) -> tuple[int, int]:
+        status = await self.status()
+        own = self._clock.wall() // MILLISECOND
+        # A leader of an earlier release knows only its own clock. With this one there are two.
+        return status.agreed_ms or medians((status.time_ms or own, own))
 
     async def _serves_kafka(self) -> bool:
         """Return whether a node that answers has the gateway for Kafka."""

@@ -14,6 +14,7 @@ from grpc.aio import AioRpcError
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.engines.etcd.accounts import EtcdAccounts
 from quorate.engines.etcd.endpoints import Endpoints
+from quorate.engines.etcd.server_time import RESOLUTION_MS, ask_time
 from quorate.engines.etcd.translation import (
     commit_request,
     commit_result,
@@ -39,6 +40,7 @@ from quorate.errors import (
 )
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
+from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
@@ -99,6 +101,7 @@ class EtcdStore:
         self._closed = False
         self.accounts = EtcdAccounts(self._ask, self._ask_once)
         """The users and roles."""
+        self.server_clock = StoreClock(lambda: ask_time(addresses, tls), None, RESOLUTION_MS)
 
     @property
     def connection(self) -> ServerConnection:

@@ -41,6 +41,8 @@ PAUSES: Final = (0.0, 0.02, 0.05, 0.1, 0.2, 0.4)
 """The seconds before each further attempt. The last one repeats."""
 SESSION_SECONDS: Final = 300.0
 """Half of the time for which the store keeps the session of a batch that it has run."""
+ASK_TIME: Final = b"SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
+"""A read that is plain SQL, so that it works with the functions of every release."""
 DISK_FULL: Final = "53100"
 PASSING: Final = ("08", "25006", "40", "53", "55", "57", "58", "0A000", "3F000", "42883", "42P01")
 """How the SQLSTATEs begin after which a new connection may do better: the server stops, is
@@ -236,9 +238,20 @@ class Reads(Batcher):
         return connection is not None and connection.is_open and bool(connection.channel)
 
     async def _exchange(self, connection: Connection, patience: float) -> Sequence[Answer]:
-        servers = self._servers
         # Tasks that wait for the same thing ask the same.
         requests = list(dict.fromkeys(call.request for call in self._batch))
+        found: dict[bytes, Answer]
+        if ASK_TIME in requests:
+            found = {ASK_TIME: int(await connection.run(ASK_TIME, patience))}
+        else:
+            found = await self._read(connection, requests, patience)
+        self._batch.sort(key=lambda call: call.request not in found)
+        return [found[call.request] for call in self._batch if call.request in found]
+
+    async def _read(
+        self, connection: Connection, requests: list[bytes], patience: float
+    ) -> dict[bytes, Answer]:
+        servers = self._servers
         while True:
             await self._listen(connection, patience)
             reply = await servers.read(connection, b"[%b]" % b",".join(requests), patience)
@@ -247,12 +260,9 @@ class Reads(Batcher):
                     await servers.read_without_upkeep(connection, requests[0], patience) or reply
                 )
             if reply.status == "done":
-                break
+                return dict(zip(requests, reply.answers, strict=False))
             if reply.status == "upkeep":
                 await servers.keep_up(connection, patience)
-        found = dict(zip(requests, reply.answers, strict=False))
-        self._batch.sort(key=lambda call: call.request not in found)
-        return [found[call.request] for call in self._batch if call.request in found]
 
     async def _listen(self, connection: Connection, patience: float) -> None:
         # Behind a pooler, LISTEN would stay with a server connection that others get next.

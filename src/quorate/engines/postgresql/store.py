@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.engines.postgresql.address import Address
-from quorate.engines.postgresql.batches import Reads, Writes
+from quorate.engines.postgresql.batches import ASK_TIME, Reads, Writes
 from quorate.engines.postgresql.requests import (
     Answer,
     Leases,
@@ -31,6 +31,7 @@ from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.kv.commands import Compact, Enqueue, GrantLease, RaiseRevision, RevokeLease
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
+from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
@@ -86,6 +87,7 @@ class PostgreSqlStore:
         self._writes = Writes(self._servers, self._scope)
         self._watches = PostgreSqlWatches(self._servers, self._reads, self._scope)
         self._closed = False
+        self.server_clock = StoreClock(self._ask_time)
 
     @property
     def connection(self) -> ServerConnection:
@@ -220,6 +222,11 @@ class PostgreSqlStore:
         self._reads.close()
         self._writes.close()
         await self._scope.close()
+
+    async def _ask_time(self) -> tuple[int, int]:
+        self._check_open()
+        now_ms = _as(int, await self._reads.ask(ASK_TIME, self._timeout))
+        return now_ms, now_ms
 
     async def _read(self, query: msgspec.Struct) -> Answer:
         self._check_open()

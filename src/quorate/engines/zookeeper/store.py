@@ -35,6 +35,7 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Ports
 from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
+from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
 from quorate.store.port import Capabilities
 from quorate.store.types import (
@@ -218,6 +219,7 @@ class ZooKeeperStore:
         self._leases = LeaseSessions(servers, timeout)
         self._keeping: asyncio.Task[None] | None = None
         self._closed = False
+        self.server_clock = StoreClock(self._ask_time, servers.ports.clock)
 
     @property
     def connection(self) -> ServerConnection:
@@ -381,6 +383,31 @@ class ZooKeeperStore:
         await self._session.close(CLOSING_SECONDS)
         await self._leases.close()
 
+    async def _ask_time(self) -> tuple[int, int] | None:
+        """Return the leader's clock, or None to a user who may not write.
+
+        ZooKeeper shows it only on a node that was written. This one exists only inside a multi.
+        """
+        self._check_open()
+        path = f"{self._paths.root.rstrip('/')}/%clock"
+        parts = (
+            (OpCode.CREATE, records.create(path, b"", CreateMode.PERSISTENT, self._acl)),
+            (OpCode.SET_DATA, records.set_data(path, b"")),
+            (OpCode.DELETE, records.versioned(path)),
+        )
+        request = Request(OpCode.MULTI, records.multi(parts))
+        while True:
+            (reply,) = await self._session.ask([request], self._timeout)
+            stats: list[records.Stat] = []
+            code = reply.code or _failure(reply, len(parts), stats)
+            if not code:
+                return stats[0].modified_at, stats[0].modified_at
+            if code == Code.NO_AUTH:
+                return None
+            if code != Code.NO_NODE:
+                raise _refusal(code)
+            await self._make_directories([parent_of(path)])
+
     async def _read_nodes(self, keys: Sequence[bytes]) -> tuple[SeenNodes, int]:
         paths = {key: self._paths.of(key) for key in keys}
         directories = list(dict.fromkeys(parent_of(path) for path in paths.values()))
@@ -432,8 +459,8 @@ def _failed(name: str, error: BaseException) -> None:
     logger.error("%s failed", name, exc_info=error)
 
 
-def _failure(reply: Reply, parts: int) -> int:
-    failed = records.multi_failure(reply.reader, parts)
+def _failure(reply: Reply, parts: int, stats: list[records.Stat] | None = None) -> int:
+    failed = records.multi_failure(reply.reader, parts, stats)
     return 0 if failed is None else failed[1]
 
 

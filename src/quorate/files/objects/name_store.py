@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from quorate.files.entries import ENTRIES, ID_BYTES, WRITERS, directory_in
 from quorate.files.objects.binding import Binding
 from quorate.files.objects.keys import NAMES, PERMITS, TOUCHED
+from quorate.store.clock import server_clock
 from quorate.store.optional import read_page
 from quorate.store.port import Capabilities, Store, Watch
 from quorate.store.types import (
@@ -45,6 +46,7 @@ class NameStore(Store):
     def __init__(self, store: Store, binding: Binding) -> None:
         self._store = store
         self._binding = binding
+        self.server_clock = server_clock(store)
 
     @property
     def capabilities(self) -> Capabilities:

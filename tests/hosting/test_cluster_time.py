@@ -14,11 +14,12 @@ from quorate import AsyncClient, MapConsistency
 from quorate.cli.local_cluster import free_ports
 from quorate.dht.keys import PLAIN, map_prefix
 from quorate.dht.requests import GetKeys, KeysFound, MapRequest
-from quorate.dht.server.cluster_time import BOUND_MS, ClusterTime
 from quorate.dht.server.hosted import Maps
+from quorate.hosting.cluster_time import BOUND_MS, ClusterTime
 from quorate.hosting.service import Caller
 from quorate.node import Node, NodeConfig
 from quorate.protocol.placement import encode_key
+from quorate.protocol.raft.membership import Member, bootstrap
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.real.ports import RealClock, real_ports
 
@@ -56,11 +57,34 @@ class SetClock:
 def test_the_time_is_that_of_most_clocks(own: int, others: list[int], ahead: int) -> None:
     clock = SetClock(own)
     time = ClusterTime(clock)
-    for node, off in enumerate(others):
+    for node, off in enumerate(others, 1):
         time.told(node, NOW_MS + off)
     assert time.now_ms == NOW_MS + ahead
     clock.passed_ms += 70
     assert time.now_ms == NOW_MS + ahead + 70
+
+
+@pytest.mark.parametrize(
+    ("voters", "own", "others", "passed", "stamp"),
+    [
+        pytest.param(1, 0, [], 0, 0, id="alone"),
+        pytest.param(3, HOUR_MS, [], None, HOUR_MS, id="just started"),
+        pytest.param(5, 0, [0], None, 0, id="a minority"),
+        pytest.param(3, HOUR_MS, [0], 0, HOUR_MS, id="two clocks, this one ahead"),
+        pytest.param(3, -HOUR_MS, [0], -HOUR_MS, 0, id="two clocks, this one behind"),
+        pytest.param(3, -HOUR_MS, [0, 0], 0, 0, id="three clocks, this one behind"),
+        pytest.param(5, HOUR_MS, [HOUR_MS, 0], 0, HOUR_MS, id="two of five are no majority"),
+    ],
+)
+def test_data_expires_only_when_a_majority_of_the_voters_says_so(
+    voters: int, own: int, others: list[int], passed: int | None, stamp: int
+) -> None:
+    members = bootstrap(Member(node, f"n{node}", f"n{node}:1") for node in range(1, voters + 1))
+    time = ClusterTime(SetClock(own), 1, lambda: members)
+    for node, off in enumerate(others, 2):
+        time.told(node, NOW_MS + off)
+    assert time.passed_ms == (0 if passed is None else NOW_MS + passed)
+    assert time.stamp_ms == NOW_MS + stamp
 
 
 def test_a_clock_that_was_set_counts_at_once() -> None:
