@@ -4,6 +4,7 @@
     ├── InvalidRequest              the request is wrong; nothing was changed
     │   ├── LimitExceeded           a key, value, batch or frame is over its limit
     │   ├── UnsupportedByEngine     the engine behind this URL cannot do this
+    │   ├── StoreSealed             the store was handed over to another one
     │   └── ConfigurationError      a setting, flag or file is invalid
     ├── Refused                     the cluster refused the request; nothing was changed
     │   ├── Compacted               the requested revision was compacted away
@@ -93,6 +94,10 @@ class NameTooLong(LimitExceeded):
 
 class UnsupportedByEngine(InvalidRequest):
     """The engine behind this URL does not support the request."""
+
+
+class StoreSealed(InvalidRequest):
+    """The store was handed over to another one, whose URL is in the message."""
 
 
 class ConfigurationError(InvalidRequest):

@@ -5,7 +5,8 @@ order. So both stores are equal when the writers of the source have stopped. The
 of the target, written in the same commits as the data. So a killed migration can continue.
 
 It works between any two engines. Anything that one of them does not support is left out, and
-reported.
+reported. The target becomes a copy, or takes over from a source that it has sealed: see
+`quorate.store.ownership`. Only that seal is ever written to the source.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from hashlib import sha256
-from typing import Final, Protocol, cast, runtime_checkable
+from typing import Final, NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
 
+from quorate import handover
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.errors import (
     AccountFault,
@@ -26,12 +29,18 @@ from quorate.errors import (
     InvalidRequest,
     LeaseExists,
     LeaseNotFound,
+    QuorateError,
     UnsupportedByEngine,
 )
+from quorate.recipes.changes import read_range
+from quorate.runtime.real.ports import RealRandomness
+from quorate.store import backup_keys
 from quorate.store.accounts import ROOT, Accounts, HasAccounts
 from quorate.store.optional import read_page
+from quorate.store.ownership import OWNERSHIP, read_ownership
 from quorate.store.port import Store
 from quorate.store.transaction_keys import LANES
+from quorate.store.transaction_keys import ROOT as TRANSACTIONS
 from quorate.store.types import (
     Content,
     Delete,
@@ -46,10 +55,16 @@ from quorate.store.types import (
     prefix_range,
 )
 
-__all__ = ["Migration", "Place", "Report"]
+__all__ = ["Migration", "MigrationOptions", "Place", "Report"]
 
 PROGRESS: Final = b"\x01quorate/migration"
 """The target's key with the progress. It is deleted at the end."""
+FILES_PROGRESS: Final = PROGRESS + b"-files"
+"""Written with each file that is copied, so that later files are known to be a program's."""
+NOT_COPIED: Final = (PROGRESS, OWNERSHIP, backup_keys.ROOT)
+"""How the keys begin that are about one store. The target lacks most of what backups have."""
+RAISED_BY_WRITES_MAX: Final = 100_000
+"""etcd and ZooKeeper raise their revisions only by writes. So many take about a minute."""
 OPERATIONS: Final = 100
 COMMIT_BYTES: Final = 1024 * 1024
 """The limits of one commit. etcd allows 128 operations and 1.5 MiB."""
@@ -97,6 +112,8 @@ class Progress(msgspec.Struct, frozen=True):
     copied: bool = False
     again: bool = False
     """Whether the target may have keys that were deleted from the source since."""
+    is_equal: bool = False
+    """Whether the stores were found equal, and the target was being turned into a copy."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,16 +138,28 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return self.source_digest == self.target_digest
 
 
+class MigrationOptions(NamedTuple):
+    """What a migration makes of its target."""
+
+    source_url: str = ""
+    """By which the target can look for its original later."""
+    successor_url: str = ""
+    """For a handover: the target's, which the sealed source tells its programs. Else empty."""
+    own_places: tuple[bytes, ...] = ()
+    """The records of the files and maps that the target gets copies of, instead of sharing them."""
+    may_reset_tokens: bool = True
+
+
 class Migration:
     """Copies `source`, which has the name `name`, to `target`.
 
     `told` is a progress callback, which gets the number of copied keys, the total number of keys,
     and how many revisions the copy is behind. Keys that begin with one of `left_out` are neither
     copied nor compared. Once the writers have stopped, `rest` moves the data that those keys refer
-    to, and returns whether both sides are equal.
+    to, and returns whether both sides are equal. `options` say what the target is afterwards.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the last three are keywords
         self,
         source: Store,
         target: Store,
@@ -139,11 +168,16 @@ class Migration:
         *,
         left_out: tuple[bytes, ...] = (),
         rest: Callable[[], Awaitable[bool]] | None = None,
+        options: MigrationOptions | None = None,
     ) -> None:
         self._source = source
         self._target = target
         self._name = name
-        self._left_out = left_out
+        self._left_out = (*left_out, *NOT_COPIED)
+        self._options = options or MigrationOptions()
+        self._id = ""
+        """That of the target."""
+        self._is_sealing = False
         self._rest = rest
         self._told = told
         self._leases = (
@@ -163,6 +197,19 @@ class Migration:
         target has other data, and `UnsupportedByEngine` if the source has no history to follow and
         `cut_over` is not set yet.
         """
+        try:
+            report = await self._run(cut_over)
+            if self._is_sealing and not (await read_ownership(self._target))[0].is_unfinished:
+                await handover.seal(self._source, self._options.successor_url, self._id)
+                await handover.take(self._target, RealRandomness())
+                self._is_sealing = False
+            return report
+        finally:
+            with suppress(QuorateError):
+                if self._is_sealing and (await read_ownership(self._target))[0].is_unfinished:
+                    await handover.allow_writes(self._source, self._id)
+
+    async def _run(self, cut_over: asyncio.Event) -> Report:
         source, target = self._source, self._target
         has_history = source.capabilities.past_revisions
         if not has_history and not cut_over.is_set():
@@ -171,12 +218,17 @@ class Migration:
                 "writers, and use --once"
             )
         progress = await self._begin()
+        self._id = await handover.begin_copy(target, RealRandomness())
+        await self._raise(progress.revision)
         needed: tuple[str, ...] = ()
         if isinstance(source, HasAccounts) and isinstance(target, HasAccounts):
             needed = await move_accounts(source.accounts, target.accounts)
         if has_history:
+            if progress.is_equal:  # the target's transactions may have got their origins
+                progress = await self._begin_again()
             progress = await self._copy_and_follow(progress, cut_over)
         else:
+            await self._stop_writers()
             progress = await self._begin_again()
             while not progress.copied:
                 progress = await self._copy_page(progress)
@@ -197,6 +249,11 @@ class Migration:
             finally:
                 await watch.close()
 
+    async def _stop_writers(self) -> None:
+        if self._options.successor_url and not self._is_sealing:
+            self._is_sealing = True
+            await handover.stop_writes(self._source, self._options.successor_url, self._id)
+
     async def _begin_again(self) -> Progress:
         self._copied = self._total = 0
         progress = Progress(self._name, await self._source_revision(), again=True)
@@ -215,20 +272,45 @@ class Migration:
                     f"the target has an unfinished migration from {progress.source}: finish it "
                     "first, or empty the target"
                 )
+            await self._need_unchanged_target(found.mod_revision)
             return progress
         if (await read_page(self._target, FIRST)).items:
             raise InvalidRequest("the target already has keys: use an empty store")
         progress = Progress(self._name, await self._source_revision())
-        await self._raise(progress.revision)
+        is_too_far = await self._gap(progress.revision) > RAISED_BY_WRITES_MAX
+        if is_too_far and not self._options.may_reset_tokens:
+            raise InvalidRequest(
+                "the target can't continue the source's revisions, so fencing tokens would go "
+                "back. Empty your queues, reset the resources that remember tokens, and pass "
+                "--reset-tokens"
+            )
         await self._commit([], progress)
         return progress
 
+    async def _need_unchanged_target(self, revision: int) -> None:
+        """Raise InvalidRequest if a program has written to the target since an earlier run."""
+        query = Range(b"", b"", content=Content.KEYS, min_mod_revision=revision + 1)
+        for item in (await read_range(self._target, query))[0]:
+            if not item.lease and not item.key.startswith((*self._left_out, TRANSACTIONS)):
+                raise changed_target(f"the key {item.key[:80]!r}")
+
     async def _raise(self, revision: int) -> bool:
         """Raise the target's revision, and so its fencing tokens, above those of the source."""
-        if not isinstance(self._target, CanRaise):
-            return (await read_page(self._target, FIRST)).revision >= revision
-        await self._target.raise_revision(revision)
-        return True
+        if isinstance(self._target, CanRaise):
+            await self._target.raise_revision(revision)
+            return True
+        keys = [PROGRESS + b"-%d" % number for number in range(OPERATIONS)]
+        while 0 < (gap := await self._gap(revision)) <= RAISED_BY_WRITES_MAX:
+            await asyncio.gather(*(self._target.put(key, b"") for key in keys[:gap]))
+        await self._target.commit(then=[Delete(key) for key in keys])
+        return gap <= 0
+
+    async def _gap(self, revision: int) -> int:
+        """Return how many writes the target needs to reach a revision."""
+        if isinstance(self._target, CanRaise):
+            return 0
+        query = Range(PROGRESS, PROGRESS + b"\0", content=Content.KEYS)
+        return revision - (await self._target.range(query)).revision
 
     async def _copy_page(self, progress: Progress) -> Progress:
         """Copy the next keys after the cursor, with their current values."""
@@ -267,8 +349,7 @@ class Migration:
             others = [item for item in page.items if item.key not in kept]
             others = [item for item in others if not item.key.startswith(self._left_out)]
             for some in _portions(others, self._commit_bytes):
-                gone = [Delete(item.key) for item in some if item.key != PROGRESS]
-                await self._commit(gone, progress)
+                await self._commit([Delete(item.key) for item in some], progress)
             more = page.more and bool(page.items)
             if more:
                 start = page.items[-1].key + b"\0"
@@ -290,7 +371,8 @@ class Migration:
         """Apply all changes until the writers have stopped and nothing is missing."""
         while True:
             # Read first, so that everything written before the stop is copied.
-            stopped = cut_over.is_set()
+            if stopped := cut_over.is_set():
+                await self._stop_writers()
             await self._renew_leases()
             now = await self._source_revision()
             progress = await self._catch_up(watch, progress)
@@ -345,7 +427,7 @@ class Migration:
         )
         target, *_ = await _digest(self._target, PROGRESS, self._left_out, with_leases=True)
         if source == target and is_rest_equal:
-            await self._target.delete(PROGRESS)
+            await self._finish(progress)
         return Report(
             keys=keys,
             leases=0 if self._leases is None else self._leases.count,
@@ -356,6 +438,17 @@ class Migration:
             passwords_needed=needed,
             users_left_out=await self._users_left_out(),
             keys_left_out=left_out,
+        )
+
+    async def _finish(self, progress: Progress) -> None:
+        await self._commit([], msgspec.structs.replace(progress, is_equal=True))
+        await handover.finish_copy(
+            self._target,
+            (await read_ownership(self._source))[0],
+            [self._options.source_url or self._name],
+            own=self._options.own_places,
+            last=[Delete(PROGRESS), Delete(FILES_PROGRESS)],
+            has_backups=False,
         )
 
     async def _restore_order_of_messages(self) -> None:
@@ -375,6 +468,14 @@ class Migration:
         if isinstance(self._target, HasAccounts) or not isinstance(self._source, HasAccounts):
             return ()
         return tuple(user.name for user in (await self._source.accounts.book()).users)
+
+
+def changed_target(what: str) -> InvalidRequest:
+    """Return the error for a run that would delete or overwrite what a program has written."""
+    return InvalidRequest(
+        f"a program has written {what} to the target before the migration had finished: save "
+        "what you need of the target, and start over with an empty one"
+    )
 
 
 def _portions(items: Sequence[KeyValue], commit_bytes: int) -> list[list[KeyValue]]:

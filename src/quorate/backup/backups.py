@@ -87,9 +87,17 @@ class Backups:
         return info
 
     async def restore(
-        self, backup: str | None = None, *, on_progress: OnProgress | None = None
+        self,
+        backup: str | None = None,
+        *,
+        handover: bool = False,
+        on_progress: OnProgress | None = None,
     ) -> BackupInfo:
         """Restore a backup (default: the latest) into this cluster, which must be empty.
+
+        The cluster becomes a copy, which leaves the original's open transactions, backups, objects
+        and external maps alone. With `handover` it takes them over, and seals the original if that
+        still answers.
 
         If it is interrupted, call it again. Raises InvalidRequest if the cluster has data or it is
         unclear which backup to use, and SnapshotDamaged if the backup is damaged.
@@ -97,7 +105,7 @@ class Backups:
         report = _report_to(on_progress)
         async with self._repository() as repository:
             restore = Restore(self._cluster(), repository, report)
-            return await restore.everything(backup)
+            return await restore.everything(backup, handover=handover)
 
     async def restore_database(
         self,

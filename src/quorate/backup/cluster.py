@@ -12,6 +12,7 @@ from quorate.backup.keys import Keys
 from quorate.backup.part import Part
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import PermissionDenied
+from quorate.handover import OpenOther
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
 from quorate.store import backup_keys
@@ -27,6 +28,15 @@ class Cluster:
     other_parts: Callable[[], Sequence[Part]]
     fixing: asyncio.Lock
     """A client fixes one moment at a time: its connection carries one snapshot."""
+    url: str
+    """The client's, without a secret, and the same in every working directory."""
+    open_other: OpenOther
+
+    async def members_url(self) -> str:
+        """Return the URL by which other machines reach the cluster."""
+        if self.url.startswith("file:"):
+            return self.url
+        return "quorate://" + ",".join(x.address for x in (await self.store.members()).members)
 
     async def interrupted_restore(self) -> str:
         """Return the backup whose restore has not ended, or "". Only root may ask."""

@@ -20,6 +20,7 @@ from quorate.errors import InvalidRequest, LeaseExists, LeaseNotFound, LimitExce
 from quorate.kv.change_log import VERSION_BYTES, counted_bytes
 from quorate.store import backup_keys
 from quorate.store.compare import lease
+from quorate.store.ownership import OWNERSHIP
 from quorate.store.port import Limits
 from quorate.store.types import Delete, KeyValue, Put, Range, prefix_end
 
@@ -41,7 +42,11 @@ class Keys(Part):
     def __init__(self, store: ClusterStore, others: Sequence[Part]) -> None:
         self._store = store
         self._parts = tuple(others)
-        self._others = (backup_keys.ROOT, *(key for part in others for key in part.prefixes))
+        self._others = (
+            backup_keys.ROOT,
+            OWNERSHIP,
+            *(key for part in others for key in part.prefixes),
+        )
 
     async def save(self, saving: Saving) -> list[Item]:
         """Save the keys in the order of their creation, which locks and elections go by."""

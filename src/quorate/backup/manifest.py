@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import InvalidRequest, SnapshotDamaged
+from quorate.store.ownership import NO_RECORD, Ownership
 
 FORMAT: Final = 1
 DIGEST_BYTES: Final = 32
@@ -49,6 +50,10 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Whether deleting the backups beyond `keep`, or freeing their space, failed."""
     elsewhere: tuple[tuple[str, str], ...] = ()
     """The parts that are not included because another system stores them, with its URL."""
+    owner: str = ""
+    """Tells apart the clusters of a series. It is empty for the one that began the series."""
+    is_copy: bool = False
+    """Whether it was saved by a restored cluster that had not taken over from its original."""
 
     @property
     def whole(self) -> bool:
@@ -107,6 +112,10 @@ class Manifest(msgspec.Struct, frozen=True):
 
     info: BackupInfo
     catalogue: Location
+    ownership: Ownership = NO_RECORD
+    """That of the cluster that saved it."""
+    url: str = ""
+    """Where that cluster was."""
 
 
 class _File(msgspec.Struct, frozen=True):

@@ -20,6 +20,7 @@ from quorate.backup.manifest import BackupInfo, Catalogue, Location, Manifest, d
 from quorate.backup.places import Place
 from quorate.errors import InvalidRequest, SnapshotDamaged, StorageError
 from quorate.runtime.ports import Background, Ports
+from quorate.store.ownership import Ownership
 
 OnProgress: TypeAlias = Callable[[str, int, int], object]
 """Gets the name of a step, how many bytes of it are done, and how many there are (0: unknown)."""
@@ -227,22 +228,27 @@ class Repository:
         for name in names:
             await self.thread.run(self.place.remove, folder, name)
 
-    async def keep_only(self, count: int, series: str) -> dict[str, str]:
-        """Delete the manifests of a series that are older than its last `count` whole backups.
+    async def keep_only(self, count: int, series: str, ownership: Ownership) -> dict[str, str]:
+        """Delete a cluster's manifests that are older than its last `count` whole backups.
 
+        These are the ones of its series that it has saved, or taken over with their cluster.
         The last backup with a part that has since moved to another system stays, because no later
         one replaces it. Returns the ids of these, by the parts.
         """
         infos = await self.infos()
-        whole = [each for each in infos if each.series == series and each.whole]
+        owners = {(series, owner) for owner in (ownership.id, *ownership.owned)}
+        whole = [each for each in infos if (each.series, each.owner) in owners and each.whole]
         if len(whole) < count:
             return {}
         oldest, moved = whole[-count].id, dict(whole[-1].elsewhere)
         last = {x.part: each.id for each in whole for x in each.contents if x.count}
         spared = {part: kept for part, kept in last.items() if part in moved and kept < oldest}
-        is_alone = {each.series for each in infos} <= {series, ""}
+        known = {(each.series, each.owner) for each in infos if each.series}
+        is_alone = known <= owners and not ownership.is_copy
         for info in infos:
-            is_own = info.series == series or (is_alone and await self._is_garbled(info.id))
+            is_own = (info.series, info.owner) in owners or (
+                is_alone and await self._is_garbled(info.id)
+            )
             if is_own and info.id < oldest and info.id not in spared.values():
                 await self.remove(MANIFESTS, [f"{info.id}.json"])
         return spared

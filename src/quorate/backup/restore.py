@@ -17,13 +17,14 @@ from quorate.backup.manifest import BackupInfo, Catalogue
 from quorate.backup.part import Part, Restoring, Selection, repeating
 from quorate.backup.repository import OnProgress, Repository
 from quorate.errors import InvalidRequest, QuotaExceeded, SnapshotDamaged, StorageError
+from quorate.handover import begin_copy, finish_copy, take_from
 from quorate.store import backup_keys
+from quorate.store.ownership import TAKE, Ownership, read_ownership
+from quorate.store.port import Store
 from quorate.store.types import Content, Delete, Put, Range
 
 REVISION_GAP: Final = 10_000_000_000
 """More than ten recoveries add to the revision."""
-REVISIONS_PER_MS: Final = 1_000
-"""More than any cluster commits."""
 SPARE_BYTES: Final = 16 * 1024
 """What a restore needs in the store for its own keys."""
 NAME_BYTES: Final = 1024
@@ -39,7 +40,7 @@ class Restore:
         self._on_progress = on_progress
         self._warnings: list[str] = []
 
-    async def everything(self, backup: str | None) -> BackupInfo:
+    async def everything(self, backup: str | None, *, handover: bool) -> BackupInfo:
         """Restore all parts into a new cluster, or go on with an interrupted restore."""
         begun = await self._cluster.interrupted_restore()
         accounts, parts = await self._store.accounts.list(), self._cluster.parts()
@@ -55,15 +56,21 @@ class Restore:
             if not await self._cluster.interrupted_restore():
                 await self._check_new(parts)
             await repeating(fence.claim)
+            await repeating(partial(begin_copy, self._store, self._cluster.ports.randomness))
             await self._raise_revision(info)
             for part in parts:
                 await part.restore(restoring(part))
+        await repeating(fence.check)
+        await repeating(partial(finish_copy, self._store, *await self._original_of(info)))
         # Without all data, the cluster begins another series, and so keeps the older backups.
         notes = [
             Put(backup_keys.SERIES, info.series.encode()),
             Put(backup_keys.LAST, b"%d" % info.time_ms),
         ]
         await repeating(partial(fence.commit, (), notes if info.whole else ()))
+        refusal = await self._take_over(info) if handover else None
+        if not handover:
+            self._warnings.append(_as_copy(info, (await read_ownership(self._store))[0]))
         enables = not accounts.enabled and any(
             isinstance(x, Accounts) and x.were_enabled for x in parts
         )
@@ -74,6 +81,8 @@ class Restore:
             self._warnings.append(
                 "accounts are now enabled, as in the backup: every client must log in"
             )
+        if refusal is not None:
+            raise InvalidRequest(f"everything is restored, but only as a copy: {refusal}")
         return replace(info, warnings=tuple(self._warnings))
 
     async def one(self, backup: str | None, name: str, selection: Selection) -> BackupInfo:
@@ -100,6 +109,35 @@ class Restore:
             await fence.commit((), [Delete(key)])
         return replace(info, warnings=tuple(self._warnings))
 
+    async def _original_of(self, info: BackupInfo) -> tuple[Ownership, list[str]]:
+        """Return the ownership of the cluster that a backup is of, and where that cluster was.
+
+        The one that has saved the series' last backup counts too, since it may have replaced it.
+        """
+        manifest = await self._repository.manifest(info.id)
+        infos = await self._repository.infos()
+        later = [x for x in infos if x.series == info.series and x.id > info.id and not x.is_copy]
+        last = await self._repository.manifest(later[-1].id) if later else manifest
+        owned = (*manifest.ownership.owned, *last.ownership.owned, last.ownership.id)
+        return replace(manifest.ownership, owned=owned), [*filter(None, (last.url, manifest.url))]
+
+    async def _take_over(self, info: BackupInfo) -> InvalidRequest | None:
+        """Seal the original and take its place. Return why that is not possible, or None."""
+
+        async def is_of_series(other: Store) -> bool:
+            found = await other.get(backup_keys.SERIES)
+            return found is not None and found.value == info.series.encode()
+
+        cluster = self._cluster
+        url, chance = await cluster.members_url(), cluster.ports.randomness
+        try:
+            self._warnings += await take_from(
+                self._store, url, cluster.open_other, chance, may_seal=is_of_series
+            )
+        except InvalidRequest as refusal:
+            return refusal
+        return None
+
     async def _text(self, key: bytes) -> str:
         found = await self._store.get(key)
         return "" if found is None else found.value.decode(errors="replace")
@@ -112,9 +150,17 @@ class Restore:
         place = self._repository.place.shown
         if any(each.series == series for each in infos):
             infos = [each for each in infos if each.series in (series, "")]
+            owner = (await read_ownership(self._store))[0].id
+            if any(each.series and each.owner == owner for each in infos):
+                infos = [each for each in infos if each.owner == owner or not each.series]
         if len({each.series for each in infos} - {""}) > 1:
             raise InvalidRequest(
                 f"{place} has backups of several clusters: choose one from quorate backup list"
+            )
+        if infos[-1].is_copy and len({each.owner for each in infos if each.series}) > 1:
+            raise InvalidRequest(
+                f"the latest backup in {place} was saved by a restored copy of the cluster, which "
+                "may have been a rehearsal: choose one from quorate backup list"
             )
         if not infos[-1].whole:
             cause = (*infos[-1].damage, *infos[-1].missing)[0]
@@ -173,7 +219,7 @@ class Restore:
         # A restored cluster may have been recovered since, before it saved a backup.
         known += await repository.restores(info.series)
         first = REVISION_GAP + max(
-            revision + REVISIONS_PER_MS * max(repository.now_ms - time_ms, 0)
+            revision + backup_keys.REVISIONS_PER_MS * max(repository.now_ms - time_ms, 0)
             for revision, time_ms in known
         )
         try:
@@ -184,3 +230,15 @@ class Restore:
                 "a backup of it before you restore again, so that fencing tokens keep increasing"
             )
         await repeating(partial(self._store.raise_revision, first))
+
+
+def _as_copy(info: BackupInfo, ownership: Ownership) -> str:
+    """Return what a restore without a handover says about the new cluster."""
+    count = sum(each.count for each in info.contents if each.part == "transactions")
+    left = [f"{count} open transactions"] if count else []
+    left += [f"{part} in {url}" for part, url in info.elsewhere]
+    original = ownership.originals[0] if ownership.originals else "the original"
+    return (
+        f"this cluster is a copy of {original}, and leaves alone its "
+        f"{' and '.join([*left, 'backups'])}. To let it replace the original, run `{TAKE}`"
+    )

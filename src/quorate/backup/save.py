@@ -26,6 +26,7 @@ from quorate.errors import (
 from quorate.recipes.changes import read_range
 from quorate.store import backup_keys
 from quorate.store.compare import version
+from quorate.store.ownership import Ownership, current_ownership
 from quorate.store.types import Put, prefix_range
 
 TTL_SECONDS: Final = 60.0
@@ -55,11 +56,14 @@ class Save:
         """Save the backup, and remove old ones."""
         if restoring := await self._cluster.interrupted_restore():
             raise InvalidRequest(f"the restore of {restoring} has not finished: run it again first")
+        ownership = await current_ownership(self._store)
+        if ownership.is_unfinished:
+            raise InvalidRequest(f"{ownership.as_copy}: run it again first")
         backup, series = await self._repository.new_id(), await self._series()
         with suppress(StorageError):  # first, too: the place may be full
             await self._repository.collect_garbage()
         async with self._repository.in_use(backup), self._running(backup):
-            info = await self._write(backup, series, full=full, repack=keep is not None)
+            info = await self._write(backup, series, ownership, full=full, repack=keep is not None)
         warnings = []
         try:
             if info.whole:
@@ -68,7 +72,8 @@ class Save:
             warnings.append(f"this backup could not be recorded in the cluster's health: {error}")
         try:
             if keep is not None and info.whole:
-                for part, kept in (await self._repository.keep_only(keep, series)).items():
+                spared = await self._repository.keep_only(keep, series, ownership)
+                for part, kept in spared.items():
                     warnings.append(
                         f"the backup {kept} is kept because it is the last one with the {part}: "
                         "when you no longer need it, delete "
@@ -115,8 +120,10 @@ class Save:
             with suppress(QuorateError):
                 await self._store.delete(key)
 
-    async def _write(self, backup: str, series: str, *, full: bool, repack: bool) -> BackupInfo:
-        repository = self._repository
+    async def _write(
+        self, backup: str, series: str, ownership: Ownership, *, full: bool, repack: bool
+    ) -> BackupInfo:
+        repository, url = self._repository, await repeating(self._cluster.members_url)
         with (
             closing(self._cluster.ports.background("quorate-backup-digests")) as hashing,
             closing(BlockWriter(repository.place, backup, (repository.thread, hashing))) as blocks,
@@ -147,8 +154,10 @@ class Save:
             new_bytes=sum(blocks.written.values()),
             missing=tuple(f"{what}: {why}" for what, why in saved.missing.items()),
             elsewhere=tuple(saved.elsewhere.items()),
+            owner=ownership.id,
+            is_copy=ownership.is_copy,
         )
-        encoded = encode_manifest(Manifest(info, location))
+        encoded = encode_manifest(Manifest(info, location, ownership, url))
         await repository.thread.run(repository.place.write, MANIFESTS, f"{backup}.json", [encoded])
         return info
 

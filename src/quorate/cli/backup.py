@@ -32,7 +32,11 @@ UNITS: Final = {"maps": "entries of maps", "topics": "messages"}
 RESTORE_ABOUT: Final = """\
 The new cluster must be running and empty. If the restore is interrupted, run it again.
 With --database, --map, --topic, --znode, --path or --prefix, only that item is restored,
-and the cluster need not be empty."""
+and the cluster need not be empty.
+
+By default the new cluster is a copy, so you can rehearse beside production. A copy leaves the
+original's open transactions, backups, objects and external maps alone. To replace the original,
+pass --handover, or run `quorate owner take` later."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -73,10 +77,20 @@ def build_parser() -> argparse.ArgumentParser:
         "restore",
         "restore a whole backup into a new cluster, or one item into any cluster",
         about=RESTORE_ABOUT,
-        example="quorate backup restore /backups/quorate\n"
+        example="quorate backup restore /backups/quorate --copy\n"
+        "quorate backup restore /backups/quorate --handover\n"
         "quorate backup restore /backups/quorate --database shop --as shop-of-monday",
     )
     one = restore.add_mutually_exclusive_group()
+    one.add_argument(
+        "--copy", action="store_true", help="restore everything as a copy; this is the default"
+    )
+    one.add_argument(
+        "--handover",
+        action="store_true",
+        help="restore everything, and replace the original. If that still answers, it is sealed: "
+        "its programs stop, and what they wrote after the backup stays behind",
+    )
     one.add_argument("--database", metavar="NAME", help="restore only this database")
     one.add_argument("--map", metavar="NAME", help="restore only this map")
     one.add_argument("--topic", metavar="NAME", help="restore only this topic, with its offsets")
@@ -143,6 +157,7 @@ async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
             size = decimal(sum(content.size_bytes for content in each.contents))
             state = "whole" if each.whole else f"NOT WHOLE: {(*each.damage, *each.missing)[0]}"
             state += "".join(f", without the {part} in {url}" for part, url in each.elsewhere)
+            state += f", saved by the copy {each.owner}" if each.is_copy else ""
             moment = f"{each.time:%Y-%m-%d %H:%M:%S}"
             print(row(each.id, moment, each.series, size, decimal(each.new_bytes), state))
     return 0
@@ -175,7 +190,9 @@ async def _restore(backups: Backups, arguments: argparse.Namespace) -> int:
                 "--as and --replace need --database, --map, --topic, --znode, --path or --prefix"
             )
         else:
-            info = await backups.restore(arguments.backup, on_progress=on_progress)
+            info = await backups.restore(
+                arguments.backup, handover=arguments.handover, on_progress=on_progress
+            )
             what = "everything" if info.whole else "all that there is"
     moment = f"{info.time:%Y-%m-%d %H:%M:%S} UTC"
     _print_result(

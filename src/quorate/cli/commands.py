@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.migrate
     import quorate.cli.monitoring
     import quorate.cli.mount
+    import quorate.cli.owner
     import quorate.cli.queue
     import quorate.cli.recover
     import quorate.cli.registry
@@ -141,6 +142,10 @@ GROUPS: Final = {
         "migrate": (
             LazyModule("quorate.cli.migrate"),
             "move data between engines, or import it from ZooKeeper",
+        ),
+        "owner": (
+            LazyModule("quorate.cli.owner"),
+            "show whether a store is a copy, and let it take over",
         ),
         "recover": (
             LazyModule("quorate.cli.recover"),

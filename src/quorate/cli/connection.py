@@ -10,15 +10,21 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
-from quorate.cli.existing_store import READING, need_store
 from quorate.cli.options import tls_of
 from quorate.client.async_client import AsyncClient
+from quorate.client.engine_table import need_store
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
 from quorate.platforms import loops, signals
 from quorate.store.credentials import Credentials
+
+READING: Final = (
+    *("compact", "get", "list", "members", "range", "scan", "stats", "status"),
+    *("save", "size", "failed", "ls", "cat", "du", "read", "groups", "check"),
+)
+"""The commands that only read. `watch` may wait for a store that is still to come."""
 
 Result = TypeVar("Result")
 

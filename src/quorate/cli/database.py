@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from quorate.cli.connection import with_client
-from quorate.cli.existing_store import need_store
 from quorate.cli.options import Commands, add_command, add_commands, add_connection, new_parser
 from quorate.cli.sql_files import load, save, size_for_people, unknown
 from quorate.cli.sql_output import visible
 from quorate.client.async_client import AsyncClient
+from quorate.client.engine_table import need_store
 from quorate.errors import InvalidRequest
 from quorate.sql.client.listing import DatabaseInfo
 

@@ -134,9 +134,10 @@ def _add_objects(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.A
     )
     adopt = add(
         "adopt",
-        "re-enable garbage collection after a store was restored or moved",
+        "re-enable garbage collection after a store's address or the objects' location changed",
         "--files-url s3://bucket/prefix",
-        "Never run it on a copy of a store that is still in use: the copy would delete its files.",
+        "From then on, this store deletes the objects that it does not need, also if another\n"
+        "store needs them. A store that knows that it is a copy refuses: see `quorate owner`.",
     )
     return [work, adopt]
 

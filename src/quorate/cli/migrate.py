@@ -5,9 +5,13 @@ your writers and press Ctrl-C (or send SIGTERM): the command copies the rest and
 stores. Then start your programs with the new URL. If the command was killed, run it again to
 resume.
 
+For a trial, pass --copy: the source stays in use, and the target leaves the source's open
+transactions, objects and external maps alone. For the real move, pass --handover: at the end the
+source is sealed, so that its programs stop with the new URL, and the target owns everything.
+Without either, it makes a copy, or stops if both stores would share files or maps.
+
 With --target-files, the files are also copied and compared after the writers have stopped. If both
-stores use the same location for their files, the contents stay there and the target takes
-ownership.
+stores use the same location for their files, the contents stay there.
 
 With --target-maps, the maps are copied and compared in the same way. To move only the maps to
 another engine, stop their writers and leave out the target. The maps are locked during the move; if
@@ -15,7 +19,7 @@ it was killed, run --unlock-maps before you try again. To keep a password out of
 URL in an environment variable and pass env:NAME.
 
 With --znodes, it makes a one-time copy of the persistent znodes from ZooKeeper into a cluster. A
-path in the source URL selects a subtree. Exits with 1 if the copy is not a consistent snapshot.
+path in the source URL selects a subtree. If znodes keep changing, nothing is copied without --copy.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ import asyncio
 import json
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -36,7 +40,6 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from quorate.cli import migrate_maps, migrate_znodes
 from quorate.cli.connection import run_until_signal
-from quorate.cli.existing_store import need_store
 from quorate.cli.options import (
     DEADLINE_SECONDS,
     add_json,
@@ -46,6 +49,7 @@ from quorate.cli.options import (
     tls_of,
 )
 from quorate.client.async_client import AsyncClient
+from quorate.client.engine_table import need_store, shareable_url
 from quorate.dht.client.home_check import read_home
 from quorate.dht.client.migration import MapMigration, MapsReport
 from quorate.dht.client.rehoming import carry_home, unlocked_home
@@ -55,11 +59,14 @@ from quorate.engines.objects.address import parse_files_address
 from quorate.errors import InvalidRequest, QuorateError, UnsupportedByEngine
 from quorate.files.client.migration import FILE_KEYS, FileMigration, FilesReport
 from quorate.files.entries import BINDING, ENTRIES
-from quorate.migration import Migration, Report
+from quorate.handover import is_dump
+from quorate.migration import Migration, MigrationOptions, Report
 from quorate.platforms import loops, signals
 from quorate.store.credentials import without_password
 from quorate.store.optional import read_page
+from quorate.store.ownership import DUMP, TAKE, read_ownership
 from quorate.store.types import Range, prefix_end
+from quorate.tree.client.znodes import first_in_use
 
 NODES: Final = "nodes"
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -71,8 +78,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser = new_parser(
         "migrate",
         __doc__ or "",
-        example="quorate migrate etcd://10.0.0.9:2379 quorate://10.0.0.1:7400\n"
-        "quorate migrate --once file:./store postgresql://app@10.0.0.5/app\n"
+        example="quorate migrate --handover etcd://10.0.0.9:2379 quorate://10.0.0.1:7400\n"
+        "quorate migrate --copy --once file:./store postgresql://app@10.0.0.5/trial\n"
         "quorate migrate --once file:./store postgresql://app@db/app --target-files s3://app/files\n"
         "quorate migrate quorate://10.0.0.1:7400 --target-maps cassandra://10.0.0.7/app\n"
         "quorate migrate --znodes zookeeper://10.0.0.9:2181/app quorate://10.0.0.1:7400",
@@ -91,6 +98,7 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="copy once and exit; use this if the writers have already stopped",
     )
+    _add_purpose(parser)
     parser.add_argument(
         "--source-files",
         default=NODES,
@@ -125,6 +133,25 @@ def build_parser() -> argparse.ArgumentParser:
     add_tls(parser, "source-")
     add_tls(parser, "target-")
     return parser
+
+
+def _add_purpose(parser: argparse.ArgumentParser) -> None:
+    purpose = parser.add_mutually_exclusive_group()
+    purpose.add_argument(
+        "--copy",
+        action="store_true",
+        help="make a trial copy, which harms nothing of the source's; see `quorate owner`",
+    )
+    purpose.add_argument(
+        "--handover",
+        action="store_true",
+        help="move for good: seal the source, and let the target take over",
+    )
+    parser.add_argument(
+        "--reset-tokens",
+        action="store_true",
+        help="go on although fencing tokens start again at a target on etcd or ZooKeeper",
+    )
 
 
 def _add_maps(parser: argparse.ArgumentParser) -> None:
@@ -163,6 +190,7 @@ def run(arguments: list[str]) -> int:
     if parsed.unlock_maps or parsed.adopt_maps:
         option = "--unlock-maps" if parsed.unlock_maps else "--adopt-maps"
         moves = parsed.target or parsed.target_maps or parsed.target_files or parsed.znodes
+        moves = moves or parsed.copy or parsed.handover
         if moves or parsed.source_maps != NODES or (parsed.unlock_maps and parsed.adopt_maps):
             parser.error(f"{option} moves nothing: give only the store that the maps belong to")
         need_store(parsed.source)
@@ -186,6 +214,12 @@ def _check_options(parsed: argparse.Namespace) -> None:
             raise InvalidRequest(f"--source-{part} needs --target-{part}")
         if is_moved and parsed.znodes:
             raise InvalidRequest(f"--znodes does not move {part}: leave out --target-{part}")
+    if parsed.target is None and (parsed.copy or parsed.handover):
+        raise InvalidRequest(
+            "--copy and --handover need a target store: the maps alone always move"
+        )
+    if parsed.znodes and parsed.handover:
+        raise InvalidRequest("--znodes can't seal ZooKeeper: stop its clients, without --handover")
     if not parsed.znodes and (parsed.replace or parsed.source_user):
         raise InvalidRequest("--replace and --source-user need --znodes")
 
@@ -247,43 +281,71 @@ async def _need_keys(source: AsyncClient) -> None:
 async def _check_files(
     source: AsyncClient, target: AsyncClient, arguments: argparse.Namespace
 ) -> None:
-    """Learn of wrong places before anything is copied, and warn of files that are left behind."""
+    """Learn of wrong places before anything is copied."""
     if arguments.target_files is not None:
         for client in (source,) if _stay(arguments) else (source, target):
             await client.files.exists("any")
-    elif (await read_page(source.store, Range(ENTRIES, prefix_end(ENTRIES), 1))).items:
-        print("the bytes of the files are not moved without --target-files", file=sys.stderr)
-    elif await source.store.get(BINDING):
-        print("the files stay where they are: run `quorate files adopt` later", file=sys.stderr)
 
 
-async def _warn_of_what_stays(source: AsyncClient, arguments: argparse.Namespace) -> None:
-    """Name the maps and the databases that remain on the source's nodes."""
+async def _check_purpose(
+    source: AsyncClient, arguments: argparse.Namespace, *, moves_maps: bool
+) -> None:
+    """Refuse a run whose options don't say who owns what, or that would strand data."""
+    home = await unlocked_home(source.store)
+    shared = [] if moves_maps or home.on_nodes else [f"the maps in {home.url}"]
+    if _stay(arguments):
+        shared.append(f"the files in {parse_files_address(arguments.source_files).url}")
+    if shared and not (arguments.copy or arguments.handover):
+        raise InvalidRequest(
+            f"both stores would have {' and '.join(shared)}. For a trial beside the source, pass "
+            "--copy. To move for good and seal the source, pass --handover"
+        )
+    ownership, _ = await read_ownership(source.store)
+    if arguments.handover and (ownership.is_copy or await is_dump(source.store, ownership)):
+        reason = ownership.as_copy if ownership.is_copy else DUMP
+        raise InvalidRequest(f"only the owner can hand over, but {reason}")
+    async for left in _left_behind(source, arguments):
+        if arguments.handover:
+            raise InvalidRequest(
+                f"{left}, and a sealed source would not serve them. Move or drop them first, or "
+                "pass --copy and leave the source in use"
+            )
+        print(left, file=sys.stderr)
+
+
+async def _left_behind(source: AsyncClient, arguments: argparse.Namespace) -> AsyncIterator[str]:
+    """Yield a sentence for each kind of data that remains on the source's nodes."""
+    has_files = (await read_page(source.store, Range(ENTRIES, prefix_end(ENTRIES), 1))).items
+    if has_files and arguments.target_files is None:
+        yield "the bytes of the files are not moved without --target-files"
     if not isinstance(source.store, ClusterStore):
         return
-    # A warning must not stop the move: nodes may be too old to list, or refuse this user.
-    with suppress(QuorateError):
+    # Nodes may be too old to list, or refuse this user. That must not stop a copy.
+    unknown = () if arguments.handover else (QuorateError,)
+    with suppress(*unknown):
         is_left = arguments.target_maps is None and (await read_home(source.store))[0].on_nodes
-        if is_left and await _may_have_maps(source.store) and (maps := await source.list_maps()):
-            print(
-                f"the maps, such as {maps[0].name!r}, are not moved without --target-maps",
-                file=sys.stderr,
-            )
-    with suppress(QuorateError):
+        if is_left and await _may_have(source.store, "maps") and (maps := await source.list_maps()):
+            yield f"the maps, such as {maps[0].name!r}, are not moved without --target-maps"
+    stay = "are not moved: they stay on the source's nodes"
+    with suppress(*unknown):
         if databases := await source.list_databases():
-            print(
-                f"the databases, such as {databases[0].name!r}, are not moved: they stay on the "
-                "source's nodes",
-                file=sys.stderr,
-            )
+            yield f"the databases, such as {databases[0].name!r}, {stay}"
+    with suppress(*unknown):
+        if await _may_have(source.store, "streams") and (topics := await source.list_topics()):
+            yield f"the topics, such as {topics[0].name!r}, {stay}"
+    with suppress(*unknown):
+        if await _may_have(source.store, "znodes") and await first_in_use(
+            source.znodes.router, "/"
+        ):
+            yield f"the znodes {stay}"
 
 
-async def _may_have_maps(store: ClusterStore) -> bool:
-    """Ask without a listing, which would make a cluster start its maps."""
+async def _may_have(store: ClusterStore, service: str) -> bool:
+    """Ask without a listing, which would make a cluster start that service."""
     try:
-        return any(each.name == "maps" and each.total for each in (await store.health()).services)
+        return any(each.name == service and each.total for each in (await store.health()).services)
     except UnsupportedByEngine:
-        return True
+        return service == "maps"
 
 
 async def _change_record(arguments: argparse.Namespace) -> None:
@@ -330,23 +392,43 @@ async def _move(
         await _need_keys(source)
         await unlocked_home(source.store)
         await _check_files(source, target, arguments)
-        await _warn_of_what_stays(source, arguments)
         with _shown(arguments) as progress:
             async with migrate_maps.migration_of(source, target, arguments, progress) as migration:
+                await _check_purpose(source, arguments, moves_maps=migration is not None)
                 rest = _Rest(source, target, migration, arguments, progress)
+                options = MigrationOptions(
+                    shareable_url(source.url),
+                    shareable_url(target.url) if arguments.handover else "",
+                    rest.own_places,
+                    arguments.reset_tokens,
+                )
                 report = await Migration(
                     *(source.store, target.store, source.url, _show_keys(progress)),
                     left_out=rest.keys,
                     rest=rest.move,
+                    options=options,
                 ).run(cut_over)
                 if migration is not None and report.equal and rest.is_equal:
                     await migration.finish()
-        if report.equal and _stay(arguments) and await target.store.get(BINDING):
-            await target.files.adopt()
-            print(
-                "the target owns the files now: what it removes, the source loses", file=sys.stderr
-            )
+        if report.equal and rest.is_equal:
+            await _say_who_owns(source, target, arguments)
         return report, rest.files, rest.maps
+
+
+async def _say_who_owns(
+    source: AsyncClient, target: AsyncClient, arguments: argparse.Namespace
+) -> None:
+    if arguments.handover:
+        if _stay(arguments) and await target.store.get(BINDING):
+            await target.files.adopt()  # so that collectors of an earlier release stop, too
+        print(f"{source.url} is sealed, and sends its programs to the target", file=sys.stderr)
+    elif (await read_ownership(target.store))[0].is_copy:
+        print(
+            "the target is a copy, and leaves the source's open transactions, objects and "
+            f"external maps alone. If it is to replace the source, run `{TAKE} --url TARGET "
+            "--from SOURCE`",
+            file=sys.stderr,
+        )
 
 
 def _show_keys(progress: Progress) -> Callable[[int, int, int], None]:
@@ -385,6 +467,7 @@ class _Rest:
         self._progress = progress
         self._has_files = arguments.target_files is not None and not _stay(arguments)
         self.keys = (*(FILE_KEYS if self._has_files else ()), HOME)
+        self.own_places = (*([BINDING] if self._has_files else ()), *([HOME] if maps else ()))
         self.files: FilesReport | None = None
         self.maps: MapsReport | None = None
         self.is_equal = False

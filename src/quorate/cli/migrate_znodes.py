@@ -59,6 +59,7 @@ async def _copy(arguments: argparse.Namespace, logins: list[tuple[str, str]]) ->
                 logins=[*logins, (login.user, login.password)] if login else logins,
                 tls=tls_of(arguments, "source-"),
                 replace=arguments.replace,
+                may_change=arguments.copy,
                 timeout=arguments.timeout,
                 on_progress=lambda seen, known: progress.update(task, completed=seen, total=known),
             )

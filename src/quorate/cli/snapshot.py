@@ -35,8 +35,11 @@ LEFT_OUT = (
 RESTORE_ABOUT = """\
 This creates the member's data directory. Run it on each member's machine,
 with the same FILE and the same --peers. Then start each member with `quorate serve`. The new
-cluster has a new id, and its revisions are 1,000,000,000 higher, so that fencing tokens keep
-increasing. A watch from an older revision fails with Compacted."""
+cluster has a new id, and its revisions are far higher, so that fencing tokens keep
+increasing. A watch from an older revision fails with Compacted.
+
+The new cluster is a copy: it leaves the original's open transactions, objects and external
+maps alone. If it is to replace the original, run `quorate owner take` once it is up."""
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -16,13 +16,13 @@ from typing import Final
 
 from quorate.cli import database
 from quorate.cli.connection import credentials_of, with_client
-from quorate.cli.existing_store import need_store
 from quorate.cli.options import DEADLINE_SECONDS, add_cluster, add_json, new_parser, tls_of
 from quorate.cli.sql_files import load, only, save, unknown
 from quorate.cli.sql_output import OutputFormat, visible
 from quorate.cli.sql_session import LEAVING, READING, Session
 from quorate.cli.sql_shell import talk
 from quorate.cli.sql_statements import Statements, without_comments
+from quorate.client.engine_table import need_store
 from quorate.client.sync_client import Client
 from quorate.errors import InvalidRequest, QuorateError
 

@@ -23,9 +23,10 @@ from quorate.client.async_client import AsyncClient
 from quorate.dht.home import HOME, home_in
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import members_at, probe
-from quorate.errors import QuorateError, Unavailable
+from quorate.errors import QuorateError, StoreSealed, Unavailable
 from quorate.kv.requests import Members, MemberStatus
 from quorate.store.health import ClusterHealth
+from quorate.store.ownership import current_ownership
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -58,7 +59,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
     has_leader = any(node["role"] == "leader" for node in nodes)
     # Without a leader, nobody knows whether the list is complete, and the client would wait.
     databases = await _databases(client, until) if has_leader else []
-    move = await _move_of_maps(store, until) if has_leader else ""
+    move = await _move(store, until) if has_leader else ""
     if arguments.json:
         whole = {"cluster_id": f"{members.cluster_id:x}", "nodes": nodes, "databases": databases}
         print(json.dumps({**whole, "health": data and _document(data)}))
@@ -87,7 +88,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
         print(f"quorate: {unknown or 'some data is unavailable'}", file=sys.stderr)
         return EXIT_UNAVAILABLE
     if move:
-        print(f"quorate: the maps are not accepting writes: {move}", file=sys.stderr)
+        print(f"quorate: {move}", file=sys.stderr)
         return 1
     return 0 if all(node["healthy"] for node in nodes) else 1
 
@@ -142,13 +143,17 @@ async def _databases(client: AsyncClient, until: float) -> list[dict[str, Any]]:
         return []
 
 
-async def _move_of_maps(store: ClusterStore, until: float) -> str:
-    """Return how a move keeps programs from using the maps, if the user may know that."""
+async def _move(store: ClusterStore, until: float) -> str:
+    """Return how a move keeps programs from using the store or its maps, as far as known."""
     try:
         async with asyncio.timeout_at(until):
-            return home_in(await store.get(HOME)).trouble
+            await current_ownership(store)
+            trouble = home_in(await store.get(HOME)).trouble
+    except StoreSealed as error:
+        return str(error)
     except (QuorateError, TimeoutError):
         return ""
+    return trouble and f"the maps are not accepting writes: {trouble}"
 
 
 async def _members(store: ClusterStore, arguments: argparse.Namespace, until: float) -> Members:

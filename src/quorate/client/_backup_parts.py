@@ -8,12 +8,14 @@ from typing import Protocol
 
 from quorate.backup.cluster import Cluster
 from quorate.backup.part import Part
+from quorate.client.engine_table import shareable_url
 from quorate.dht.client.backup_part import Maps
 from quorate.dht.client.map_client import MapClient
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
 from quorate.files.client.backup_part import FileTree
 from quorate.files.client.files import Files
+from quorate.handover import OpenOther
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
 from quorate.sql.client.backup_part import Databases
@@ -50,6 +52,7 @@ def cluster_of(
     keeper: LeaseKeeper,
     ports: Ports,
     fixing: asyncio.Lock,
+    open_other: OpenOther,
 ) -> Cluster:
     """Return what saves and restores a client's cluster. Raises UnsupportedByEngine."""
     store = client.store
@@ -69,4 +72,4 @@ def cluster_of(
             Transactions(store, keeper, databases),
         ]
 
-    return Cluster(store, keeper, ports, parts, fixing)
+    return Cluster(store, keeper, ports, parts, fixing, shareable_url(client.url), open_other)

@@ -22,7 +22,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
 
 from quorate.client import lazy
-from quorate.client.engine_table import addresses_of, open_maps, open_objects, open_store
+from quorate.client.engine_table import (
+    addresses_of,
+    open_maps,
+    open_objects,
+    open_store,
+    other_store,
+)
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.kv import AsyncKV
 from quorate.dht.writes import MapWrites
@@ -141,7 +147,8 @@ class AsyncClient:
         self._addresses = (
             addresses_of(url, credentials.user if credentials else "") if files else []
         )
-        self._store = open_store(url, EngineOptions(tls, credentials, timeout, ports))
+        self._options = EngineOptions(tls, credentials, timeout, ports)
+        self._store = open_store(url, self._options)
         self._store.home = home  # type: ignore[attr-defined]  # engines don't need it
         self._scope = TaskScope(_failed, closed=lambda: Unavailable(CLIENT_CLOSED))
         self._closed = False
@@ -581,9 +588,8 @@ class AsyncClient:
                 "engine's own tools, and back up the rest without maps= and QUORATE_MAPS"
             )
 
-        cluster = partial(
-            cluster_of, self, self._broker, self._keeper, self._ports, self._backup_turn
-        )
+        parts = self._broker, self._keeper, self._ports, self._backup_turn
+        cluster = partial(cluster_of, self, *parts, partial(other_store, options=self._options))
         from quorate.backup.backups import Backups
 
         return Backups(os.fspath(place), storage_options or {}, self._ports, cluster)

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from getpass import getuser
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
@@ -18,6 +20,7 @@ from quorate.engines.options import EngineOptions
 from quorate.engines.urls import ETCD_PORT, ZOOKEEPER_PORT, parse_addresses, split_login, user_of
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.platforms.support import need_unix
+from quorate.runtime.disk import presence
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
 
@@ -36,6 +39,10 @@ PACKAGES: Final = {
 }
 POSTGRESQL: Final = r"postgres(ql)?(\+psycopg\w*)?://"
 """How the URLs of libpq begin, and those of SQLAlchemy for its drivers on libpq."""
+STORE_FILES: Final = ("lock", "identity.json")
+"""The directory of a store has one of these files from its first moment on."""
+OTHER_STORE_SECONDS: Final = 10.0
+"""After so long without an answer, the original of a copy counts as gone."""
 
 OpenStore: TypeAlias = Callable[[str, EngineOptions], Store]
 """Returns the store at a URL. It is called in the client's event loop, and must not wait."""
@@ -143,6 +150,33 @@ def open_store(url: str, options: EngineOptions) -> Store:
         if re.match(engine.pattern, url, re.DOTALL):
             return engine.open(url, options)
     return _added_engine(url)(url, options)
+
+
+@asynccontextmanager
+async def other_store(url: str, options: EngineOptions) -> AsyncIterator[Store]:
+    """Connect to a store that may be gone. Raises ConfigurationError for a path without one."""
+    need_store(url)
+    store = open_store(url, options._replace(timeout=min(options.timeout, OTHER_STORE_SECONDS)))
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+def need_store(url: str | None) -> None:
+    """Raise ConfigurationError if a URL, or else $QUORATE_URL, is a path without a store."""
+    scheme, _, rest = (url or os.environ.get("QUORATE_URL", "")).partition(":")
+    directory = Path(rest.removeprefix("//"))
+    if scheme == "file" and rest and not any(presence.exists(directory / x) for x in STORE_FILES):
+        need_file_engine()
+        raise ConfigurationError(
+            f"there is no store in {directory}: check the path; the first write creates a store"
+        )
+
+
+def shareable_url(url: str) -> str:
+    """Return a store's URL without its password, and the same in every working directory."""
+    return addresses_of(url)[0] if url.startswith("file:") else without_password(url)
 
 
 def open_objects(address: FilesAddress, timeout: float) -> ObjectStore:

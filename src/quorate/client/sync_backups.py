@@ -60,14 +60,24 @@ class SyncBackups:
         return self._portal.call(lambda: self._wrapped.verify(backup, on_progress=on_progress))
 
     def restore(
-        self, backup: str | None = None, *, on_progress: OnProgress | None = None
+        self,
+        backup: str | None = None,
+        *,
+        handover: bool = False,
+        on_progress: OnProgress | None = None,
     ) -> BackupInfo:
         """Restore a backup (default: the latest) into this cluster, which must be empty.
+
+        The cluster becomes a copy, which leaves the original's open transactions, backups, objects
+        and external maps alone. With `handover` it takes them over, and seals the original if that
+        still answers.
 
         If it is interrupted, call it again. Raises InvalidRequest if the cluster has data or it is
         unclear which backup to use, and SnapshotDamaged if the backup is damaged.
         """
-        return self._portal.call(lambda: self._wrapped.restore(backup, on_progress=on_progress))
+        return self._portal.call(
+            lambda: self._wrapped.restore(backup, handover=handover, on_progress=on_progress)
+        )
 
     def restore_database(
         self,

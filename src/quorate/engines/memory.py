@@ -449,6 +449,11 @@ class MemoryWatch:
             self._handed = batches[-1].revision
         return batches
 
+    def check(self) -> None:
+        """Raise the error that has ended the watch, if all batches before it were read."""
+        if self._error is not None and not self._batches:
+            raise self._error
+
     async def close(self) -> None:
         """Stop watching; iteration ends."""
         if self._closed:

@@ -425,7 +425,8 @@ class KeyValueMachine:
         self,
         raise_by: int,
         registers: Mapping[str, bytes] | None = None,
-        without: Sequence[bytes] = (),
+        changes: Sequence[Put | Delete] = (),
+        added: Sequence[str] = (),
     ) -> None:
         """Turn this state into the first state of a new cluster.
 
@@ -435,23 +436,26 @@ class KeyValueMachine:
 
         Sessions and alarms are dropped, because they belong to the old cluster's clients and
         members. The internal registers get new values, or become empty, and their versions rise
-        like the revision.
-        Leases, users and roles stay, and all keys but those of `without`.
+        like the revision. The `added` ones are created.
+        Leases, users, roles and keys stay, apart from the `changes`.
 
         Raises ValueError unless `raise_by` is positive.
         """
         if raise_by < 1:
             raise ValueError(f"the revision can't rise by {raise_by}")
         state = self._state
-        for key in without:
-            state.delete(key, state.history.revision + 1)
+        for change in changes:
+            if isinstance(change, Put):
+                state.put(change.key, change.value, 0, state.history.revision + 1)
+            else:
+                state.delete(change.key, state.history.revision + 1)
         state.history.revision += raise_by
         state.history.compact(state.history.revision)
         state.sessions.clear()
         state.alarms.clear()
         state.system = {
             name: (version + raise_by, (registers or {}).get(name, b""))
-            for name, (version, _) in state.system.items()
+            for name, (version, _) in (dict.fromkeys(added, (0, b"")) | state.system).items()
         }
         self._read_quota()
         if self._observer is not None:

@@ -26,10 +26,14 @@ from quorate.errors import (
     QuorateError,
     QuotaExceeded,
     StatementFailed,
+    StoreSealed,
     Unauthenticated,
     Unavailable,
 )
 from quorate.kv.commands import Refusal, RefusalCode
+
+SEALED: Final = -410
+"""The `detail` of an invalid request to a sealed store. Older clients know no code for that."""
 
 
 class CommandRefusedError(Exception):
@@ -130,6 +134,8 @@ def error_of(refusal: Refusal) -> QuorateError:
         return AccountRefused(refusal.message, AccountFault(refusal.detail))
     if refusal.code is RefusalCode.STATEMENT_FAILED:
         return StatementFailed(refusal.message, refusal.detail)
+    if refusal.code is RefusalCode.INVALID_REQUEST and refusal.detail == SEALED:
+        return StoreSealed(refusal.message)
     error = _ERRORS[refusal.code](refusal.message)
     error.detail = refusal.detail
     return error
@@ -147,6 +153,8 @@ def refusal_of(error: QuorateError) -> Refusal:
         return Refusal(RefusalCode.ACCOUNT_REFUSED, message, error.fault)
     if isinstance(error, StatementFailed):
         return Refusal(RefusalCode.STATEMENT_FAILED, message, error.code)
+    if isinstance(error, StoreSealed):
+        return Refusal(RefusalCode.INVALID_REQUEST, message, SEALED)
     for kind in type(error).__mro__:
         for code, known in _ERRORS.items():
             if known is kind:

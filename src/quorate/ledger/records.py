@@ -151,6 +151,8 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """In the summary, once a process has died or stopped while it ran the transaction."""
     with_headers: tuple[int, ...] = ()
     """The places of the targets for which the process that recorded it had a `Service`."""
+    origin: str = ""
+    """In the summary: the id of the store that began the transaction, if this one is a copy."""
 
     @property
     def targets(self) -> tuple[str, str, str]:

@@ -9,15 +9,18 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.kv.commands import Command, Compact, SetSystem, internal_envelope
+from quorate.kv.commands import Command, Compact, RaiseRevision, SetSystem, internal_envelope
 from quorate.kv.compaction import CompactionPolicy
 from quorate.kv.lessor import Lessor
 from quorate.kv.machine import QUOTA, KeyValueMachine
 from quorate.runtime.host import ProposalFailed, RaftGroup
+from quorate.store.backup_keys import REVISIONS_PER_MS
 from quorate.store.types import LeaseStatus
 
 NANOSECONDS: Final = 1e-9
 COMPACTION_SECONDS: Final = 5.0
+RESTORED: Final = "restored"
+"""The register with the time of the snapshot that a cluster began with, until its first write."""
 
 
 class Leadership:
@@ -34,12 +37,15 @@ class Leadership:
         policy: CompactionPolicy,
         *,
         quota_bytes: int = 0,
+        now_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         self._group = group
         self._machine = machine
         self._lessor = lessor
         self._policy = policy
         self._quota_bytes = quota_bytes
+        self._now_ms = now_ms
+        self._raised_in_term = 0
         self._makes_room = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -65,6 +71,28 @@ class Leadership:
             self._arm()
             if self._machine.full_at and self._machine.history.history_bytes:
                 self._make_space()
+
+    def raise_restored_revision(self) -> None:
+        """Go above all revisions of an earlier restore of this snapshot. Call it before a write.
+
+        The restore can't do that: each member has its own, and all must get the same state.
+        """
+        if not (register := self._machine.system(RESTORED)) or not register[1]:
+            return
+        if self._raised_in_term == (term := self._group.raft.core.term):
+            return
+
+        def done(outcome: object) -> None:
+            if isinstance(outcome, ProposalFailed):
+                self._raised_in_term = 0
+
+        self._raised_in_term = term
+        age_ms = max(self._now_ms() - int(register[1]), 0)
+        commands: list[Command] = [
+            RaiseRevision(self._machine.revision + REVISIONS_PER_MS * age_ms),
+            SetSystem(RESTORED, register[0], b""),
+        ]
+        self._group.propose(internal_envelope(commands), done)
 
     def renew(
         self,

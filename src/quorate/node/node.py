@@ -519,6 +519,7 @@ class Node:
             Lessor(),
             CompactionPolicy(self._limits),
             quota_bytes=self.config.quota_bytes,
+            now_ms=lambda: self.time.stamp_ms,
         )
         tokens = Tokens(self._clock, self.config.jwt_key)
         self._authenticator = ClientAuthenticator(

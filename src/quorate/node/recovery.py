@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from quorate import handover
 from quorate.errors import ConfigurationError, LogDamaged, StorageError
 from quorate.hosting import recovery
 from quorate.hosting.groups.logs import read_log
@@ -41,6 +42,7 @@ from quorate.node.disk import data_directory
 from quorate.node.disk.data_directory import SNAPSHOTS, WAL
 from quorate.node.disk.identity import FORMAT, Identity, first_identity, load_identity
 from quorate.node.disk.json_files import read_json, write_json
+from quorate.node.leadership import RESTORED
 from quorate.node.members.lineage import share_history
 from quorate.node.services import SERVICES
 from quorate.protocol.placement import PlacedNode, decode_view, encode_view, first_view
@@ -56,8 +58,9 @@ from quorate.runtime.wal.recovery import WAY_OUT
 from quorate.runtime.wal.salvage import DAMAGED
 from quorate.store import backup_keys
 from quorate.store.health import STORE
+from quorate.store.ownership import OWNERSHIP, ownership_in
 from quorate.store.port import Limits
-from quorate.store.types import Put
+from quorate.store.types import Delete, Put
 
 IGNORED = frozenset(("lock", data_directory.BUILDING, "lost+found"))
 """What an empty directory may have: of an interrupted restore, or as the top of a new disk."""
@@ -197,16 +200,15 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     _check_empty(files, directory)
     meta, machine = load_backup(path)
     lost = _skipped_revisions(machine)
-    # It lacks most kinds of data, so its backups must not push out those of the old cluster.
-    without = (backup_keys.SERIES, backup_keys.LAST)
-    machine.reset_for_new_cluster(data_directory.REVISION_RAISE, without=without)
+    cluster_id = _new_cluster_id(config, meta)
+    registers = {RESTORED: b"%d" % machine.time_ms} if machine.time_ms else {}
+    changes = _changes_for_copy(machine, meta, cluster_id)
+    machine.reset_for_new_cluster(data_directory.REVISION_RAISE, registers, changes, [*registers])
     files.make_directory(directory)
     unlock = data_directory.lock(files, directory)
     try:
         _check_empty(files, directory)
-        identity = msgspec.structs.replace(
-            identity, cluster_id=_new_cluster_id(config, meta), lost_revisions=(lost,)
-        )
+        identity = msgspec.structs.replace(identity, cluster_id=cluster_id, lost_revisions=(lost,))
         data_directory.begin_build(files, directory)
         data_directory.build(
             files,
@@ -220,6 +222,22 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     finally:
         unlock()
     return identity
+
+
+def _changes_for_copy(
+    machine: KeyValueMachine, meta: SnapshotMeta, cluster_id: int
+) -> list[Put | Delete]:
+    """Return what makes a restored store a copy. It is the same for all members."""
+    keys, members = machine.history.live, decode_configuration(meta.configuration).members
+    original = "quorate://" + ",".join(each.address for each in members)
+    identifier = f"{cluster_id % 2**handover.ID_BITS:012x}"
+    parent = ownership_in(keys.get(OWNERSHIP))
+    # It lacks most kinds of data, so its backups must not push out those of the old cluster.
+    return [
+        Delete(backup_keys.SERIES),
+        Delete(backup_keys.LAST),
+        *handover.changes_for_copy(keys, parent, identifier, [original], has_backups=False),
+    ]
 
 
 def _skipped_revisions(machine: KeyValueMachine) -> tuple[int, int]:

@@ -9,6 +9,8 @@ LAST: Final = ROOT + b"last"
 """The moment of the last whole backup, in Unix milliseconds, as decimal digits."""
 SERIES: Final = ROOT + b"series"
 """A random name for the backups of this cluster, and of those that are restored from them."""
+REVISIONS_PER_MS: Final = 1_000
+"""More than any cluster commits. A restore skips so many, to keep fencing tokens increasing."""
 RUNNING: Final = ROOT + b"running/"
 """Below it is a key with a lease for each backup that is being saved."""
 RESTORING: Final = ROOT + b"restoring"

@@ -90,16 +90,12 @@ def test_five_clients_go_on_while_each_node_is_killed(
         values = [f"{number:05}{'-' * 200}" for number in range(len(sent), len(sent) + count)]
         sent.extend(values)
         for producer in producers:
-            with suppress(BrokenPipeError):  # `has` tells why it has exited
+            with suppress(BrokenPipeError):  # `all_have` tells why it has exited
                 producer.stdin.write("".join(f"{each}\n" for each in values).encode())
 
-    def until_all_have(value: str) -> None:
-        for client in clients:
-            until(lambda client=client: has(client, value))
-
-    def has(client: str, value: str) -> bool:
+    def all_have(value: str) -> bool:
         assert_running(*producers, *consumers)
-        return value in consumed(tmp_path / client).values()
+        return all(value in consumed(tmp_path / client).values() for client in clients)
 
     with ExitStack() as stack:
         producers, consumers = [], []
@@ -112,11 +108,11 @@ def test_five_clients_go_on_while_each_node_is_killed(
             )
         for node in cluster.nodes:
             send(30)
-            until_all_have(sent[-30])
+            until(lambda: all_have(sent[-30]))
             send(30)
             node.kill()
             send(30)
-            until_all_have(sent[-30])
+            until(lambda: all_have(sent[-30]))
             start(node)
         for producer in producers:
             producer.stdin.close()

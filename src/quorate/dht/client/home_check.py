@@ -19,6 +19,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.store.compare import mod_revision
+from quorate.store.ownership import current_ownership
 from quorate.store.port import Store
 from quorate.store.types import Content, Delete, Put, Range, prefix_end
 
@@ -61,7 +62,12 @@ class HomeCheck:
             home, revision = await read_home(self._store)
             if home.id == identifier:
                 await _need_usable(home, need_in_use, writes=writes)
-                return not home.move
+                ownership = await current_ownership(self._store)
+                if writes and not ownership.owns(home.id):
+                    raise ConfigurationError(
+                        f"the maps in {url} are read-only: {ownership.as_copy}"
+                    )
+                return not home.move and ownership.owns(home.id)
             if home.url == url:
                 raise ConfigurationError(
                     f"{url} does not contain this store's maps: was it emptied, or is it another "

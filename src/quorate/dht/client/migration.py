@@ -23,6 +23,7 @@ from quorate.dht.keys import PLAIN, SERIAL, key_of, map_prefix
 from quorate.engines.maps.port import MapStore
 from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied, UnsupportedByEngine
 from quorate.runtime.ports import Clock
+from quorate.store.ownership import current_ownership
 from quorate.store.port import Store
 
 ROWS_AT_ONCE: Final = 1_000
@@ -135,6 +136,9 @@ class MapMigration:
         self._target = self._locked(self._target)
         await self.check()
         if (left := self._left_database()) is not None:
+            ownership = await current_ownership(self._source.store)
+            if not ownership.owns(self._source.home.id):
+                raise InvalidRequest(f"the maps can't leave {left.url}: {ownership.as_copy}")
             await need_right_to_mark(left)
         if (database := self._target.database) is None:
             await self._lock.record(lambda home: replace(home, has_copy=True))

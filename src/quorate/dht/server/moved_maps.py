@@ -25,7 +25,9 @@ from quorate.dht.requests import (
 )
 from quorate.errors import ConfigurationError
 from quorate.kv.commands import Refusal, RefusalCode
+from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
+from quorate.store.ownership import refusal_in
 from quorate.store.types import KeyValue
 
 WRITES: Final = frozenset((PutKeys, ChangeKey, UpdateKey, MergeKey, JoinKey, DropMap))
@@ -33,6 +35,8 @@ WRITES: Final = frozenset((PutKeys, ChangeKey, UpdateKey, MergeKey, JoinKey, Dro
 
 def refusal_if_moved(request: MapRequest, keys: Mapping[bytes, KeyValue]) -> Refusal | None:
     """Return why the store's record forbids a request, or None. `keys` are the store's."""
+    if type(request) in WRITES and (sealed := refusal_in(keys, writes=True)):
+        return refusal_of(sealed)
     found, move = keys.get(HOME), getattr(request, "move", 0)
     if (found is None and move <= 0) or isinstance(request, AskMaps | RepairMaps):
         return None

@@ -30,6 +30,7 @@ from quorate.engines.etcd.translation import (
 )
 from quorate.engines.etcd.watches import EtcdWatches
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.seal_check import SealCheck
 from quorate.engines.validation import check_request
 from quorate.errors import (
     Compacted,
@@ -42,6 +43,7 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
+from quorate.store.ownership import OWNERSHIP
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
     Commit,
@@ -98,6 +100,7 @@ class EtcdStore:
         self._endpoints = Endpoints(addresses, tls=tls, user=user, timeout=timeout)
         self._scope = TaskScope(_failed)
         self._watches = EtcdWatches(self._endpoints, self._scope)
+        self._seal = SealCheck(lambda: self.get(OWNERSHIP), self._watches.all, self._scope)
         self._closed = False
         self.accounts = EtcdAccounts(self._ask, self._ask_once)
         """The users and roles."""
@@ -126,14 +129,19 @@ class EtcdStore:
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
     ) -> KeyValue | None:
         """Return the key's version, now or at `revision`; None when it is absent."""
-        answer = await self._ask("KV/Range", get_request(key, revision, consistency))
+        request = get_request(key, revision, consistency)
+        if key != OWNERSHIP:
+            await self._before_read(consistency)
+        answer = await self._ask("KV/Range", request)
         return key_value(answer.kvs[0]) if answer.kvs else None
 
     async def range(
         self, query: Range, *, consistency: ReadConsistency = ReadConsistency.LINEARIZABLE
     ) -> RangeResult:
         """Return one page of a range."""
-        answer = await self._ask("KV/Range", range_request(query, consistency))
+        request = range_request(query, consistency)
+        await self._before_read(consistency)
+        answer = await self._ask("KV/Range", request)
         page = range_result(answer, query)
         if not is_filtered(query):
             return page
@@ -147,18 +155,19 @@ class EtcdStore:
     async def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
         """Write one key and return the revision."""
         put = check_request(Put(key, value, lease), LIMITS)
-        answer = await self._ask_once("KV/Put", put_request(put))
+        answer = await self._write(put, "KV/Put", put_request(put))
         revision: int = answer.header.revision
         return revision
 
     async def delete(self, key: bytes) -> DeleteResult:
         """Delete one key."""
-        answer = await self._ask_once("KV/DeleteRange", delete_request(Delete(key)))
+        answer = await self._write(Delete(key), "KV/DeleteRange", delete_request(Delete(key)))
         return DeleteResult(answer.deleted, answer.header.revision)
 
     async def delete_range(self, start: bytes, end: bytes) -> DeleteResult:
         """Delete the keys in [start, end); an empty `end` means no upper bound."""
-        answer = await self._ask_once("KV/DeleteRange", delete_request(DeleteRange(start, end)))
+        command = DeleteRange(start, end)
+        answer = await self._write(command, "KV/DeleteRange", delete_request(command))
         return DeleteResult(answer.deleted, answer.header.revision)
 
     async def commit(
@@ -171,7 +180,7 @@ class EtcdStore:
         """Run one branch atomically."""
         commit = check_request(Commit(tuple(when), tuple(then), tuple(otherwise)), LIMITS)
         request = commit_request(commit.when, commit.then, commit.otherwise)
-        return commit_result(await self._ask_once("KV/Txn", request), commit)
+        return commit_result(await self._write(commit, "KV/Txn", request), commit)
 
     async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
         """Create a new key under `prefix`, after every other that was enqueued there.
@@ -213,6 +222,7 @@ class EtcdStore:
 
     async def keep_alive(self, lease: int) -> float:
         """Renew a lease and return its ttl in seconds, counted from before the call was sent."""
+        await self._seal.before(writes=False)
         answer = await self._ask(
             "Lease/LeaseKeepAlive", MESSAGES["LeaseKeepAliveRequest"](ID=lease)
         )
@@ -244,19 +254,32 @@ class EtcdStore:
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a key or a range."""
         self._check_open()
+        self._seal.follow_watches()
         return self._watches.watch(request)
 
     async def compact(self, revision: int) -> None:
         """Forget versions that were replaced at or before `revision`."""
         await self._ask("KV/Compact", MESSAGES["CompactionRequest"](revision=revision))
 
+    async def server_id(self) -> str:
+        """Return the id of the cluster. One that was restored beside it has another."""
+        request = get_request(OWNERSHIP, 0, ReadConsistency.LINEARIZABLE)
+        return f"{(await self._ask('KV/Range', request)).header.cluster_id:x}"
+
     async def close(self) -> None:
         """Close all watches and connections; further calls raise."""
         self._closed = True
-        for watch in self._watches.close():
+        for watch in self._watches.all():
             await watch.close()
         await self._scope.close()
         await self._endpoints.close()
+
+    async def _before_read(self, consistency: ReadConsistency) -> None:
+        if consistency is not ReadConsistency.STALE:  # which must work without a majority
+            await self._seal.before(writes=False)
+
+    async def _write(self, command: Operation, method: str, request: Any) -> Any:
+        return await self._seal.write(command, lambda: self._ask_once(method, request))
 
     async def _ask(self, method: str, request: Any) -> Any:
         self._check_open()

@@ -80,8 +80,8 @@ class EtcdWatches:
         """Close a watch for good."""
         self.suspend(watch)
 
-    def close(self) -> list[ResumableWatch]:
-        """Return all open watches, for the caller to close."""
+    def all(self) -> list[ResumableWatch]:
+        """Return the open watches."""
         return list(self._open.values())
 
     async def _run(self) -> None:

@@ -42,7 +42,14 @@ PAUSES: Final = (0.0, 0.02, 0.05, 0.1, 0.2, 0.4)
 SESSION_SECONDS: Final = 300.0
 """Half of the time for which the store keeps the session of a batch that it has run."""
 ASK_TIME: Final = b"SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
-"""A read that is plain SQL, so that it works with the functions of every release."""
+ASK_SERVER: Final = (
+    b"SELECT coalesce(('x' || left(encode(sha256(convert_to("
+    b"regexp_replace(origin, '/[^/]*', ''), 'UTF8')), 'hex'), 15))::bit(60)::bigint, 0) "
+    b'FROM "%b".head'
+)
+"""A hash of the ids of the cluster, the database and the table, without the timeline."""
+PLAIN_SQL: Final = b"SELECT "
+"""How the reads begin that need no function, and so work with the schema of every release."""
 DISK_FULL: Final = "53100"
 PASSING: Final = ("08", "25006", "40", "53", "55", "57", "58", "0A000", "3F000", "42883", "42P01")
 """How the SQLSTATEs begin after which a new connection may do better: the server stops, is
@@ -241,8 +248,8 @@ class Reads(Batcher):
         # Tasks that wait for the same thing ask the same.
         requests = list(dict.fromkeys(call.request for call in self._batch))
         found: dict[bytes, Answer]
-        if ASK_TIME in requests:
-            found = {ASK_TIME: int(await connection.run(ASK_TIME, patience))}
+        if plain := next((each for each in requests if each.startswith(PLAIN_SQL)), None):
+            found = {plain: int(await connection.run(plain, patience))}
         else:
             found = await self._read(connection, requests, patience)
         self._batch.sort(key=lambda call: call.request not in found)

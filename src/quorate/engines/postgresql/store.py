@@ -6,12 +6,13 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
 
 from quorate.engines.postgresql.address import Address
-from quorate.engines.postgresql.batches import ASK_TIME, Reads, Writes
+from quorate.engines.postgresql.batches import ASK_SERVER, ASK_TIME, Reads, Writes
 from quorate.engines.postgresql.requests import (
     Answer,
     Leases,
@@ -26,6 +27,7 @@ from quorate.engines.postgresql.requests import (
 from quorate.engines.postgresql.servers import Servers
 from quorate.engines.postgresql.watches import PostgreSqlWatches
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.seal_check import SealCheck
 from quorate.engines.validation import check_request, retyped
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.kv.commands import Compact, Enqueue, GrantLease, RaiseRevision, RevokeLease
@@ -33,6 +35,7 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
+from quorate.store.ownership import OWNERSHIP
 from quorate.store.port import Capabilities, Limits
 from quorate.store.types import (
     Commit,
@@ -79,13 +82,15 @@ class PostgreSqlStore:
         user: tuple[str, str] | None = None,
         timeout: float = 10.0,
     ) -> None:
-        self._servers = Servers(Address(url, tls=tls, user=user), timeout)
+        self._address = Address(url, tls=tls, user=user)
+        self._servers = Servers(self._address, timeout)
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
         self._scope = TaskScope(_failed)
         self._reads = Reads(self._servers, self._scope)
         self._writes = Writes(self._servers, self._scope)
         self._watches = PostgreSqlWatches(self._servers, self._reads, self._scope)
+        self._seal = SealCheck(self._read_ownership, self._watches.all, self._scope)
         self._closed = False
         self.server_clock = StoreClock(self._ask_time)
 
@@ -112,7 +117,8 @@ class PostgreSqlStore:
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,  # noqa: ARG002  # always is
     ) -> KeyValue | None:
         """Return the key's version, now or at `revision`; None when it is absent."""
-        found = await self._read(check_request(Get(key, revision), LIMITS))
+        query = check_request(Get(key, revision), LIMITS)
+        found = await (self._ask(query) if key == OWNERSHIP else self._read(query))
         assert found is None or isinstance(found, KeyValue)
         return found
 
@@ -189,6 +195,7 @@ class PostgreSqlStore:
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a key or a range. The iteration raises `Compacted` if its history is gone."""
         self._check_open()
+        self._seal.follow_watches()
         return self._watches.watch(request)
 
     async def compact(self, revision: int) -> None:
@@ -209,6 +216,13 @@ class PostgreSqlStore:
         """Call a function whenever this client learns that revisions which it has seen are lost."""
         self._servers.eras.on_loss.append(listener)
 
+    async def server_id(self) -> str:
+        """Return what differs in a dump that was loaded elsewhere, but not after a failover."""
+        await self._read_ownership()  # the first call after a restore updates the origin
+        query = ASK_SERVER % self._address.schema.encode()
+        found = _as(int, await self._reads.ask(query, self._timeout))
+        return f"{found:x}" if found else ""
+
     async def drop(self) -> None:
         """Delete the schema with all that is in it, and close the store. Raises Unavailable."""
         await self.close()
@@ -228,7 +242,15 @@ class PostgreSqlStore:
         now_ms = _as(int, await self._reads.ask(ASK_TIME, self._timeout))
         return now_ms, now_ms
 
+    async def _read_ownership(self) -> KeyValue | None:
+        return await self.get(OWNERSHIP)
+
     async def _read(self, query: msgspec.Struct) -> Answer:
+        self._check_open()
+        await self._seal.before(writes=False)
+        return await self._ask(query)
+
+    async def _ask(self, query: msgspec.Struct) -> Answer:
         self._check_open()
         answer = await self._reads.ask(encode(query), self._timeout)
         if isinstance(answer, Refusal):
@@ -237,6 +259,12 @@ class PostgreSqlStore:
 
     async def _write(self, command: msgspec.Struct) -> Answer:
         self._check_open()
+        if isinstance(command, RenewLease | RevokeLease):
+            await self._seal.before(writes=False)
+            return await self._send(command)
+        return await self._seal.write(command, partial(self._send, command))
+
+    async def _send(self, command: msgspec.Struct) -> Answer:
         deadline = self._loop.time() + self._timeout
         request = encode(command)
         if self._watches.unplaced:

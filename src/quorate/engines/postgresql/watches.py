@@ -152,6 +152,10 @@ class PostgreSqlWatches:
         self.suspend(watch)
         self._all.pop(watch, None)
 
+    def all(self) -> list[ResumableWatch]:
+        """Return the open watches."""
+        return list(self._all)
+
     async def close(self) -> None:
         """Close all watches."""
         for watch in list(self._all):

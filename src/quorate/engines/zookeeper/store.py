@@ -16,6 +16,7 @@ from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import ANYONE, CREATOR, Code, CreateMode
 from quorate.codecs.zookeeper.records import Operation as OpCode
 from quorate.engines.resumable_watch import ResumableWatch
+from quorate.engines.seal_check import SealCheck
 from quorate.engines.zookeeper.commits import Plan, SeenNodes, holds, plan
 from quorate.engines.zookeeper.connection import Reply, Request, refusal
 from quorate.engines.zookeeper.leases import LeaseSessions
@@ -37,8 +38,10 @@ from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
+from quorate.store.ownership import OWNERSHIP
 from quorate.store.port import Capabilities
 from quorate.store.types import (
+    Commit,
     CommitResult,
     Compare,
     Content,
@@ -218,6 +221,7 @@ class ZooKeeperStore:
         self._session.listen(self._watches.hear, self._watches.reconnected)
         self._leases = LeaseSessions(servers, timeout)
         self._keeping: asyncio.Task[None] | None = None
+        self._seal = SealCheck(lambda: self.get(OWNERSHIP), self._watches.all, self._scope)
         self._closed = False
         self.server_clock = StoreClock(self._ask_time, servers.ports.clock)
 
@@ -255,6 +259,9 @@ class ZooKeeperStore:
         self._check_open()
         if query.revision:
             raise unsupported("keeps no past revisions: read the current values")
+        # A stale read must work without a majority.
+        if consistency is not ReadConsistency.STALE and query.start != OWNERSHIP:
+            await self._seal.before(writes=False)
         if query.end and query.end <= query.start:
             return RangeResult(
                 (), 0, (await self._tree.read_nodes((), self._first(consistency)))[1]
@@ -290,6 +297,9 @@ class ZooKeeperStore:
         """Write several keys atomically if all conditions are true."""
         self._check_open()
         writes = check_commit(when, then, otherwise)
+        return await self._seal.write(Commit((), tuple(writes)), lambda: self._commit(when, writes))
+
+    async def _commit(self, when: Sequence[Compare], writes: list[Put | Delete]) -> CommitResult:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         keys = list(dict.fromkeys(each.key for each in (*when, *writes)))
@@ -320,7 +330,10 @@ class ZooKeeperStore:
         then removes it.
         """
         self._check_open()
-        check_put(Put(prefix, value, lease))
+        check_put(put := Put(prefix, value, lease))
+        return await self._seal.write(put, lambda: self._enqueue(prefix, value, lease))
+
+    async def _enqueue(self, prefix: bytes, value: bytes, lease: int) -> Enqueued:
         mode = CreateMode.EPHEMERAL_SEQUENTIAL if lease else CreateMode.PERSISTENT_SEQUENTIAL
         path = self._paths.beginning(prefix)
         creation = Request(OpCode.CREATE, records.create(path, value, mode, self._acl))
@@ -344,6 +357,7 @@ class ZooKeeperStore:
     async def keep_alive(self, lease: int) -> float:
         """Renew a lease, and return its ttl in seconds, counted from before the call."""
         self._check_open()
+        await self._seal.before(writes=False)
         return await self._leases.keep_alive(lease)
 
     async def revoke(self, lease: int) -> None:
@@ -368,6 +382,7 @@ class ZooKeeperStore:
             )
         if self._keeping is None:
             self._keeping = self._scope.spawn(self._session.keep(), name="zookeeper-session")
+        self._seal.follow_watches()
         return self._watches.watch(request)
 
     async def compact(self, revision: int) -> None:
@@ -377,7 +392,7 @@ class ZooKeeperStore:
     async def close(self) -> None:
         """Close all watches and connections; further calls raise."""
         self._closed = True
-        for watch in self._watches.close():
+        for watch in self._watches.all():
             await watch.close()
         await self._scope.close()
         await self._session.close(CLOSING_SECONDS)

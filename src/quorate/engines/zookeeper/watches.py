@@ -134,8 +134,8 @@ class Watches:
         if found is not None:
             self._leave(*found)
 
-    def close(self) -> list[ResumableWatch]:
-        """Return all open watches, for the caller to close."""
+    def all(self) -> list[ResumableWatch]:
+        """Return the open watches."""
         return [*self._open, *self._suspended]
 
     def hear(self, notification: Notification, zxid: int) -> None:

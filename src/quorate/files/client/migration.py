@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from quorate.errors import FileDamaged
 from quorate.files.client.download import Place, fetch
 from quorate.files.client.files import Files
+from quorate.files.client.stage import found_in
 from quorate.files.client.tree import Stage
 from quorate.files.client.upload import Upload
 from quorate.files.entries import (
@@ -34,8 +35,9 @@ from quorate.files.entries import (
     directory_in,
     name_in,
 )
+from quorate.migration import FILES_PROGRESS, changed_target
 from quorate.store.optional import read_page
-from quorate.store.types import KeyValue, Range, prefix_end
+from quorate.store.types import KeyValue, Put, Range, prefix_end
 
 FILE_KEYS: Final = (ENTRIES, WRITERS, OBJECT_KEYS)
 """How the keys begin that mean nothing without the bytes. A copy of the keys leaves them out."""
@@ -62,9 +64,14 @@ class FileMigration:
         self._told = told
         self._done = self._total = 0
         self._different: list[str] = []
+        self._copied_until = 0
+        """The target's revision when an earlier run wrote its last entry."""
 
     async def run(self) -> FilesReport:
         """Copy all files, and compare their bytes. Raises FileDamaged, and the engines' errors."""
+        if (progress := await self._target.tree.store.get(FILES_PROGRESS)) is not None:
+            self._copied_until = progress.mod_revision
+        await _for_each(self._target, self._need_copy, lambda x: x not in (TRASH, KEPT, QUOTAS))
         count, before = 0, await _fingerprint(self._source)
         async for page in _pages(self._source):
             entries = [
@@ -81,6 +88,16 @@ class FileMigration:
         if await _fingerprint(self._source) != before:
             self._different.append("what was written to the source meanwhile")
         return FilesReport(count, self._total, self._different)
+
+    async def _need_copy(self, there: KeyValue) -> None:
+        """Raise InvalidRequest for an entry that a program has written to the target."""
+        found = found_in(there)
+        if found.revision > self._copied_until:
+            original = await self._source.tree.store.get(there.key)
+            if original is None or _described(decode_entry(original.value)) != _described(
+                found.entry
+            ):
+                raise changed_target(f"the file {name_in(there.key)!r}")
 
     async def _remove_if_surplus(self, there: KeyValue) -> None:
         if await self._source.tree.store.get(there.key) is None:
@@ -137,6 +154,7 @@ class FileMigration:
             if entry is not None:
                 new = replace(entry, extents=tuple(map(stage.staying, entry.extents)))
             stage.replace([] if there is None else [there], {key: new})
+            stage.operations.append(Put(FILES_PROGRESS, b""))
             stage.is_counted = False  # the counts of the quotas are copied, too
 
         await tree.change(write)

@@ -2,8 +2,9 @@
 
 The store records the place, and a random id. All its objects are in a directory with this id, so
 stores that share a place never meet. The place has a *mark*, which each round of the collector
-replaces. A store that was restored or copied has the same id as the original, but misses the newer
-marks or has another address. Then it must delete nothing: the original may need it.
+replaces. A copy of the store has the same id as the original, and must delete nothing: the original
+may need it. A restore and a migration record that in the store's ownership. A copy that another
+tool has made misses the newer marks, or has another address or server.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.ports import Randomness
 from quorate.store.compare import mod_revision
 from quorate.store.optional import read_page
+from quorate.store.ownership import Ownership, current_ownership, need_same_server, server_of
 from quorate.store.port import Store
 from quorate.store.types import Put, Range, prefix_end
 
@@ -47,6 +49,10 @@ class Record(msgspec.Struct, frozen=True):
     """The last mark that is known to be in the place: a rising number, and a random one."""
     next_mark: str = ""
     """The one that may have followed it."""
+    owner: str = ""
+    """The id in the ownership of the store that has bound or adopted the place."""
+    server: str = ""
+    """Where that store was, if its engine can tell."""
 
 
 class Binding:
@@ -130,6 +136,13 @@ class Binding:
         """Return the record and its revision. Raises ConfigurationError if it may be a copy's."""
         for _ in range(TRIES):
             record, revision = await self.need_same_store()
+            ownership = await self._need_no_copy(record)
+            if record.id in ownership.owned and record.owner != ownership.id:
+                await need_same_server(self._store)
+                await self.adopt()  # the store has taken over, and was not given the place then
+                continue
+            if record.server and await server_of(self._store) not in ("", record.server):
+                raise _not_the_owner("the store was restored or copied from another one")
             if not set(self._addresses) & set(record.addresses):
                 raise _not_the_owner(
                     f"the files belong to the store at {record.addresses[0]}, and this client "
@@ -150,7 +163,8 @@ class Binding:
         """Announce the next mark. Return the revision for `confirm`, or 0 if another was faster."""
         record, revision = await self.need_ownership()
         following = record.next_mark or self._mark_after(record.mark)
-        return await self._write(replace(record, next_mark=following), revision)
+        server = record.server or await server_of(self._store)
+        return await self._write(replace(record, next_mark=following, server=server), revision)
 
     async def confirm(self, begun: int) -> bool:
         """Put the announced mark into the place. Return False if the announcement is gone."""
@@ -171,6 +185,7 @@ class Binding:
             record, revision = await self.read()
             if record is None:
                 raise ConfigurationError("this store has no files in an object store to adopt")
+            await self._need_no_copy(record)
             # A copy of the place may have missed the mark while the collector replaced it.
             marks = [mark for _, mark in await self._marks(record)]
             if not marks and not await anext(self.place.names(record.id), None):
@@ -179,12 +194,22 @@ class Binding:
             mark = self._mark_after(newest)
             await self._put_mark(record.id, mark)
             # Only the new addresses: the former server may get a copy of the store one day.
-            adopted = Record(FORMAT, self.place.url, record.id, self._addresses, mark)
+            adopted = await self._new_record(record.id, mark)
             if await self._write(adopted, revision):
                 if record.url != adopted.url:
                     await self._end_permits()
                 await self._drop_marks_before(record, mark)
                 return
+
+    async def _need_no_copy(self, record: Record) -> Ownership:
+        ownership = await current_ownership(self._store)
+        if not ownership.owns(record.id):
+            raise ConfigurationError(f"no object in {record.url} is deleted: {ownership.as_copy}")
+        return ownership
+
+    async def _new_record(self, identifier: str, mark: str) -> Record:
+        owner, server = (await current_ownership(self._store)).id, await server_of(self._store)
+        return Record(FORMAT, self.place.url, identifier, self._addresses, mark, "", owner, server)
 
     async def _end_permits(self) -> None:
         """Keep clients from publishing what they write to the former place."""
@@ -196,7 +221,7 @@ class Binding:
         # The mark comes first, so that a place that can't be written is never recorded.
         identifier, mark = f"{self._chance.bits(64):016x}", self._mark_after("0")
         await self._put_mark(identifier, mark)
-        record = Record(FORMAT, self.place.url, identifier, self._addresses, mark)
+        record = await self._new_record(identifier, mark)
         if not await self._write(record, 0):
             with suppress(PermissionDenied):  # only collectors need that right
                 await self.place.delete([f"{identifier}/{MARKS}/{mark}"])

@@ -24,6 +24,7 @@ from quorate.errors import (
     LockTimeout,
     PermissionDenied,
     QuorateError,
+    StoreSealed,
 )
 from quorate.files.client.tree import Tree
 from quorate.files.entries import permit_key
@@ -107,7 +108,7 @@ class Collector:
                 await self._binding.need_ownership()
                 async with election:
                     await self._lead(election)
-            except (ConfigurationError, PermissionDenied):
+            except (ConfigurationError, PermissionDenied, StoreSealed):
                 raise
             except QuorateError as error:
                 if (task := asyncio.current_task()) is not None and task.cancelling():

@@ -27,6 +27,7 @@ from quorate.platforms.memory import resident_bytes
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.host.raft_group import ReadAnswer
 from quorate.runtime.transport.connection import HEADER, HEADER_SIZE, encode_frame
+from quorate.store.ownership import refusal_in
 from quorate.store.types import KeyValue, Range, RangeResult
 
 KEYS_PER_TURN: Final = 2000
@@ -120,12 +121,15 @@ class LocalNode:
         return self._node.term
 
     def read(self, query: Range, answer: Callable[[RangeResult | Refusal | None], None]) -> None:
-        """Call `answer` with a page of a range; None: not the leader, or logins are required."""
+        """Call `answer` with a page of a range; None: it has to be read as a client would."""
         node = self._node
 
         def confirmed(outcome: ReadAnswer) -> None:
             machine = node.machine
-            if outcome is ReadAnswer.READY and not machine.accounts.enabled:
+            is_open = not (
+                machine.accounts.enabled or refusal_in(machine.history.live, writes=False)
+            )
+            if outcome is ReadAnswer.READY and is_open:
                 (result,) = machine.read((query,))
                 assert not isinstance(result, KeyValue), "the result of a get"
                 answer(result)

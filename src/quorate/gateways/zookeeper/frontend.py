@@ -21,6 +21,7 @@ from quorate.gateways.zookeeper.pending import Pending
 from quorate.gateways.zookeeper.watches import Watcher, Watches
 from quorate.node.node import Node
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
+from quorate.store.ownership import refusal_in
 from quorate.tree.commands import Command, encode_batch
 from quorate.tree.data_tree import Event, Result
 from quorate.tree.server.hosted import Znodes
@@ -145,6 +146,8 @@ class Frontend(ReplicaListener):
     def refusal(self) -> str:
         """Return why no client may have a session here, or ""."""
         config = self.node.config
+        if sealed := refusal_in(self.node.machine.history.live, writes=True):
+            return str(sealed)
         if config.zookeeper_open:
             return ""
         if self.node.machine.accounts.enabled:

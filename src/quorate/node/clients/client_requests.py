@@ -62,6 +62,7 @@ from quorate.node.clients.auth import Answer as AccountAnswer
 from quorate.node.clients.client_streams import BackupStreams, WatchStreams
 from quorate.node.clients.request_metrics import RequestMetrics
 from quorate.node.clients.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
+from quorate.node.clients.seal import Seal
 from quorate.node.leadership import Leadership
 from quorate.node.wire import decode_request
 from quorate.protocol.raft import Configuration, Role
@@ -140,6 +141,7 @@ class ClientRequests:
         self._watch_streams = WatchStreams(hub, self._fail)
         self._backups = BackupStreams()
         self._scans = ScanQueue()
+        self._seal = Seal(hub.machine)
         self._handlers: dict[type, Callable[[Connection, Any], None]] = {
             Write: self._write,
             ReadAll: self._read,
@@ -174,6 +176,7 @@ class ClientRequests:
         self, service: Service, connection: Connection, request: Any, *, is_current: bool = False
     ) -> None:
         rights = self._authenticator.rights(connection)
+        self._seal.check()
         try:
             if rights is not None and not rights.root:
                 service.authorize(request, rights)
@@ -250,6 +253,12 @@ class ClientRequests:
     def deliver_events(self) -> None:
         """Send new watch events to all clients that keep up."""
         self._watch_streams.deliver()
+        if (refusal := self._seal.refusal()) is not None:
+            for connection in self._watch_streams:
+                subscriber = self._watch_streams.number(connection)
+                for watch, _ in self._hub.requests(subscriber):
+                    self._hub.close(subscriber, watch)
+                    self._refuse(connection, watch, refusal)
 
     def stepped_down(self) -> None:
         """Notify all clients that this node no longer leads, so that they find the new leader."""
@@ -437,6 +446,10 @@ class ClientRequests:
     def _propose(
         self, connection: Connection, request: Write, envelope: Envelope, visits: int
     ) -> None:
+        if (refusal := self._seal.refusal_of_write(request)) is not None:
+            self._refuse(connection, request.id, refusal)
+            return
+        self._leadership.raise_restored_revision()
         answered = self._request_metrics.begin(Write)
         if visits > FREE_VISITS:
             answered = partial(_both, answered, self._scans.begin(visits))
@@ -535,7 +548,7 @@ class ClientRequests:
                     if start:
                         yield
                     self._scans.spend(self._visits(connection, operations))
-                part = self._machine.read(operations, self._authenticator.rights(connection))
+                part = self._seal.read(operations, self._authenticator.rights(connection))
                 results += part
                 size += sum(map(_result_bytes, part))
                 if size > ANSWER_BYTES_MAX:
@@ -553,6 +566,7 @@ class ClientRequests:
 
         So a former leader, which gets no such round, can't renew a lease.
         """
+        self._seal.check()
         self._confirmed(
             connection,
             request.id,
@@ -587,6 +601,7 @@ class ClientRequests:
 
     def _open_watch(self, connection: Connection, request: OpenWatch) -> None:
         def open_it() -> None:
+            self._seal.check()
             subscriber = self._watch_streams.number(connection)
             if not subscriber:
                 return

@@ -24,6 +24,7 @@ from quorate.protocol.quorum import quorum_size
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.store.backup_keys import LAST, RESTORING, RESTORING_ONE
 from quorate.store.health import DISK_FULL, STORE, ClusterHealth, NodeHealth, Problem, ServiceHealth
+from quorate.store.ownership import OWNERSHIP, seal_in
 from quorate.store.types import KeyValue, prefix_end
 
 PROBLEMS_MAX: Final = 100
@@ -151,6 +152,10 @@ class Health:
             if mark.key != RESTORING:
                 text += f"; to abandon it, delete its key below {RESTORING_ONE.decode()}"
             problems.append(Problem(STORE, "", unavailable=True, text=text))
+        ownership = seal_in(history.live.get(OWNERSHIP))
+        if sealed := ownership.refusal(writes=True):
+            problems.append(Problem(STORE, "", unavailable=True, text=str(sealed)))
+        notes = [ownership.as_copy] if ownership.is_copy and not restoring else []
         problems.sort(key=lambda each: not each.unavailable)
         return ClusterHealth(
             tuple(self._nodes(findings, cuts)),
@@ -159,7 +164,7 @@ class Health:
             self._host.replication.copies,
             int(last) if last.isdigit() and len(last) < TIME_DIGITS_END else 0,
             restoring,
-            tuple(islice(self._notes(findings, may_see), PROBLEMS_MAX)),
+            (*notes, *islice(self._notes(findings, may_see), PROBLEMS_MAX)),
         )
 
     def _name(self, node: int) -> str:

@@ -102,7 +102,8 @@ class Branches:
             await (branch.rollback() if undo else branch.commit())
             return
         engine = self._engines.of(part.action)
-        name = await self._engines.part_name(call.transaction, call.part)
+        origin = await self._engines.origin_of(call.transaction)
+        name = await self._engines.part_name(call.transaction, call.part, origin)
         await _end_by_name(engine, name, None if undo else part.mark)
 
     def cut_unprepared(self, transaction: str) -> None:
@@ -127,7 +128,7 @@ class Branches:
             is_on_record = ledger.has_ended or ledger.is_recorded(number)
             is_committed = ledger.transaction.phase is Phase.COMMITTING
             if part.mark and part.state is PartState.ENDED and is_committed and is_on_record:
-                name = await self._engines.part_name(ledger.id, number)
+                name = await self._engines.part_name(ledger.id, number, ledger.summary.origin)
                 self._proofs.add(part.action, (name, part.mark))
 
     async def _delete(self, database: str, proofs: list[tuple[str, str]], _: bool) -> None:  # noqa: FBT001  as `Leftovers` calls it
@@ -157,7 +158,7 @@ class Branches:
             names = await self._prepared(engine)
             decisions = {name: await self._engines.decision_about(name) for name in names}
             if False in decisions.values():
-                # It may be of a migrated copy of this store, which has the same id.
+                # It may be of a copy with the same id, which an earlier release has made.
                 await asyncio.sleep(STRANGER_SECONDS)
             # Most of them were just being ended, and are gone by now.
             for name in await self._prepared(engine) if names else ():
@@ -170,15 +171,15 @@ class Branches:
 
     async def _prepared(self, engine: AnyEngine | Database) -> list[str]:
         """Return the names of the prepared branches that belong to this store."""
+        begins = await self._engines.owned_names_begin()
         if isinstance(engine, Database):
             name = await engine.prepared()
-            return [name] if name and name.startswith(await self._engines.names_begin()) else []
-        begin = await self._engines.names_begin()
+            return [name] if name and name.startswith(tuple(begins)) else []
         if engine.dialect.name in WITHOUT and not engine.dialect.driver.startswith("quorate"):
             return []
         from quorate.transactions.databases.two_phase import branches_in_doubt
 
-        return await branches_in_doubt(engine, begin)
+        return [name for begin in begins for name in await branches_in_doubt(engine, begin)]
 
 
 async def _end_by_name(engine: AnyEngine | Database, name: str, mark: str | None) -> None:

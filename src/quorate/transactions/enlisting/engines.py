@@ -20,14 +20,22 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorate.errors import InvalidRequest, PermissionDenied
+from quorate.handover import new_id
 from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
 from quorate.ledger.history import read_outcome
-from quorate.ledger.records import decode_transaction, transaction_key
+from quorate.ledger.records import (
+    SUMMARY,
+    decode_part,
+    decode_transaction,
+    part_key,
+    transaction_key,
+)
 from quorate.protocol.commit import Phase
 from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.database import Database
 from quorate.store.compare import version
+from quorate.store.ownership import current_ownership
 from quorate.store.port import Store
 from quorate.store.transaction_keys import BY_ID, STORE
 from quorate.store.types import Put
@@ -39,7 +47,9 @@ if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
 
     AnyEngine: TypeAlias = Engine | AsyncEngine
 
-STORE_ID_BITS: Final = 48
+STORE_ID: Final = re.compile(r"[0-9a-f]{12}")
+FORMER_IDS_MAX: Final = 4
+"""Of so many stores that this one has replaced, workers still look for leftovers."""
 EQUAL_ENGINES_MAX: Final = 16
 IDENTIFY_SECONDS: Final = 5.0
 """How long a worker waits for databases to say which they are."""
@@ -230,15 +240,32 @@ class Engines:
         others = (each for each in reversed(self._known.values()) if each is not but)
         return next((each for each in others if each.identified and each.name == name), None)
 
-    async def part_name(self, transaction: str, part: int) -> str:
-        """Return the name of a part in its database."""
+    async def part_name(self, transaction: str, part: int, origin: str = "") -> str:
+        """Return the name of a part in its database. `origin` is that of the summary."""
         await self.names_begin()
-        return part_name_in(self._store_id, transaction, part)
+        return part_name_in(origin or self._store_id, transaction, part)
+
+    async def origin_of(self, transaction: str) -> str:
+        """Return the id of the store that began a transaction, if that was another one."""
+        found = await self._store.get(part_key(transaction, SUMMARY))
+        return "" if found is None else decode_part(found.value).origin
+
+    async def owned_names_begin(self) -> list[str]:
+        """Return how the names of the parts begin that this store may end. Raises StoreSealed."""
+        await self.names_begin()
+        ownership = await current_ownership(self._store)
+        former = [each for each in ownership.owned if STORE_ID.fullmatch(each)][-FORMER_IDS_MAX:]
+        ids = dict.fromkeys((self._store_id, *former))
+        return [f"q-{each}-" for each in ids if ownership.owns(each)]
+
+    def forget_store_id(self) -> None:
+        """Read the store's id again when it is needed: a restore or a migration has changed it."""
+        self._store_id = ""
 
     async def names_begin(self) -> str:
         """Return how the names of all parts begin whose records are in this store."""
         while not self._store_id:
-            new = f"{self._randomness.bits(STORE_ID_BITS):012x}".encode()
+            new = new_id(self._randomness).encode()
             await self._store.commit(when=[version(STORE) == 0], then=[Put(STORE, new)])
             found = await self._store.get(STORE)
             self._store_id = found.value.decode() if found is not None else ""

@@ -143,9 +143,13 @@ class UndoableBranches:
             await self._records.sweep(database)
 
     async def _sweep(self, database: str) -> None:
+        for begin in await self._engines.owned_names_begin():
+            await self._sweep_names(database, begin)
+
+    async def _sweep_names(self, database: str, after: str) -> None:
         from quorate.transactions.databases.undo.branch import forget_undo, undo_records
 
-        engine, after = self._engine(database), await self._engines.names_begin()
+        engine = self._engine(database)
         oldest = self._clock.wall() // MILLISECOND - KEPT_MS
         before = f"{after}{oldest:012x}"  # an id begins with its time
         while old := await undo_records(engine, after, before, SWEPT_AT_ONCE):

@@ -33,6 +33,7 @@ from quorate.ledger.owner import Owner
 from quorate.ledger.records import Part, decode_transaction, parked_key, transaction_key
 from quorate.protocol.commit import Phase
 from quorate.runtime.concurrency.tasks import ended
+from quorate.store.ownership import NO_RECORD, Ownership, current_ownership, need_same_server
 from quorate.store.types import Delete
 from quorate.transactions.coordination.coordinator import CLOSE_SECONDS, STORE_PAUSE_SECONDS
 from quorate.transactions.current import enter
@@ -106,10 +107,12 @@ class Recovery:
         """The tasks that wait before they take their transactions."""
         self._owned: dict[Ledger, None] = {}
         self._sweeping: dict[str, asyncio.Task[None]] = {}
+        self._ownership = NO_RECORD
         self._is_closed = False
 
     async def work(self, at_once: int) -> None:
         """Take over what is left, now and later, until this is cancelled."""
+        await _outlast(partial(need_same_server, self._store))
         await self._engines.identify_all()
         search = Search(self._store, POLL_SECONDS)
         plans, locks, calls = (asyncio.Semaphore(at_once) for _ in range(3))
@@ -144,6 +147,7 @@ class Recovery:
 
     async def _look_around(self, search: Search) -> None:
         await search.wait_for_survey()
+        await self._follow_ownership()
         await self._engines.identify_all()
         await search.survey()
         # Beside this loop and each other: a database may accept connections, and never answer.
@@ -152,6 +156,16 @@ class Recovery:
                 sweeping = self._sweep(database, engine)
                 self._sweeping[database] = self._scope.spawn(sweeping, name="transaction-sweep")
         self._coordinator.clean_soon()
+
+    async def _follow_ownership(self) -> Ownership:
+        """Return what the store owns now. Raises StoreSealed, which ends the worker."""
+        ownership = await current_ownership(self._store)
+        if ownership != self._ownership:
+            self._ownership = ownership
+            self._engines.forget_store_id()
+            if ownership.is_copy:
+                logger.warning("the original's transactions are left alone: %s", ownership.as_copy)
+        return ownership
 
     async def _sweep(self, database: str, engine: Any) -> None:
         await self._branches.sweep(database, engine)
@@ -190,12 +204,19 @@ class Recovery:
 
     async def _read_if_fit(self, found: Found, search: Search) -> Ledger | None:
         """Return a transaction that this process should take. Park one that nobody should."""
-        item = None
+        item, ownership = None, NO_RECORD
         with suppress(PermissionDenied):  # all teams hear all announcements
-            item = await self._store.get(transaction_key(found.id))
+            # Before the parts: they have their origin once a restore or a migration has ended.
+            item, ownership = await asyncio.gather(
+                self._store.get(transaction_key(found.id)), self._follow_ownership()
+            )
         if self._is_closed or item is None or not found.is_free(decode_transaction(item.value)):
             return None
         ledger = await Ledger.of(self._store, item)
+        origin = ledger.summary.origin
+        if ownership.is_unfinished or (origin and not ownership.owns(origin)):
+            search.pass_over(ledger.id, item.mod_revision)
+            return None
         if guilt := suspects.count_death(ledger):
             await self._coordinator.park(ledger, guilt)
             return None

@@ -43,6 +43,7 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
     logins: Sequence[tuple[str, str]] = (),
     tls: TlsConfig | None = None,
     replace: bool = False,
+    may_change: bool = True,
     timeout: float = 10.0,  # noqa: ASYNC109  of each request, as a client has it
     on_progress: Callable[[int, int], None] = lambda _seen, _known: None,
 ) -> ZnodesCopied:
@@ -50,7 +51,8 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
 
     It appears at once, or not at all. `logins` are users and passwords of the scheme digest, and
     `timeout` (seconds) limits each request. Raises InvalidRequest if the source lacks the path, or
-    the target has it and it may not `replace` that; PermissionDenied or LimitExceeded for a znode
+    the target has it and it may not `replace` that, or znodes keep changing unless they
+    `may_change`; PermissionDenied or LimitExceeded for a znode
     that can't be copied; and Unavailable.
     """
     check_path(path)
@@ -74,6 +76,11 @@ async def copy_znodes(  # noqa: PLR0913  the options of a connection
         await source.close()
     if path not in source.copied:
         raise InvalidRequest(f"ZooKeeper has no persistent znode {path!r}")
+    if changing and not may_change:
+        raise InvalidRequest(
+            f"nothing was copied, since znodes such as {changing[0]!r} keep changing: stop the "
+            "programs that write, or pass --copy for a trial with what can be read"
+        )
     load, top = target.router.load(), path.removesuffix("/")
     for each, copied in source.copied.items():
         await load.add(each.removesuffix("/").removeprefix(top), copied.znode)
