@@ -179,6 +179,7 @@ SCRIPTS = [
         """,
         nodes=1,
     ),
+    Script("docs/how-to/handover.md", "@ quorate owner take", shows=("this store owns",)),
     Script(
         "docs/how-to/maps-functions.md",
         """
@@ -204,7 +205,7 @@ SCRIPTS = [
             --initial-advertise-peer-urls http://127.0.0.1:7602 \\
             --initial-cluster default=http://127.0.0.1:7602 &
         quorate kv put greeting hello --url etcd://127.0.0.1:7601
-        @ quorate migrate etcd://
+        @ quorate migrate --handover etcd://
         eventually 'quorate kv get greeting'
         kill $! && wait $!
         """,

@@ -37,7 +37,7 @@ class Audit:
     """Its methods need that no program writes."""
 
     def __init__(self, site: Site, ledger: Ledger, programs: Programs) -> None:
-        self._site = site
+        self.site = site
         self._ledger = ledger
         self._programs = programs
         self._replicated = ledger.mark()
@@ -55,7 +55,7 @@ class Audit:
         now, pause = asyncio.get_running_loop().time, 0.05
         deadline = now() + WAIT_SECONDS
         while now() < deadline:
-            assert not self._site.failures(), self._site.failures()
+            assert not self.site.failures(), self.site.failures()
             yield
             await asyncio.sleep(pause)
             pause = min(1.5 * pause, 2.0)
@@ -142,7 +142,7 @@ class Audit:
             if health.problems or any(disk.fault for disk in disks):
                 continue
             up = {each.name: each.address for each in health.nodes if each.up}
-            if up != {name: self._site.address(name) for name in self._site.members}:
+            if up != {name: self.site.address(name) for name in self.site.members}:
                 continue
             with suppress(*PASSING):
                 *_, (count, agreed) = [each async for each in self._programs.client.maps.repair()]
@@ -158,7 +158,7 @@ class Audit:
         with suppress(*PASSING):
             if not await self._is_transaction_open():
                 return
-        async with self._site.client(self._site.login) as client:
+        async with self.site.client(self.site.login) as client:
             working = asyncio.ensure_future(client.transactions.work())
             try:
                 async for _ in self.attempts("the end of all transactions"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import timedelta
 from random import Random
 from typing import Any
 
@@ -146,12 +147,13 @@ def statement(key: str, value: Value) -> tuple[str, list[Any]]:
 
 
 class Topics(Kind):
-    """The value of a key is its last message. One topic is compacted."""
+    """The value of a key is its last message. One topic is compacted, and one expires."""
 
     service, restored_as = "streams", "topic"
 
     async def write(self, client: AsyncClient, name: str, key: str, value: Value) -> None:
-        topic = client.topic(name, values=int, partitions=2, compact=name == NAMES[0])
+        settings = {"compact": True} if name == NAMES[0] else {"keep": timedelta(days=1)}
+        topic = client.topic(name, values=int, partitions=2, **settings)
         await topic.send(value, key=key, headers={"padding": bytes((value or 0) % 3 * 2_000)})
 
     async def read(self, client: AsyncClient, name: str) -> dict[str, int]:

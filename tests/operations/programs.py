@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -32,11 +33,18 @@ from quorate.errors import (
     TransactionError,
     Unavailable,
 )
+from quorate.transactions import Plan
 
 PASSING = (Unavailable, OutcomeUnknown, DiskFull, StatementFailed, TransactionError, LockError)
 """What programs may get while nodes are down or full."""
 ORDER_KEYS = "ab"
 DEAD_CONNECTIONS_MAX = 5
+CHARGES: Counter[str] = Counter()
+"""How often the service that the cluster's plans call was called, for each order."""
+
+
+async def charge(order: str) -> None:
+    CHARGES[order] += 1
 
 
 class Programs:
@@ -140,6 +148,14 @@ class Programs:
     async def order_all(self) -> None:
         for key in ORDER_KEYS:
             await self.order(key)
+
+    async def queue_charge(self) -> str:
+        """Leave a plan to the workers, and return its order."""
+        order, plan = f"order {next(self._numbers)}", Plan()
+        CHARGES[order] = 0
+        plan.step(charge, order)
+        await self.client.transactions.start(plan, here=False)
+        return order
 
     async def lock(self) -> None:
         """Fail unless the fencing token is above all earlier ones."""

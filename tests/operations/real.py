@@ -9,15 +9,17 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 
 import msgspec
-from tests.operations.site import Halt, Site
+from tests.files.objects.places import collect
+from tests.operations.site import WORK_SECONDS, Halt, Site
 
 from quorate import AsyncClient, Credentials
 from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
-from quorate.errors import OutcomeUnknown
+from quorate.errors import ConfigurationError, OutcomeUnknown
 from quorate.hosting.recovery import Loss
 
 OPTIONS = ("--snapshot-entries", "50")
@@ -36,10 +38,13 @@ class RealSite(Site):
         self._nodes: dict[str, LocalNode] = {}
         self._wanted: set[str] = set()
         """The nodes that should run."""
+        self._others: list[RealSite] = []
 
     def close(self) -> None:
         for node in self._nodes.values():
             node.kill()
+        for other in self._others:
+            other.close()
 
     def address(self, name: str) -> str:
         return self._nodes[name].address
@@ -59,6 +64,11 @@ class RealSite(Site):
         self.members = [each.name for each in cluster.nodes]
         for name in self.members:
             self.start(name)
+
+    def beside(self) -> Site:
+        self._others.append(other := RealSite(self._new_directory()))
+        other._backups = self._backups
+        return other
 
     def _new_directory(self) -> Path:
         return self._directory / str(next(self._numbers))
@@ -106,7 +116,7 @@ class RealSite(Site):
             env=os.environ | self.environment,
         )
         output, errors = await process.communicate()
-        assert process.returncode in (0, 1, 3), errors.decode()
+        assert process.returncode in (0, 1, 2, 3), errors.decode()
         assert b"Traceback" not in errors, errors.decode()
         if process.returncode:
             raise OutcomeUnknown(errors.decode())
@@ -149,11 +159,42 @@ class RealSite(Site):
     async def save(self, keep: int) -> str:
         saved = await self._run("backup", "save", self._backups, "--keep", str(keep), "--json")
         backup: str = json.loads(saved)["id"]
-        await self._run("backup", "verify", self._backups, "--backup", backup, connects=False)
+        await self.verify(backup)
         return backup
 
-    async def restore(self, backup: str) -> None:
-        await self._run("backup", "restore", self._backups, "--backup", backup)
+    async def verify(self, backup: str) -> None:
+        await self._run("backup", "verify", self._backups, "--backup", backup, connects=False)
+
+    async def restore(self, backup: str, *, handover: bool = False) -> None:
+        options = ["--backup", backup, *["--handover"] * handover]
+        await self._run("backup", "restore", self._backups, *options)
+
+    async def try_move(self) -> None:
+        directory = self._new_directory()
+        (directory / "objects").mkdir(parents=True)
+        trial = f"file:{directory}/trial"
+        await self._run("migrate", "--once", self.url, trial, connects=False)
+        async with AsyncClient(trial) as client:
+            await client.transactions.work(timeout=WORK_SECONDS)
+        await self._try_move_of_objects(directory)
+
+    async def _try_move_of_objects(self, directory: Path) -> None:
+        """The cluster has its files on its nodes, so another store has some in an object store."""
+        archive, trial, place = (f"file:{directory}/{x}" for x in ("archive", "new", "objects"))
+        move = "migrate", "--once", archive, trial, "--source-files", place, "--target-files", place
+        async with AsyncClient(archive, files=place) as client:
+            await client.files.write("invoices/1", b"real")
+        try:
+            await self._run(*move, connects=False)
+        except OutcomeUnknown:
+            await self._run(*move, "--copy", connects=False)
+        async with AsyncClient(trial, files=place) as client:
+            await client.files.write("invoices/1", b"a smoke test")
+        async with AsyncClient(trial, files=place) as client:
+            with suppress(ConfigurationError):
+                await collect(client)
+        async with AsyncClient(archive, files=place) as client:
+            assert await client.files.read("invoices/1") == b"real"
 
     async def restore_one(self, backup: str, option: str, name: str, to: str) -> None:
         choice = ("--backup", backup, f"--{option}", name, "--as", to, "--replace")

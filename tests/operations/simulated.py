@@ -11,13 +11,14 @@ import sys
 import warnings
 from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from copy import copy
 from functools import cache
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 from msgspec.structs import replace
-from tests.operations.site import Halt, Site
+from tests.operations.site import WORK_SECONDS, Halt, Site
 
 from quorate import AsyncClient, Credentials
 from quorate.dht.server.service import MapTuning
@@ -26,6 +27,7 @@ from quorate.errors import MembershipRefused, Unavailable
 from quorate.files.server import garbage_collector
 from quorate.hosting.recovery import Loss
 from quorate.kv.machine import KeyValueMachine
+from quorate.migration import Migration
 from quorate.node import NodeConfig
 from quorate.node.config import Tuning
 from quorate.node.recovery import recover_cluster
@@ -59,7 +61,7 @@ class Machine(SimulatedNode):
 
 class SimulatedSite(Site):
     timeout = 5.0
-    can_fill_disks = True
+    can_fill_disks = can_set_clocks = True
 
     def __init__(self, seed: int, backups: Path) -> None:
         super().__init__()
@@ -128,6 +130,11 @@ class SimulatedSite(Site):
         self._addresses = {name: self._new_address() for name in self.members}
         for name in self.members:
             self._install(name, peers=self._peers())
+
+    def beside(self) -> Site:
+        other = copy(self)
+        other.members, other.login, other.machines = [], None, {}
+        return other
 
     async def join(self, name: str) -> None:
         with patch.dict(os.environ, self.environment):
@@ -209,6 +216,10 @@ class SimulatedSite(Site):
         files = self.machines[name].files
         files.capacity = None if free_bytes is None else files.used + free_bytes
 
+    def shift_clock(self, name: str, seconds: int) -> None:
+        process = self.machines[name].process if name else self._process
+        process.clock.wall_offset_ns += seconds * SECOND
+
     def exchange_file_disk(self, name: str, disk: str) -> None:
         self.machines[name].files.remove_tree(disk)
         self.machines[name].files.make_directory(disk)
@@ -285,9 +296,21 @@ class SimulatedSite(Site):
             backups = client.backups(self._backups)
             return (await backups.verify((await backups.save(keep=keep)).id)).id
 
-    async def restore(self, backup: str) -> None:
+    async def verify(self, backup: str) -> None:
         async with self._command() as client:
-            await client.backups(self._backups).restore(backup)
+            await client.backups(self._backups).verify(backup)
+
+    async def restore(self, backup: str, *, handover: bool = False) -> None:
+        async with self._command() as client:
+            restore = client.backups(self._backups).restore
+            await (restore(backup, handover=True) if handover else restore(backup))
+
+    async def try_move(self) -> None:
+        ports = self._process.ports
+        async with self._command() as client, AsyncClient("memory:", ports=ports) as trial:
+            (stopped := asyncio.Event()).set()
+            await Migration(client.store, trial.store, self.url, lambda *_: None).run(stopped)
+            await trial.transactions.work(timeout=WORK_SECONDS)
 
     async def restore_one(self, backup: str, option: str, name: str, to: str) -> None:
         async with self._command() as client:

@@ -10,6 +10,8 @@ from quorate import AsyncClient, Credentials
 from quorate.hosting.recovery import Loss
 
 ROOT = Credentials(user="root", password="secret")
+WORK_SECONDS = 2.0
+"""For so long a worker runs on a rehearsal or a trial store."""
 
 
 class Halt(enum.StrEnum):
@@ -24,6 +26,7 @@ class Site(ABC):
     timeout: float
     """For the calls of programs."""
     can_fill_disks = False
+    can_set_clocks = False
     file_disks: tuple[str, ...] = ()
 
     def __init__(self) -> None:
@@ -56,6 +59,10 @@ class Site(ABC):
         """Start a new cluster, whose nodes become the `members`."""
 
     @abstractmethod
+    def beside(self) -> Site:
+        """Return other machines, without a cluster yet, that reach these and their backups."""
+
+    @abstractmethod
     async def join(self, name: str) -> None:
         """Start a node that was added, with an empty disk."""
 
@@ -75,6 +82,10 @@ class Site(ABC):
 
     def limit_disk(self, name: str, free_bytes: int | None) -> None:
         """Leave so much space on a disk; None: plenty."""
+        raise NotImplementedError
+
+    def shift_clock(self, name: str, seconds: int) -> None:
+        """Move the wall clock of a member, or with "" that of the programs and commands."""
         raise NotImplementedError
 
     def exchange_file_disk(self, name: str, disk: str) -> None:
@@ -112,7 +123,14 @@ class Site(ABC):
         """Save a backup, verify it, and return its id."""
 
     @abstractmethod
-    async def restore(self, backup: str) -> None: ...
+    async def verify(self, backup: str) -> None: ...
+
+    @abstractmethod
+    async def restore(self, backup: str, *, handover: bool = False) -> None: ...
+
+    @abstractmethod
+    async def try_move(self) -> None:
+        """Migrate to a trial store with the options of a real move, and use that store."""
 
     @abstractmethod
     async def restore_one(self, backup: str, option: str, name: str, to: str) -> None:

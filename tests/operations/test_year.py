@@ -23,12 +23,13 @@ SEASONS = {
     "members": ("restart_one", "grow", "shrink", "replace", "change_addresses", "restart_all"),
     "losses": ("turn_accounts_on", "lose_disk", "change_copies", "grow", "lose_minority"),
     "backups": ("back_up", "restore_one", "lose_majority", "restore_everything"),
+    "copies": ("rehearse", "try_move", "hand_over"),
 }
 """A cluster of three can do each of these, and all in this order."""
 
 
 def test_a_year_with_every_procedure_loses_nothing() -> None:
-    procedures = (*chain(*SEASONS.values()), "fill_disks")
+    procedures = ("set_clock_wrong", *chain(*SEASONS.values()), "fill_disks")
     simulate(0, len(procedures), procedures)
 
 

@@ -13,11 +13,11 @@ import pytest
 from tests.operations.audit import Audit, Found, unavailable_in
 from tests.operations.kinds import KINDS, NAMES, UNREADABLE, items_of, things_in, things_of
 from tests.operations.ledger import Ledger, State, Thing
-from tests.operations.programs import PASSING, Programs
-from tests.operations.site import ROOT, Halt, Site
+from tests.operations.programs import CHARGES, PASSING, Programs
+from tests.operations.site import ROOT, WORK_SECONDS, Halt, Site
 
 from quorate import Access, Credentials, Permission
-from quorate.errors import MembershipRefused, PermissionDenied, Unauthenticated
+from quorate.errors import InvalidRequest, MembershipRefused, PermissionDenied, Unauthenticated
 from quorate.hosting.recovery import LOST, Damage, Loss
 from quorate.store.health import STORE
 
@@ -91,6 +91,10 @@ class Year:
             "lose_majority": 2 * (size > 1),
             "back_up": 2,
             "restore_everything": 2 * bool(self._backups),
+            "rehearse": 2,
+            "try_move": 1,
+            "hand_over": 1,
+            "set_clock_wrong": 2 * site.can_set_clocks,
             "restore_one": 2 * bool(self._backups),
             "turn_accounts_on": site.login is None,
             "fill_disks": site.can_fill_disks,
@@ -210,11 +214,15 @@ class Year:
             await self._add(next(self._names))
 
     async def back_up(self) -> None:
-        async with self._load():
+        await self._back_up(self._load())
+
+    async def _back_up(self, load: AbstractAsyncContextManager[None]) -> Backup:
+        async with load:
             begin = self._ledger.mark()
             backup = await self._site.save(BACKUPS_KEPT)
             saved = Backup(backup, self._ledger.since(begin), self._site.login is not None)
         self._backups = [*self._backups, saved][-BACKUPS_KEPT:]
+        return saved
 
     async def restore_everything(self) -> None:
         """backup.md"""
@@ -222,7 +230,78 @@ class Year:
         await self._halt(self._site.members)
         self._site.login = None
         self._found(self._chance.choice((1, 2, 3, 3, 5)))
-        await self._site.restore(backup.id)
+        await self._site.restore(backup.id, handover=True)
+        await self._go_on_from(backup)
+
+    async def rehearse(self) -> None:
+        """backup.md: with all that production does, beside production."""
+        await self._settle()
+        order = await self._programs.queue_charge()
+        await self.back_up()
+        other = self._site.beside()
+        other.found(1)
+        await other.restore(self._backups[-1].id)
+        other.login = self._site.login
+        async with self._load(), other.client(other.login) as client:
+            await client.transactions.work(timeout=WORK_SECONDS)
+            await other.save(keep=1)
+        await other.halt(*other.members, Halt.KILL)
+        for backup in self._backups:
+            await self._site.verify(backup.id)
+        await self._check_charged_by_production(order)
+
+    async def try_move(self) -> None:
+        """migrate.md"""
+        await self._settle()
+        order = await self._programs.queue_charge()
+        await self._site.try_move()
+        await self._check_charged_by_production(order)
+
+    async def hand_over(self) -> None:
+        """backup.md: to a new cluster, while the old one and its worker were forgotten."""
+        await self._settle()
+        backup, old = await self._back_up(nullcontext()), self._site
+        self._site = self._audit.site = old.beside()
+        async with old.client(old.login) as forgotten:
+            working = asyncio.ensure_future(forgotten.transactions.work())
+            self._found(self._chance.choice((1, 3)))
+            await self._restore_in_place_of(old, backup)
+            for call in (working, forgotten.kv.put("red/a", "0")):
+                with pytest.raises(InvalidRequest, match="handed over"):
+                    await call
+        await asyncio.gather(*(old.halt(name, Halt.KILL) for name in old.members))
+        await self._go_on_from(backup)
+
+    async def _restore_in_place_of(self, old: Site, backup: Backup) -> None:
+        self._site.login = None
+        if old.login is not None:  # the same login has to seal the old cluster
+            async with self._site.client(None) as client:
+                await client.accounts.add_user(ROOT.user, ROOT.password)
+                await client.accounts.grant_role(ROOT.user, "root")
+                await client.accounts.enable()
+            self._site.login = ROOT
+        await self._site.restore(backup.id, handover=True)
+
+    async def set_clock_wrong(self) -> None:
+        """By days, for a while: that of the programs, or of one of at least three members."""
+        members = self._site.members
+        names = self._chance.choice(([""], *[self._some(len(members))] * 2 * (len(members) > 2)))
+        seconds = self._chance.choice((-9, 3, 9)) * 86_400
+        await self._settle()
+        for name in names:
+            self._note(f"the clock of {name or 'the programs'} is off by {seconds} s")
+            self._site.shift_clock(name, seconds)
+            await self._programs.write_some(may_fail=True)
+            await asyncio.sleep(5)
+            self._site.shift_clock(name, -seconds)
+            await asyncio.sleep(10)
+
+    async def _check_charged_by_production(self, order: str) -> None:
+        assert not CHARGES[order], "a copy has called production's service"
+        await self._audit.check()
+        assert CHARGES[order] == 1
+
+    async def _go_on_from(self, backup: Backup) -> None:
         self._site.login = ROOT if backup.has_accounts else None
         self._ledger.restore(backup.state)
         await self._restart_programs()

@@ -80,6 +80,8 @@ restore:
   enabled: false
   # Empty: the last backup.
   id: ""
+  # Whether the new cluster replaces the one that saved the backup, and seals it. Otherwise it is a copy.
+  handover: false
 
 tls:
   # Without certificates, everybody who reaches the nodes can read and change everything.

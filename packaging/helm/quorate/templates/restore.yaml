@@ -1,6 +1,7 @@
 {{- if (.Values.restore).enabled }}
 {{- $restore := list "restore" (include "quorate.backup.place" .) "--timeout=300" }}
 {{- with .Values.restore.id }}{{ $restore = append $restore (printf "--backup=%s" .) }}{{ end }}
+{{- if .Values.restore.handover }}{{ $restore = append $restore "--handover" }}{{ end }}
 apiVersion: batch/v1
 kind: Job
 metadata:

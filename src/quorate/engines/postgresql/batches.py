@@ -43,11 +43,10 @@ SESSION_SECONDS: Final = 300.0
 """Half of the time for which the store keeps the session of a batch that it has run."""
 ASK_TIME: Final = b"SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
 ASK_SERVER: Final = (
-    b"SELECT coalesce(('x' || left(encode(sha256(convert_to("
-    b"regexp_replace(origin, '/[^/]*', ''), 'UTF8')), 'hex'), 15))::bit(60)::bigint, 0) "
+    b"SELECT coalesce(split_part(origin, '/', 1)::bigint # split_part(origin, '/', 3)::bigint, 0) "
     b'FROM "%b".head'
 )
-"""A hash of the ids of the cluster, the database and the table, without the timeline."""
+"""Combines the ids of the cluster and the database. It is 0 on a server that hides them."""
 PLAIN_SQL: Final = b"SELECT "
 """How the reads begin that need no function, and so work with the schema of every release."""
 DISK_FULL: Final = "53100"

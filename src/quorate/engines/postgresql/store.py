@@ -221,7 +221,7 @@ class PostgreSqlStore:
         await self._read_ownership()  # the first call after a restore updates the origin
         query = ASK_SERVER % self._address.schema.encode()
         found = _as(int, await self._reads.ask(query, self._timeout))
-        return f"{found:x}" if found else ""
+        return f"{found:x}/{self._address.schema}" if found else ""
 
     async def drop(self) -> None:
         """Delete the schema with all that is in it, and close the store. Raises Unavailable."""

@@ -1,0 +1,17 @@
+from __future__ import annotations
+
+import pytest
+from tests.ownership.shop import Operator
+
+from quorate import handover
+from quorate.engines import seal_check
+
+
+@pytest.fixture
+def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Operator:
+    """An operator whose handovers wait less. All clients are in this process, and follow suit."""
+    monkeypatch.setattr(seal_check, "FRESH_SECONDS", 0.1)
+    monkeypatch.setattr(seal_check, "WATCHED_SECONDS", 0.2)
+    for module in (seal_check, handover):
+        monkeypatch.setattr(module, "VALID_SECONDS", 0.3)
+    return Operator(capsys)
