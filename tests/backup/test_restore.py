@@ -278,7 +278,7 @@ async def restored_numbers(cluster: Cluster, place: Path, backup: str | None) ->
         return not (await client.kv.range(prefix="quorate.transactions/open/")).items
 
     async with cluster.client() as client:
-        await client.backups(place).restore(backup)
+        await client.backups(place).restore(backup, handover=True)
         worker = asyncio.ensure_future(client.transactions.work())
         await until(have_ended)
         worker.cancel()
@@ -381,7 +381,7 @@ def test_a_branch_that_its_database_has_lost_is_not_saved_as_committed(
             return (await client.kv.range(prefix="quorate.transactions/parked/")).items
 
         async with cluster.client() as client:
-            await client.backups(tmp_path).restore()
+            await client.backups(tmp_path).restore(handover=True)
             worker = asyncio.ensure_future(client.transactions.work())
             await until(is_parked)
             worker.cancel()

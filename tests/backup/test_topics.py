@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 def after_restore(place: Path, check: Callable[[AsyncClient], Awaitable[None]]) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
-            await client.backups(place).restore()
+            await client.backups(place).restore(handover=True)
             await asyncio.sleep(5)  # virtual time, in which shards forget what the store lacks
             working = asyncio.ensure_future(client.transactions.work())
             await ended(client)

@@ -259,7 +259,8 @@ def test_a_source_that_keeps_changing_is_named_and_can_be_copied_again(
     source.create("/old")
     with monkeypatch.context() as patch:
         change_after_walks(patch, *[lambda: source.set("/busy", b"")] * 100)
-        done = migrate()
+        assert "nothing was copied" in migrate().error
+        done = migrate("--copy")
     assert done.code == 1
     assert (
         f"NOT a consistent snapshot, because these kept changing: {source.top}/busy\n" in done.out

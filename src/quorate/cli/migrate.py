@@ -181,6 +181,9 @@ def _add_maps(parser: argparse.ArgumentParser) -> None:
         help=f"only record that this store's maps are now at this URL, or on its `{NODES}`, "
         "without copying anything. Stop your programs first",
     )
+    parser.add_argument(
+        "--force", action="store_true", help="with --adopt-maps: accept an unfinished copy"
+    )
 
 
 def run(arguments: list[str]) -> int:
@@ -214,6 +217,8 @@ def _check_options(parsed: argparse.Namespace) -> None:
             raise InvalidRequest(f"--source-{part} needs --target-{part}")
         if is_moved and parsed.znodes:
             raise InvalidRequest(f"--znodes does not move {part}: leave out --target-{part}")
+    if parsed.force:
+        raise InvalidRequest("--force needs --adopt-maps")
     if parsed.target is None and (parsed.copy or parsed.handover):
         raise InvalidRequest(
             "--copy and --handover need a target store: the maps alone always move"
@@ -353,7 +358,9 @@ async def _change_record(arguments: argparse.Namespace) -> None:
         if arguments.unlock_maps:
             await migrate_maps.unlock_maps(client)
         else:
-            await migrate_maps.adopt_maps(client, arguments.adopt_maps, arguments.timeout)
+            await migrate_maps.adopt_maps(
+                client, arguments.adopt_maps, arguments.timeout, force=arguments.force
+            )
 
 
 async def _move_only_maps(arguments: argparse.Namespace) -> MapsReport:

@@ -66,9 +66,14 @@ async def migration_of(
             def told(phase: str, entries: int) -> None:
                 progress.update(bar, description=phase, completed=entries, visible=True)
 
-            migration = MapMigration(one, other, real_ports().clock, told)
+            migration = MapMigration(
+                one, other, real_ports().clock, told, is_handed_over=arguments.handover
+            )
             await migration.check()
-            yield migration
+            try:
+                yield migration
+            finally:
+                await migration.withdraw()
     finally:
         # Only now are the engines closed, so that none of their writes can follow.
         if migration is not None and not await migration.release():
@@ -99,13 +104,13 @@ async def unlock_maps(client: AsyncClient) -> None:
     print("the maps are unlocked" if was_locked else "the maps were not locked")
 
 
-async def adopt_maps(client: AsyncClient, place: str, seconds: float) -> None:
+async def adopt_maps(client: AsyncClient, place: str, seconds: float, *, force: bool) -> None:
     """Make a place the home of a store's maps as it is, and say so."""
     nodes = client.maps.engine.nodes("nodes") if isinstance(client.store, ClusterStore) else None
     lock = MoveLock(client.store, nodes)
     try:
         async with _side(client, place, seconds) as side:
-            await adopt(side, lock)
+            await adopt(side, lock, force=force)
     finally:
         if not await lock.release():
             print(STILL_LOCKED, file=sys.stderr)

@@ -14,9 +14,10 @@ nodes by this record:
     a copy      A move has begun to fill it (`has_copy` for the nodes). It serves no program.
     left        The maps have moved away (for the nodes, another `id`). It serves no program.
 
-A run locks the record (`move`), marks an empty target as a copy, fills it, and compares. Then it
-marks the source as left, records the target, removes the target's mark, and frees the lock. In
-this order, at most one place is in use wherever the run is killed.
+A run locks the record (`move`), and waits until all connected programs know that. It marks an empty
+target as a copy, fills it, and compares. Then it marks the source as left, records the target,
+removes the target's mark, and frees the lock. In this order, at most one place is in use wherever
+the run is killed.
 
 Invariants:
 
@@ -26,8 +27,8 @@ Invariants:
 3. `move` and `has_copy` are about one cluster at one time. Backups and moves of the store carry
    only the place (`settled`).
 4. A store that has chosen a place never becomes UNDECIDED again.
-5. Every state has a way out: `--unlock-maps` frees a lock, and `--adopt-maps` puts any place in
-   use and records it. Neither changes an entry.
+5. Every state has a way out: `--unlock-maps` frees a lock, and `--adopt-maps --force` puts any
+   place in use and records it. Neither changes an entry.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ UNDECIDED: Final = ""
 ADOPT: Final = "quorate migrate STORE --adopt-maps"
 INCOMPLETE: Final = (
     "the nodes have only an unfinished copy of the maps: run that `quorate migrate` again, or "
-    f"accept what they have with `{ADOPT} {NODES}`"
+    f"accept what they have with `{ADOPT} {NODES} --force`"
 )
 
 

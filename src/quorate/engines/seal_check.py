@@ -14,10 +14,15 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from quorate.engines.resumable_watch import ResumableWatch
-from quorate.errors import OutcomeUnknown, PermissionDenied, QuorateError
+from quorate.errors import (
+    CLIENT_CLOSED,
+    OutcomeUnknown,
+    PermissionDenied,
+    QuorateError,
+    Unavailable,
+)
 from quorate.platforms import clocks
-from quorate.runtime.concurrency.setup_lock import SetupLock
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.store.ownership import NO_RECORD, changes_only_ownership, seal_in
 from quorate.store.types import KeyValue
 
@@ -44,7 +49,7 @@ class SealCheck:
         self._scope = scope
         self._record = NO_RECORD
         self._read_at = -math.inf
-        self._reading = SetupLock()
+        self._reading: asyncio.Task[QuorateError | None] | None = None
         self._waiting = 0
         self._polling: asyncio.Task[None] | None = None
 
@@ -89,20 +94,36 @@ class SealCheck:
                     watch.fail(refusal)
 
     async def _refresh(self) -> None:
+        """Wait for a reading. All callers share it, and go on together, in their order."""
+        if self._age() <= FRESH_SECONDS:
+            while self._waiting:  # noqa: ASYNC110  they are woken already
+                await asyncio.sleep(0)
+            return
+        if self._reading is None or self._reading.done():
+            self._reading = asyncio.create_task(self._read_record(), name="seal")
+        reading = self._reading  # it ends with an error when the store is closed
         self._waiting += 1
         try:
-            async with self._reading.held():
-                if self._age() > FRESH_SECONDS:
-                    began = _now()
-                    with suppress(PermissionDenied):  # its role is older than this key
-                        self._record = seal_in(await self._read())
-                    self._read_at = began
+            await ended(reading)
         finally:
             self._waiting -= 1
+        if error := Unavailable(CLIENT_CLOSED) if reading.cancelled() else reading.result():
+            raise error
+
+    async def _read_record(self) -> QuorateError | None:
+        began = seconds_now()
+        try:
+            with suppress(PermissionDenied):  # its role is older than this key
+                self._record = seal_in(await self._read())
+        except QuorateError as error:
+            return error
+        self._read_at = began
+        return None
 
     def _age(self) -> float:
-        return _now() - self._read_at
+        return seconds_now() - self._read_at
 
 
-def _now() -> float:
+def seconds_now() -> float:
+    """Return a monotonic time that goes on while the machine sleeps."""
     return clocks.with_sleep_ns() / 1e9

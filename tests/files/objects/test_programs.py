@@ -22,7 +22,7 @@ from tests.shared_servers import SharedServers
 from quorate import AsyncClient, Client
 from quorate.cli.local_cluster import free_ports
 from quorate.client.engine_table import addresses_of
-from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.errors import InvalidRequest, StoreSealed
 
 
 def quorate(*arguments: str, before: str = "", **environment: str) -> subprocess.CompletedProcess:
@@ -182,10 +182,11 @@ def test_files_move_from_nodes_to_a_bucket_stay_there_and_move_back(
         (third, last, place, "nodes"),
     ):
         options = "--source-files", places[0], "--target-files", places[1]
+        options += ("--handover",) if source == second else ()
         done = quorate("migrate", "--once", "--json", source, target, *options)
         assert not done.returncode, done.stderr + done.stdout
         assert json.loads(done.stdout)["equal"]
-    with pytest.raises(ConfigurationError, match="taken over"), Client(second, files=place) as old:
+    with pytest.raises(StoreSealed), Client(second, files=place) as old:
         old.files.collect_garbage(once=True)
     with Client(last) as client:
         info = client.files.info("top/inner/file")._replace(version=0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from contextvars import Context
@@ -21,17 +22,20 @@ from quorate.dht.client.encoded_keys import (
 from quorate.dht.client.engine import MapEngine
 from quorate.dht.client.home_check import HomeCheck
 from quorate.dht.client.listing import MapInfo
-from quorate.dht.client.marks import IN_USE, MARKS, read_mark
+from quorate.dht.client.marks import IN_USE, MARKS, may_be_moving, read_mark
 from quorate.dht.client.router import Router
 from quorate.dht.functions import ValueEncoding
 from quorate.dht.keys import KEY_BYTES_MAX, KINDS, MERGING, PLAIN, SERIAL, map_of, name_of
 from quorate.dht.requests import Found, Page, Version
 from quorate.engines.maps.port import Entries, Entry, KeyWrite, MapStore
+from quorate.engines.seal_check import FRESH_SECONDS, VALID_SECONDS, seconds_now
 from quorate.errors import (
     CLIENT_CLOSED,
     ChangeUnknown,
     InvalidRequest,
     LimitExceeded,
+    OutcomeUnknown,
+    QuorateError,
     Unavailable,
     UnsupportedByEngine,
 )
@@ -61,7 +65,9 @@ class ExternalEngine(MapEngine):
         self._id = ""
         self._connecting: asyncio.Task[str] | None = None
         self.is_agreed = False
-        """Whether the store's record names this engine, so that no call needs to ask again."""
+        """Whether the store's record names this engine, so that calls need not ask it."""
+        self._agreed_at = -math.inf
+        """When this client last began to make sure that no move has begun."""
         self._arrived = self._checked = self._waiting = 0
         self._encoded_keys = {kind: ExternalKeyClient(self, kind) for kind in (PLAIN, SERIAL)}
 
@@ -76,13 +82,18 @@ class ExternalEngine(MapEngine):
         self._owner.check()
         if self.is_closed:
             raise Unavailable(CLIENT_CLOSED)
-        if self.is_agreed and not self._waiting:  # a call must not overtake those that wait
+        # A call must not overtake those that wait.
+        if self.is_agreed and not self._waiting and self._age() <= FRESH_SECONDS:
             return self._id
         self._arrived = mine = self._arrived + 1
         self._waiting += 1
         try:
             async with self._setup.held():
                 self._id = self._id or await self._connect()
+                began = seconds_now()
+                if self.is_agreed and self._age() > FRESH_SECONDS:
+                    self.is_agreed = not await may_be_moving(self.store, _level_of_marks(level))
+                    self._agreed_at = began
                 # A check that began after a read did is good for that one too.
                 if not self.is_agreed and (writes or mine > self._checked):
                     arrived = self._arrived
@@ -90,10 +101,26 @@ class ExternalEngine(MapEngine):
                     self.is_agreed = self._home is None or await self._home.check(
                         self._id, self.url, in_use, writes=writes, records=writes and records
                     )
-                    self._checked = arrived
+                    self._checked, self._agreed_at = arrived, began
         finally:
             self._waiting -= 1
         return self._id
+
+    async def write(
+        self, send: Callable[[], Awaitable[Result]], level: MapConsistency | None = None
+    ) -> Result:
+        """Send a write when `ready`. Raises OutcomeUnknown if a move may have missed it."""
+        await self.ready(level, writes=True)
+        result = await send()
+        if self._age() > VALID_SECONDS or not self.is_agreed:
+            try:
+                await self.ready(level, writes=True)
+            except QuorateError as error:
+                raise OutcomeUnknown(f"a move may have missed this write: {error}") from error
+        return result
+
+    def _age(self) -> float:
+        return 0 if self._home is None else seconds_now() - self._agreed_at
 
     async def _connect(self) -> str:
         """Connect in a task that outlives its caller, who may have less time than this takes."""
@@ -108,9 +135,7 @@ class ExternalEngine(MapEngine):
         return task.result()
 
     async def _need_in_use(self, level: MapConsistency | None) -> None:
-        # A call at ONE must work without a majority.
-        level = level if level is MapConsistency.ONE else MapConsistency.QUORUM
-        if (mark := await read_mark(self.store, level)) != IN_USE:
+        if (mark := await read_mark(self.store, _level_of_marks(level))) != IN_USE:
             raise mark.refusal(self.url)
 
     def lacks(self, what: str, others: str = "Quorate's nodes") -> UnsupportedByEngine:
@@ -178,16 +203,15 @@ class ExternalKeyClient(EncodedKeyClient):
         """Write an encoded key; return its version."""
         wanted, name = self._level(level), map_of(write[0])
         checked = self._checked(name, write)
-        await self._engine.ready(wanted, writes=True)
-        return Version(*await self._store.put(name, checked, wanted))
+        put = partial(self._store.put, name, checked, wanted)
+        return Version(*await self._engine.write(put, wanted))
 
     async def put_many(self, writes: Sequence[Write], level: MapConsistency | None) -> None:
         """Write some encoded keys of one map."""
         if writes:
             wanted, name = self._level(level), map_of(writes[0][0])
             checked = [self._checked(name, write) for write in writes]
-            await self._engine.ready(wanted, writes=True)
-            await self._store.put_many(name, checked, wanted)
+            await self._engine.write(partial(self._store.put_many, name, checked, wanted), wanted)
 
     async def compare_and_set(self, write: Write, expected: bytes | None, /) -> bool:
         """Write an encoded key if its value is `expected`; return True if it was."""
@@ -195,8 +219,9 @@ class ExternalKeyClient(EncodedKeyClient):
             raise needs_serial("compare_and_set")
         name = map_of(write[0])
         checked = self._checked(name, write)
-        await self._engine.ready(writes=True)
-        return await self._store.compare_and_set(name, checked, expected)
+        return await self._engine.write(
+            partial(self._store.compare_and_set, name, checked, expected)
+        )
 
     async def resolve(self, _: ChangeUnknown, /) -> bool:
         """Raise UnsupportedByEngine."""
@@ -306,6 +331,11 @@ async def maps_in(store: MapStore) -> list[MapInfo]:
     """Return the maps that have entries in a connected database, whatever its mark says."""
     names = (each for each in await store.names() if each != MARKS)
     return sorted(MapInfo(name_of(each), KINDS[each[:1]]) for each in names)
+
+
+def _level_of_marks(level: MapConsistency | None) -> MapConsistency:
+    """A call at ONE must work without a majority."""
+    return level if level is MapConsistency.ONE else MapConsistency.QUORUM
 
 
 def _found(entry: Entry) -> Found:

@@ -18,6 +18,8 @@ from quorate.protocol.leaderless import MapConsistency
 
 MARKS: Final = map_prefix("", PLAIN)
 KEY: Final = b"mark"
+MOVING: Final = b"moving"
+"""While this entry exists, connected clients keep asking the store whether the maps are moving."""
 
 
 class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -33,7 +35,7 @@ class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
         if self.copy_of:
             return ConfigurationError(
                 f"{url} has only an unfinished copy of maps: run that `quorate migrate` again, or "
-                f"accept what it has with `{ADOPT} URL`"
+                f"accept what it has with `{ADOPT} URL --force`"
             )
         return ConfigurationError(
             f"the maps have moved from {url} to {self.left_for}: use them there. If the store "
@@ -63,6 +65,18 @@ async def write_mark(store: MapStore, mark: Mark) -> None:
     await store.put(MARKS, (KEY, value, 0), MapConsistency.QUORUM)
 
 
-async def need_right_to_mark(store: MapStore) -> None:
-    """Raise PermissionDenied if the user may not write a mark. This changes no mark."""
-    await store.put(MARKS, (b"probe", None, 0), MapConsistency.QUORUM)
+async def announce_move(store: MapStore, *, is_over: bool = False) -> None:
+    """Tell the connected clients to ask the store, or that they no longer need to.
+
+    Raises PermissionDenied if the user may not write a mark.
+    """
+    level = MapConsistency.ALL if store.capabilities.level_all else MapConsistency.QUORUM
+    await store.put(MARKS, (MOVING, None if is_over else b"1", 0), level)
+
+
+async def may_be_moving(store: MapStore, level: MapConsistency) -> bool:
+    """Return whether a move has announced itself. Where all replicas know that, one is asked."""
+    entry = await store.get(
+        MARKS, MOVING, MapConsistency.ONE if store.capabilities.level_all else level
+    )
+    return entry is not None and entry.value is not None

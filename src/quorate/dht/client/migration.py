@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -16,14 +18,21 @@ from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.client.home_check import need_all_maps, read_home
 from quorate.dht.client.listing import MapInfo
 from quorate.dht.client.map_client import MapClient
-from quorate.dht.client.marks import IN_USE, Mark, need_right_to_mark, read_mark, write_mark
+from quorate.dht.client.marks import IN_USE, Mark, announce_move, read_mark, write_mark
 from quorate.dht.client.move_lock import NEEDS_RECORD, MoveLock
 from quorate.dht.home import ADOPT, INCOMPLETE, NODES, Home
 from quorate.dht.keys import PLAIN, SERIAL, key_of, map_prefix
 from quorate.engines.maps.port import MapStore
-from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied, UnsupportedByEngine
+from quorate.engines.seal_check import VALID_SECONDS
+from quorate.errors import (
+    ConfigurationError,
+    InvalidRequest,
+    PermissionDenied,
+    QuorateError,
+    UnsupportedByEngine,
+)
 from quorate.runtime.ports import Clock
-from quorate.store.ownership import current_ownership
+from quorate.store.ownership import read_ownership
 from quorate.store.port import Store
 
 ROWS_AT_ONCE: Final = 1_000
@@ -54,16 +63,25 @@ class MapsReport(NamedTuple):
 class MapMigration:
     """Copies the maps of `source` to `target`. Both may belong to the same store.
 
-    `told` is called with what is being done, and with the number of entries so far.
+    `told` is called with what is being done, and with the number of entries so far. Another store
+    keeps its maps, unless it `is_handed_over`, and so sealed during `run`.
     """
 
     def __init__(
-        self, source: Side, target: Side, clock: Clock, told: Callable[[str, int], None]
+        self,
+        source: Side,
+        target: Side,
+        clock: Clock,
+        told: Callable[[str, int], None],
+        *,
+        is_handed_over: bool = False,
     ) -> None:
         self._source = source
         self._target = target
         self._clock = clock
         self._told = told
+        self._leaves_source = is_handed_over or source.store is target.store
+        self._announced: MapStore | None = None
         locked = (source, target) if source.store is target.store else (target,)
         nodes = (side.maps.engine.nodes("nodes") for side in locked if side.home.id == NODES)
         self._lock = MoveLock(target.store, next(nodes, None))
@@ -136,10 +154,12 @@ class MapMigration:
         self._target = self._locked(self._target)
         await self.check()
         if (left := self._left_database()) is not None:
-            ownership = await current_ownership(self._source.store)
-            if not ownership.owns(self._source.home.id):
+            ownership, _ = await read_ownership(self._source.store)
+            if self._source.home.id in ownership.borrowed:
                 raise InvalidRequest(f"the maps can't leave {left.url}: {ownership.as_copy}")
-            await need_right_to_mark(left)
+            await announce_move(left)
+            self._announced = left
+            await asyncio.sleep(VALID_SECONDS)
         if (database := self._target.database) is None:
             await self._lock.record(lambda home: replace(home, has_copy=True))
         else:
@@ -164,6 +184,7 @@ class MapMigration:
         """Record that the maps are at the target. Clients that name the source are refused then."""
         await self._need_target()
         if (left := self._left_database()) is not None:
+            self._announced = None  # it stays, for programs that are idle now
             await write_mark(left, Mark(left_for=self._target.home.url or "the store's nodes"))
         if self._target.database is not None:
             # Without its mark and without a record, a forgotten copy could be taken for the maps.
@@ -178,9 +199,15 @@ class MapMigration:
         """
         return await self._lock.release()
 
+    async def withdraw(self) -> None:
+        """Spare the source's programs further questions to the store, unless the maps have left."""
+        if self._announced is not None:
+            with suppress(QuorateError):
+                await announce_move(self._announced, is_over=True)
+
     def _left_database(self) -> MapStore | None:
-        """Return the database that the move abandons. That of another store stays its home."""
-        return self._source.database if self._source.store is self._target.store else None
+        """Return the database that the move abandons."""
+        return self._source.database if self._leaves_source else None
 
     async def _need_target(self) -> None:
         """Raise InvalidRequest unless this run still owns the lock and the target."""

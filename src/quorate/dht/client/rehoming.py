@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.dht.client.home_check import read_home, write_home
-from quorate.dht.client.marks import IN_USE, write_mark
+from quorate.dht.client.marks import IN_USE, read_mark, write_mark
 from quorate.dht.client.migration import Side
 from quorate.dht.client.move_lock import MoveLock
 from quorate.dht.home import Home
@@ -13,12 +13,28 @@ from quorate.errors import InvalidRequest
 from quorate.store.port import Store
 
 
-async def adopt(place: Side, lock: MoveLock) -> None:
-    """Put a place in use as it is, and record it. Release the lock afterwards."""
+async def adopt(place: Side, lock: MoveLock, *, force: bool = False) -> None:
+    """Put a place in use as it is, and record it. Release the lock afterwards.
+
+    Raises InvalidRequest for the unfinished copy of a move, unless it is forced.
+    """
     await lock.acquire()
+    if not force and await _is_unfinished(place):
+        raise InvalidRequest(
+            f"{place.home.url or 'the nodes'} got only an unfinished copy of the maps: run that "
+            "`quorate migrate` again, or pass --force to accept that entries may be missing"
+        )
     if place.database is not None:
         await write_mark(place.database, IN_USE)
     await lock.record(lambda _: place.home)
+
+
+async def _is_unfinished(place: Side) -> bool:
+    home, _ = await read_home(place.store)
+    if place.database is None:
+        return home.has_copy
+    # A move records its target only when that is complete.
+    return home.id != place.home.id and bool((await read_mark(place.database)).copy_of)
 
 
 async def unlocked_home(store: Store) -> Home:
