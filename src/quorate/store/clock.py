@@ -66,7 +66,7 @@ class StoreClock:
         self._resolution_ms = resolution_ms
         self._last: StoreTime | None = None
         self._asking: asyncio.Task[StoreTime] | None = None
-        self._has_warned = False
+        self._was_told = False
 
     async def read(self) -> StoreTime:
         """Return a recent reading. Concurrent callers share one request."""
@@ -81,9 +81,11 @@ class StoreClock:
     async def _refresh(self) -> StoreTime:
         began = self._clock.monotonic()
         told = await self._ask()
+        if told is None and self._last is not None and self._was_told:
+            told = self._last.now_ms, self._last.stamp_ms  # a server may have failed just now
+        self._was_told = told is not None
         own = self._clock.wall() // MILLISECOND
-        if told is None and not self._has_warned:
-            self._has_warned = True
+        if told is None and self._last is None:
             logger.warning("the store's servers don't tell their time: ages go by this machine's")
         # The answer is up to a round trip old. Within that, a correct clock here is more exact.
         slack = (self._clock.monotonic() - began) // MILLISECOND + self._resolution_ms

@@ -101,7 +101,9 @@ class EtcdStore:
         self._closed = False
         self.accounts = EtcdAccounts(self._ask, self._ask_once)
         """The users and roles."""
-        self.server_clock = StoreClock(lambda: ask_time(addresses, tls), None, RESOLUTION_MS)
+        self.server_clock = StoreClock(
+            lambda: ask_time(addresses, tls, timeout), None, RESOLUTION_MS
+        )
 
     @property
     def connection(self) -> ServerConnection:
