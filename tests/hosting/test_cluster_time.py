@@ -15,13 +15,14 @@ from quorate.cli.local_cluster import free_ports
 from quorate.dht.keys import PLAIN, map_prefix
 from quorate.dht.requests import GetKeys, KeysFound, MapRequest
 from quorate.dht.server.hosted import Maps
-from quorate.hosting.cluster_time import BOUND_MS, ClusterTime
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.service import Caller
 from quorate.node import Node, NodeConfig
 from quorate.protocol.placement import encode_key
 from quorate.protocol.raft.membership import Member, bootstrap
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.real.ports import RealClock, real_ports
+from quorate.store.health import CLOCK_SKEW_MS
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS
@@ -100,7 +101,7 @@ def test_a_clock_that_was_set_counts_at_once() -> None:
 def test_a_clock_is_trusted_while_most_others_agree_with_it() -> None:
     time = ClusterTime(SetClock())
     assert time.complaint() == ""
-    time.told(1, NOW_MS - BOUND_MS)
+    time.told(1, NOW_MS - CLOCK_SKEW_MS)
     time.told(2, NOW_MS - HOUR_MS)
     assert time.complaint() == ""
     time.told(1, NOW_MS + 120_000)

@@ -401,6 +401,15 @@ def test_a_failed_disk_and_an_overdue_scrub_fire() -> None:
     history.check_alerts("QuorateDiskFailed", "QuorateScrubOverdue")
 
 
+@pytest.mark.parametrize(("ahead_ms", "alerts"), [(900, ()), (-90_000, ("QuorateClockSkew",))])
+def test_a_wrong_clock_fires(ahead_ms: int, alerts: tuple[str, ...]) -> None:
+    node = NodeHealth(1, "a", "a:7400", up=True, clock_ahead_ms=ahead_ms)
+    health = ClusterHealth((node,), (ServiceHealth("store", "logs", 1, 0, 0, 0),), (), 3)
+    history = History()
+    history.add({"a": {**samples_of(of_health(health, 1)), "quorate_is_leader": 1}}, minutes=5)
+    history.check_alerts(*alerts)
+
+
 @pytest.mark.slow
 def test_damage_fires_for_an_hour_also_if_it_was_healed_before_the_first_scrape() -> None:
     damage = DamageLog()

@@ -101,13 +101,14 @@ def _mark_cut_off(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> 
 
 
 def _mark_surveyed(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> None:
-    """Mark the nodes in which the survey has found damage, or links that don't work."""
+    """Mark the nodes in which the survey has found damage, broken links or a wrong clock."""
     surveyed = {each.name: each for each in health.nodes} if health else {}
     for node in nodes:
         if (found := surveyed.get(node["name"])) is None:
             continue
         troubles = ["DAMAGED"] if found.damaged else []
         troubles += [f"CUT OFF from {', '.join(found.unreached)}"] if found.unreached else []
+        troubles += [f"CLOCK {found.clock_skew}"] if found.clock_skew else []
         if troubles:
             others = [] if node["health"] == "healthy" else [node["health"]]
             node.update(healthy=False, health="; ".join((*others, *troubles)))

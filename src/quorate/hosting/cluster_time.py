@@ -8,14 +8,11 @@ one is written on new data, so that nothing ends too soon.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from quorate.protocol.raft.membership import Configuration
 from quorate.runtime.ports import Clock
 from quorate.store.clock import MILLISECOND, medians
-
-BOUND_MS: Final = 60_000
-"""How far a node's clock may differ from those of most others."""
+from quorate.store.health import CLOCK_SKEW_MS
 
 
 class ClusterTime:
@@ -79,7 +76,7 @@ class ClusterTime:
         readings = self._readings()
         for sign, way in ((1, "ahead of"), (-1, "behind")):
             differences = (sign * (readings[self._node] - each) for each in readings.values())
-            far = [difference for difference in differences if difference > BOUND_MS]
+            far = [difference for difference in differences if difference > CLOCK_SKEW_MS]
             # This node counts too: if two nodes differ, nobody knows which of them is wrong.
             if 2 * len(far) > len(readings):
                 return (

@@ -163,6 +163,15 @@ groups:
             {{ $labels.instance }} has found damage in its {{ $labels.service }}. quorate status shows whether
             it has been repaired. Check that machine's disks and memory.
 
+      - alert: QuorateClockSkew
+        expr: abs(quorate_clock_skew_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The clock of {{ $labels.instance }} differs from those of most nodes by more than a minute. Check its time
+            synchronization: timedatectl.
+
       - alert: QuorateScrubOverdue
         expr: time() - quorate_last_scrub_timestamp_seconds > 14 * 86400
         labels: { severity: warning }

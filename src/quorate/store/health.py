@@ -14,6 +14,8 @@ DISK_FULL: Final = "its disk is full"
 DISK_HANGS: Final = "its disk does not answer"
 FULL: Final = "it is full"
 """The fault of a disk for files that takes no more, but whose files can be read."""
+CLOCK_SKEW_MS: Final = 60_000
+"""How far a node's clock may differ from those of most others."""
 
 
 class DiskHealth(msgspec.Struct, frozen=True):
@@ -50,6 +52,18 @@ class NodeHealth(msgspec.Struct, frozen=True):
     """How many it has healed since its start."""
     unreached: tuple[str, ...] = ()
     """The members that are up, and have no working link with this one."""
+    clock_ahead_ms: int = 0
+    """How far its clock is ahead of those of most nodes. Negative means behind."""
+
+    @property
+    def clock_skew(self) -> str:
+        """How wrong its clock is, such as "3 hours ahead"; empty if it is within a minute."""
+        if abs(self.clock_ahead_ms) <= CLOCK_SKEW_MS:
+            return ""
+        seconds = abs(self.clock_ahead_ms) / 1000
+        units = (("days", 86_400), ("hours", 3_600), ("minutes", 60), ("seconds", 1))
+        amount = next(f"{seconds / n:.0f} {unit}" for unit, n in units if seconds >= 1.5 * n)
+        return f"{amount} {'ahead' if self.clock_ahead_ms > 0 else 'behind'}"
 
     @property
     def drained(self) -> bool:

@@ -152,14 +152,15 @@ class Health:
                 text += f"; to abandon it, delete its key below {RESTORING_ONE.decode()}"
             problems.append(Problem(STORE, "", unavailable=True, text=text))
         problems.sort(key=lambda each: not each.unavailable)
+        nodes = tuple(self._nodes(findings, cuts))
         return ClusterHealth(
-            tuple(self._nodes(findings, cuts)),
+            nodes,
             tuple(services),
             tuple(problems),
             self._host.replication.copies,
             int(last) if last.isdigit() and len(last) < TIME_DIGITS_END else 0,
             restoring,
-            tuple(islice(self._notes(findings, may_see), PROBLEMS_MAX)),
+            (*_skewed_clocks(nodes), *islice(self._notes(findings, may_see), PROBLEMS_MAX)),
         )
 
     def _name(self, node: int) -> str:
@@ -230,6 +231,7 @@ class Health:
         view = self._host.placement.view
         placed = {each.identifier: each for each in view.wanted} if view else {}
         held = {found.name: _held(found) for found in findings.services}
+        ahead = self._host.time.ahead_ms()
         for member in self._host.store.configuration.members:
             node = placed.get(member.id) or PlacedNode(member.id)
             report = findings.reports.get(member.id) or NodeReport()
@@ -250,7 +252,14 @@ class Health:
                 damaged=sum(each.count for each in report.damage),
                 healed=report.healed,
                 unreached=tuple(sorted(map(self._name, unreached - {member.id}))),
+                clock_ahead_ms=ahead.get(member.id, 0) if member.id in findings.reports else 0,
             )
+
+
+def _skewed_clocks(nodes: Iterable[NodeHealth]) -> Iterator[str]:
+    for node in nodes:
+        if node.clock_skew:
+            yield f"the clock of {node.name} is {node.clock_skew}: check its time synchronization"
 
 
 def _blocked(found: Found, may_see: Callable[[str, str], bool]) -> Iterator[Problem]:

@@ -229,6 +229,11 @@ def of_health(health: ClusterHealth | None, node: int) -> Iterator[Metric]:
             "1 if one of the node's disks has failed, or is full.",
             [({"use": disk.use}, bool(disk.fault)) for disk in own.disks],
         )
+        yield gauge(
+            "quorate_clock_skew_seconds",
+            "How far the node's clock is ahead of those of most nodes; negative if it is behind.",
+            own.clock_ahead_ms / 1000,
+        )
         yield Metric(
             "quorate_last_scrub_timestamp_seconds",
             "gauge",
