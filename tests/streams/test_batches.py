@@ -12,6 +12,9 @@ from hypothesis import strategies as st
 
 from quorate.codecs.kafka import batches, compression
 from quorate.streams.client.partitioner import murmur2
+from quorate.streams.commands import Append
+from quorate.streams.server.validation import checked
+from quorate.streams.topics import Partition, TopicSettings
 
 BYTES = st.none() | st.binary(max_size=200) | st.just(b"x" * 9_000)
 HEADERS = st.lists(st.tuples(st.text(max_size=5), BYTES), max_size=2)
@@ -71,3 +74,11 @@ def test_unpacking_stops_at_a_limit(name: str) -> None:
 @given(st.binary(max_size=40))
 def test_keys_are_hashed_as_kafka_does(key: bytes) -> None:
     assert murmur2(key) == their_murmur2(key) & 0xFFFFFFFF
+
+
+@given(RECORDS, CODECS, st.integers(-1, 2**52))
+def test_the_highest_time_that_a_header_claims_is_corrected(records, codec: int, claimed) -> None:
+    right = ours(records, codec)
+    header = batches.header_of(right)._replace(max_time=claimed)
+    wrong = batches.assemble(header, b"".join(e.encoded for e in batches.raw_records_of(right)))
+    assert checked(Append(Partition("t", 1, 0), wrong), TopicSettings(), 0).batch == right

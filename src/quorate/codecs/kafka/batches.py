@@ -125,6 +125,30 @@ def stamped(batch: bytes, time: int) -> bytes:
     return _with_header(header, batch[HEADER_BYTES:])
 
 
+def with_highest_time(batch: bytes) -> bytes:
+    """Return a batch whose header has the highest time of its records. They stay packed."""
+    header = header_of(batch)
+    if header.attributes & LOG_APPEND_TIME:
+        return batch
+    data, end, deltas = _unpacked(batch, header, UNPACKED_BYTES_MAX), 0, set()
+    try:
+        for _ in range(header.records):
+            size, at = _read(data, end)
+            if size <= 0:
+                raise ValueError("a record has a wrong length")
+            end = at + size
+            delta = data[at + 1]  # most have one byte, which saves a call
+            deltas.add(_read(data, at + 1)[0] if delta > 0x7F else (delta >> 1) ^ -(delta & 1))
+    except IndexError as error:
+        raise ValueError("a record is truncated") from error
+    highest = header.first_time + max(deltas)
+    if highest == header.max_time:
+        return batch
+    if abs(highest) >= 1 << 63:
+        raise ValueError("the time of a record is out of range")
+    return _with_header(header._replace(max_time=highest), batch[HEADER_BYTES:])
+
+
 def stamp_of(batch: bytes) -> int:
     """Return the time of a batch that `stamped` has made, or -1."""
     is_stamped = len(batch) >= HEADER_BYTES and batch[CHECKED_FROM + 1] & LOG_APPEND_TIME

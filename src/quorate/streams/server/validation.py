@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -56,6 +57,11 @@ def _checked_append(command: Append, settings: TopicSettings, now_ms: int) -> Ap
         batch = opened
     if settings.stamps_time:
         batch = batches.stamped(batch, now_ms)
+    else:
+        # Searches and trims by time go by the header, which some producers fill in wrongly. One
+        # that can't be unpacked within the limit is stored as it is, for Kafka's own clients.
+        with suppress(ValueError):
+            batch = batches.with_highest_time(batch)
     return command if batch is command.batch else msgspec.structs.replace(command, batch=batch)
 
 
