@@ -22,7 +22,6 @@ from quorate.store.types import prefix_range
 from quorate.streams.coordinator.errors import RefusedError
 from quorate.streams.coordinator.keys import TRANSACTIONS, UNFINISHED, local_keys, name_of
 from quorate.streams.coordinator.records import State, Transaction, decode_transaction
-from quorate.streams.coordinator.transactions import now_ms
 from quorate.streams.requests import NO_TIME
 from quorate.streams.topics import Partition
 
@@ -68,7 +67,7 @@ class TransactionAdmin:
             if (
                 (not states or state in states)
                 and (not producers or record.producer in producers)
-                and now_ms() - _began_ms(record) > request.duration_filter
+                and self._users.node.time.stamp_ms - _began_ms(record) > request.duration_filter
             ):
                 with suppress(RefusedError):
                     call.caller.check_transactional_id(name, writes=False)

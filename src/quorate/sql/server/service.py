@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from quorate.errors import DiskFull, QuorateError, SnapshotDamaged, StorageFailed
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.groups.replica import Base
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
@@ -95,6 +96,7 @@ class DatabaseService:
         on_difference: Callable[[], None] = lambda: None,
         voters: Voters | None = None,
         uses_loop: bool = True,
+        time: ClusterTime | None = None,
     ) -> None:
         self._replica = replica
         self._log = log
@@ -109,7 +111,7 @@ class DatabaseService:
         self._writes = WriteQueue(
             self._writer,
             log,
-            ports.clock,
+            time or ClusterTime(ports.clock),
             thread,
             lambda: self._last,
             self._has_all_entries,

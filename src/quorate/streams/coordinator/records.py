@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.protocol.consumer_groups import GroupRecord
+from quorate.store.health import CLOCK_SKEW_MS
 from quorate.store.types import Delete, KeyValue, Operation, Put
 from quorate.streams.coordinator.keys import TRANSACTIONS, UNFINISHED, key_of
 from quorate.streams.offsets import Committed, encode_committed, offset_key, pending_prefix
@@ -98,9 +99,15 @@ class Transaction(msgspec.Struct, frozen=True, omit_defaults=True):
         """The producer and the epoch of the next transaction."""
         return (self.producer, self.epoch) if self.successor < 0 else (self.successor, 0)
 
-    def is_overdue(self, now_ms: int) -> bool:
-        """Return whether the transaction is open for longer than its timeout."""
-        return self.state is State.OPEN and now_ms - self.changed_ms > self.timeout_ms
+    def is_overdue(self, now_ms: int, stamp_ms: int) -> bool:
+        """Return whether the transaction is open for longer than its timeout.
+
+        One that began in the future, by a clock that was set back since, would block its readers.
+        """
+        is_future = self.changed_ms - stamp_ms > CLOCK_SKEW_MS
+        return self.state is State.OPEN and (
+            is_future or now_ms - self.changed_ms > self.timeout_ms
+        )
 
     def is_expired(self, now_ms: int) -> bool:
         """Return whether the id can be forgotten."""

@@ -84,7 +84,7 @@ class Timeouts:
 
     def _overdue(self) -> list[str]:
         earlier, self._decided, due = self._decided, {}, []
-        now_ms, peers = self._now_ms(), self._host.peers
+        now_ms, stamp_ms, peers = self._host.time.now_ms, self._host.time.stamp_ms, self._host.peers
         if any(map(peers.is_silent, self._host.store.configuration.identifiers)):
             self._silent_ms = now_ms
         for name, revision, record in self._unfinished():
@@ -92,7 +92,7 @@ class Timeouts:
                 self._decided[name] = revision
             # Its producer may wait for a frozen node, and gets its whole timeout afterwards.
             was_held_up = now_ms - self._silent_ms <= record.timeout_ms
-            is_overdue = record.is_overdue(now_ms - (PATIENCE_MS if was_held_up else 0))
+            is_overdue = record.is_overdue(now_ms - (PATIENCE_MS if was_held_up else 0), stamp_ms)
             # A gateway writes the markers at once. They are left to it for one sweep.
             if is_overdue or earlier.get(name) == revision:
                 due.append(name)
@@ -103,7 +103,7 @@ class Timeouts:
         if now >= self._expiry_at:
             self._expiry_at = now + EXPIRY_SWEEP_SECONDS
             for each in list(local_keys(self._host.machine, TRANSACTIONS)):
-                if (record := _record_in(each)) and record.is_expired(self._now_ms()):
+                if (record := _record_in(each)) and record.is_expired(self._host.time.passed_ms):
                     due.append(name_of(TRANSACTIONS, each.key))
                 await asyncio.sleep(0)
         return due
@@ -215,9 +215,6 @@ class Timeouts:
             found = self._host.machine.history.live.get(key_of(TRANSACTIONS, name))
             if found is not None and (record := _record_in(found)):
                 yield name, found.mod_revision, record
-
-    def _now_ms(self) -> int:
-        return self._host.ports.clock.wall() // 1_000_000
 
 
 def _record_in(found: KeyValue) -> Transaction | None:

@@ -14,7 +14,6 @@ Every change demands the record's last revision. So any node may go on where ano
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -26,6 +25,7 @@ from msgspec.structs import replace
 from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.recipes.changes import read_range
 from quorate.store import mod_revision
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 from quorate.store.types import Compare, Delete, Get, KeyValue, Operation, prefix_range
 from quorate.streams.client.broker import Broker
@@ -57,11 +57,6 @@ Owner: TypeAlias = tuple[int, int]
 """A producer and its epoch."""
 Places: TypeAlias = Sequence[tuple[int, Partition]]
 """Partitions, each with its shard."""
-
-
-def now_ms() -> int:
-    """Return the Unix time, which all coordinators share."""
-    return time.time_ns() // 1_000_000
 
 
 async def pending_offsets(store: Store, group: str) -> tuple[dict[str, set[tuple[str, int]]], int]:
@@ -119,8 +114,9 @@ class TransactionalId:
         else:
             producer, epoch = record.producer, record.epoch + 1
         serial, known = (record.serial, known) if record else (0, None)
+        now_ms = await self._stamp_ms()
         return await self._save(
-            Transaction(producer, epoch, timeout_ms, now_ms(), serial=serial, renewed_from=known)
+            Transaction(producer, epoch, timeout_ms, now_ms, serial=serial, renewed_from=known)
         )
 
     async def note_partitions(self, wanted: Places) -> Callable[[Partition], Begin]:
@@ -183,13 +179,17 @@ class TransactionalId:
 
     async def maintain(self) -> None:
         """Abort a transaction that is overdue, write missing markers, and forget an unused id."""
-        if self.record is not None and self.record.is_overdue(now_ms()):
+        time = await store_time(self._store)
+        if self.record is not None and self.record.is_overdue(time.now_ms, time.stamp_ms):
             await self.abort()
-        elif self.record is not None and self.record.is_expired(now_ms()):
+        elif self.record is not None and self.record.is_expired(time.now_ms):
             unchanged = mod_revision(self._key) == self._revision
             await self._store.commit(when=[unchanged], then=[Delete(self._key)])
         else:
             await self._finished()
+
+    async def _stamp_ms(self) -> int:
+        return (await store_time(self._store)).stamp_ms
 
     async def _noted(self, offsets: Sequence[PendingOffset]) -> list[PendingOffset]:
         """Return the offsets with all that decides later whether they are still the newest."""
@@ -232,7 +232,7 @@ class TransactionalId:
         if record.state is State.OPEN:
             return record
         # By the clock too: after a recovery, partitions may know later serials than the store.
-        now = now_ms()
+        now = await self._stamp_ms()
         serial = max(record.serial + 1, now)
         return replace(
             record, state=State.OPEN, serial=serial, changed_ms=now, began_ms=now, is_fenced=False
@@ -251,7 +251,9 @@ class TransactionalId:
         if not {Code.OK, Code.UNKNOWN_PARTITION, Code.FENCED}.issuperset(codes.values()):
             raise RecordChangedError
         producer, epoch = record.next_owner
-        ended = replace(record, state=_states(commits=commits)[1], changed_ms=now_ms())
+        ended = replace(
+            record, state=_states(commits=commits)[1], changed_ms=await self._stamp_ms()
+        )
         return await self._save(
             replace(ended, producer=producer, epoch=epoch, successor=-1, partitions=())
         )

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from quorate.codecs.kafka import batches
-from quorate.runtime.ports import Clock
+from quorate.hosting.host import Host
 from quorate.streams.server.partition_log import SEGMENT_BYTES, PartitionLog
 from quorate.streams.server.segments import Segment
 from quorate.streams.server.shard import is_aborted
@@ -63,16 +63,16 @@ class Compaction:
     """
 
     def __init__(
-        self, storage: ShardStorage, partition: Partition, tombstone_ms: int, clock: Clock
+        self, storage: ShardStorage, partition: Partition, tombstone_ms: int, host: Host
     ) -> None:
         self._storage = storage
         self._partition = partition
-        self._clock = clock
+        self._clock = host.ports.clock
         self._log = storage.shard.logs[partition]
         self._state = storage.shard.state(partition)
-        self._now_ms = clock.wall() // 1_000_000
+        self._now_ms = host.time.stamp_ms
         ripening = self._log.stored.ripening
-        is_ripe = ripening is not None and ripening[1] + tombstone_ms <= self._now_ms
+        is_ripe = ripening is not None and ripening[1] + tombstone_ms <= host.time.passed_ms
         self._ripe = ripening[0] if ripening and is_ripe else 0
         """The offset before which tombstones go."""
         self._bound = 0
@@ -80,7 +80,7 @@ class Compaction:
         self._latest: dict[bytes, int] = {}
         self._aborted = self._state.aborted_in(0, self._state.end)
         self._has_tombstones = False
-        self._worked_since = clock.monotonic()
+        self._worked_since = self._clock.monotonic()
 
     async def run(self, bound: int) -> None:
         """Rewrite the segments before an offset.

@@ -25,11 +25,16 @@ class CompactionLags:
         """All that was appended before this time is compacted."""
 
     def check(
-        self, state: PartitionState, cleaned: int, settings: TopicSettings, now_ms: int
+        self,
+        state: PartitionState,
+        cleaned: int,
+        settings: TopicSettings,
+        now_ms: int,
+        stamp_ms: int,
     ) -> tuple[int, bool]:
         """Return the offset before which a pass may work, and whether one is overdue."""
         least, greatest = settings.compact_after_ms, settings.compact_within_ms
-        self._note(state.end, cleaned, [each for each in (least, greatest) if each > 0], now_ms)
+        self._note(state.end, cleaned, [each for each in (least, greatest) if each > 0], stamp_ms)
         known = [*self._ends, *((each.last_ms, each.end) for each in state.marks)]
         ripe = max((end for at, end in known if at + least <= now_ms), default=0)
         first_ms = next((each.first_ms for each in state.marks if each.end > cleaned), now_ms)

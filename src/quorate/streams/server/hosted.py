@@ -156,7 +156,7 @@ class Streams(GroupService[ShardReplica]):
         for replica in self.open_replicas():
             if not replica.is_closed:
                 await ended(replica.scope.spawn(self._running[replica][1].scrub(), "shard-scrub"))
-        self._scrubbed_ms = self.host.ports.clock.wall() // 1_000_000
+        self._scrubbed_ms = self.host.time.now_ms
 
     def _unwritten(self) -> int:
         return sum(each.storage.shard.tail_bytes for each in self.open_replicas())

@@ -144,7 +144,7 @@ class ShardLeader:
     def _check_some(self, request: Write, found: list[ClientCommand | Written]) -> bool:
         """Check the next commands for a slice of time. Return whether they were the last."""
         now = self._host.ports.clock.monotonic
-        until, now_ms = now() + SLICE_NS, self._host.ports.clock.wall() // 1_000_000
+        until, now_ms = now() + SLICE_NS, self._host.time.stamp_ms
         for command in request.commands[len(found) :]:
             topic = topic_in(self._catalog, request.shard, command.partition)
             found.append(NO_TOPIC if topic is None else checked(command, topic.settings, now_ms))

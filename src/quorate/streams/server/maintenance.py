@@ -21,6 +21,7 @@ from quorate.streams.requests import SERVICE, UPGRADE_VERSION
 from quorate.streams.server.catalog import Catalog
 from quorate.streams.server.compaction import Compaction, is_due
 from quorate.streams.server.compaction_lags import CompactionLags
+from quorate.streams.server.future_marks import FutureMarks
 from quorate.streams.server.messages import Trimmed
 from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.space import Space
@@ -50,6 +51,7 @@ class Maintenance:
         self._number = int(replica.name)
         self._is_state_damaged = False
         self._lags: dict[Partition, CompactionLags] = {}
+        self._future = FutureMarks(host.time, host.ports.clock)
         self._replica = replica
         self._storage = replica.storage
         self._shard = replica.storage.shard
@@ -95,8 +97,9 @@ class Maintenance:
 
     def _due(self) -> list[Command]:
         machine, store = self._shard.machine, self._host.machine
-        now_ms = self._host.ports.clock.wall() // 1_000_000
+        now_ms = self._host.time.passed_ms
         commands: list[Command] = [Drop(each) for each in self._catalog.deleted(self._number)]
+        self._future.update(machine.partitions)
         for partition, state in machine.partitions.items():
             if state.marks and (topic := self._catalog.topic_of(partition)) is not None:
                 settings, log = topic.settings, self._shard.logs.get(partition)
@@ -105,6 +108,7 @@ class Maintenance:
                 )
                 keep_bytes = UNLIMITED if is_compacted else settings.keep_bytes
                 offset = state.expired(now_ms, settings.keep_ms, keep_bytes)
+                offset = max(offset, self._future.expired(partition, state, settings.keep_ms))
                 if keep_bytes != settings.keep_bytes and log is not None:
                     # The machine does not know what compaction has left.
                     offset = max(offset, min(log.beyond(settings.keep_bytes), state.stable))
@@ -162,13 +166,15 @@ class Maintenance:
                     await self._compact_one(partition, topic)
 
     async def _compact_one(self, partition: Partition, topic: TopicRecord) -> None:
-        clock, settings, log = self._host.ports.clock, topic.settings, self._shard.logs[partition]
-        now_ms = clock.wall() // 1_000_000
+        host, settings, log = self._host, topic.settings, self._shard.logs[partition]
+        now_ms = host.time.passed_ms
         state, is_overdue = self._shard.state(partition), False
         bound = state.stable
         if settings.compact_after_ms or settings.compact_within_ms != UNLIMITED:
             lags = self._lags.setdefault(partition, CompactionLags())
-            ripe, is_overdue = lags.check(state, log.stored.cleaned, settings, now_ms)
+            ripe, is_overdue = lags.check(
+                state, log.stored.cleaned, settings, now_ms, host.time.stamp_ms
+            )
             bound = min(bound, ripe)
         if not is_due(log, bound, now_ms, settings.tombstone_ms, is_overdue=is_overdue):
             return
@@ -179,7 +185,7 @@ class Maintenance:
             async with self._replica.backfill.turn:
                 if self._shard.logs.get(partition) is log:
                     tombstone_ms = settings.tombstone_ms
-                    await Compaction(self._storage, partition, tombstone_ms, clock).run(bound)
+                    await Compaction(self._storage, partition, tombstone_ms, host).run(bound)
 
     async def scrub(self) -> None:
         """Read all files, slowly, so that damage is repaired while other copies are intact."""

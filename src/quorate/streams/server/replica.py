@@ -206,7 +206,7 @@ class ShardReplica:
             SERVICE, UPGRADE_VERSION
         ):
             commands.append(Upgrade())
-        return encode_entry(Entry(self._host.ports.clock.wall() // 1_000_000, commands))
+        return encode_entry(Entry(self._host.time.stamp_ms, commands))
 
     def outcomes(self) -> Sequence[Written]:
         """Return those of the entry that was applied last."""

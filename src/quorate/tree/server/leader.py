@@ -36,6 +36,7 @@ class TreeLeader:
         outcomes: Callable[[], Sequence[Outcome]],
     ) -> None:
         self._clock = host.ports.clock
+        self._time = host.time
         self._log = log
         self._term = log.term
         self.outcomes = outcomes
@@ -64,7 +65,7 @@ class TreeLeader:
 
     def pack(self, writes: Sequence[bytes]) -> bytes:
         """Return the entry for some batches."""
-        return encode_entry(self._clock.wall() // 1_000_000, writes)
+        return encode_entry(self._time.stamp_ms, writes)
 
     def renew(self, request: Renew, reply: Callable[[Renewed], None]) -> None:
         """Renew sessions, and reply once a quorum has confirmed that no later leader exists."""
@@ -90,7 +91,7 @@ class TreeLeader:
         commands = self._expiry.expired(self._clock.monotonic())
         self._sweeps += 1
         if self._sweeps % SWEEPS_PER_COLLECTION == 0:
-            commands += self._expiry.garbage(self._clock.wall() // 1_000_000)[:COLLECTED_MAX]
+            commands += self._expiry.garbage(self._time.passed_ms)[:COLLECTED_MAX]
         if commands:
             batch = encode_batch(commands)
             self.batcher.submit(batch, _ignore, size=len(batch), outcomes=0, is_own=True)

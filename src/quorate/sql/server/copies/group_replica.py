@@ -58,7 +58,7 @@ from quorate.sql.server.copies.kept_copies import keep, kept_path
 from quorate.sql.server.copies.uploads import SEED
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.service import DatabaseService, disputed
-from quorate.sql.server.writing.write_queue import MILLISECOND, SERVICE, ignore
+from quorate.sql.server.writing.write_queue import SERVICE, ignore
 
 EXPORT: Final = "copy"
 """The name of the file that is being exported."""
@@ -373,6 +373,7 @@ class DatabaseReplica:
                 file,
                 self._log,
                 host.ports,
+                time=host.time,
                 on_broken=self._break,
                 on_damage=self._is_damaged,
                 on_difference=self._differs,
@@ -450,7 +451,7 @@ class DatabaseReplica:
             service.empty_log(partial(self._sleep_if_idle, service))
 
     def _is_due(self) -> bool:
-        is_due = comparison.is_due(self._file, self._host.ports.clock.wall() // MILLISECOND)
+        is_due = comparison.is_due(self._file, self._host.time.now_ms)
         return is_due and not self._log.older_member(SERVICE, VOTES)
 
     def _is_idle(self, service: DatabaseService) -> bool:

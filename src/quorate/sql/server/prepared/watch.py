@@ -24,7 +24,6 @@ REPORT_POLLS: Final = 5
 """After so many polls, a transaction that stays prepared is reported."""
 AT_ONCE: Final = 32
 BRANCH: Final = re.compile(r"q-[0-9a-f]{12}-[0-9a-f]+-[0-9a-f]+")
-MILLISECOND: Final = 1_000_000
 
 logger: logging.Logger = logging.getLogger("quorate.node")
 
@@ -101,7 +100,6 @@ class PreparedTransactions:
         from quorate.sql.server.prepared.orphans import Orphans
 
         host = self._host
-        now_ms = host.ports.clock.wall() // MILLISECOND
         members = [each.address for each in host.store.configuration.members]
         async with connected(members, host.settings.tls, host.root_login(), host.ports) as client:
-            return await Orphans(*client).end(database, name, now_ms)
+            return await Orphans(*client).end(database, name, host.time.stamp_ms)

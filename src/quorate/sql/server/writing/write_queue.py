@@ -24,11 +24,12 @@ from typing import Final
 import apsw
 
 from quorate.errors import DiskFull
+from quorate.hosting.cluster_time import ClusterTime
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
-from quorate.runtime.ports import Clock, Done
+from quorate.runtime.ports import Done
 from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Check, Digest
 from quorate.sql.requests import (
@@ -85,7 +86,6 @@ LOCKED: Final = Refusal(
     RefusalCode.STATEMENT_FAILED, "database is locked: another transaction is writing", BUSY
 )
 STOPPED: Final = Refusal(RefusalCode.STATEMENT_FAILED, "interrupted", apsw.SQLITE_INTERRUPT)
-MILLISECOND: Final = 1_000_000
 FULL: Final = Refusal(
     RefusalCode.STORAGE,
     "the disk of the database's leader is full, and no other node can take over: free some space "
@@ -109,7 +109,7 @@ class WriteQueue:
         self,
         writer: Writer,
         log: Log,
-        clock: Clock,
+        time: ClusterTime,
         thread: WriterThread,
         last: Callable[[], int],
         is_ready: Callable[[], bool],
@@ -119,7 +119,7 @@ class WriteQueue:
         self._uses_loop = uses_loop
         self._writer = writer
         self._log = log
-        self._clock = clock
+        self._time = time
         self._thread = thread
         self._last = last
         self._is_ready = is_ready
@@ -353,7 +353,7 @@ class WriteQueue:
         self._alone = max(self._alone - 1, 0)
         self._group = group
         done, writes = partial(self._ran, group, self._leadership), [each.write for each in group]
-        run = partial(self._writer.run, writes, self._last(), self._clock.wall() // MILLISECOND)
+        run = partial(self._writer.run, writes, self._last(), self._time.now_ms)
         if not first.private and self._are_brief([e for each in writes for e in each.statements]):
             try:
                 self._loop.call_soon(done, self._writer.briefly(run), None)
@@ -378,7 +378,7 @@ class WriteQueue:
             self._upgrade_at = self._loop.time() + UPGRADE_RETRY_SECONDS
             make = partial(self._writer.upgrade)
         self._runs = True
-        wall_ms = self._clock.wall() // MILLISECOND
+        wall_ms = self._time.now_ms
         self._thread.start(partial(self._ran, (), self._leadership), make, self._last(), wall_ms)
         return True
 
@@ -458,7 +458,7 @@ class WriteQueue:
         elif group.goes_on and self._closed:
             self._take_back(asked, self._not_leader())
         elif group.goes_on:
-            done, wall_ms = partial(self._ran, asked, leadership), self._clock.wall() // MILLISECOND
+            done, wall_ms = partial(self._ran, asked, leadership), self._time.now_ms
             self._thread.start(done, self._writer.go_on, self._last(), wall_ms)
         else:
             self._answer(asked, group)
@@ -606,7 +606,7 @@ class WriteQueue:
             request,
             receipt_of(request),
             after,
-            self._clock.wall() // MILLISECOND,
+            self._time.now_ms,
             turn.stop,
             turn.private,
             turn.served,
@@ -738,7 +738,7 @@ class WriteQueue:
             request.name,
             receipt_of(request),
             self._last(),
-            self._clock.wall() // MILLISECOND,
+            self._time.now_ms,
         )
 
     def _was_decided(
