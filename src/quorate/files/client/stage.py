@@ -56,6 +56,7 @@ from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
 from quorate.files.retention import check_locks
 from quorate.runtime.interpreter.callbacks import awaited
 from quorate.runtime.ports import Clock, Randomness
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 from quorate.store.types import (
     Compare,
@@ -374,7 +375,7 @@ class Stage:
             await self.remove_tree(path)
             return
         self._written[key] = None
-        until = self.now_ms + 1_000 * seconds
+        until = (await store_time(self._store)).stamp_ms + 1_000 * seconds
         removed = self._counted_still(key, found.entry)
         noted = {**removed.attributes, REMOVED_FROM: encode_name("/".join(path))}
         above = [await self.find(path[:length]) for length in range(1, len(path))]
