@@ -44,6 +44,7 @@ from quorate.files.objects.references import AT_ONCE, lower_counts
 from quorate.files.trash import Step, next_step
 from quorate.recipes.election import Election
 from quorate.runtime.ports import Randomness
+from quorate.store.clock import store_time
 from quorate.store.compare import mod_revision
 from quorate.store.types import Delete, KeyValue, Range, prefix_end
 
@@ -181,7 +182,7 @@ class Collector:
 
     async def _empty_some(self, count: int) -> Step | None:
         """Commit a step that empties the trash. If others were faster, nothing happens."""
-        step = await next_step(self._view, self._tree.now_ms, count)
+        step = await next_step(self._view, (await store_time(self._store)).now_ms, count)
         if step is not None:
             stage = self._tree.stage()
             stage.replace(step.seen, step.written)

@@ -61,7 +61,6 @@ from quorate.runtime.ports import Ports, Space
 from quorate.store.health import FULL, DiskHealth
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Put, prefix_end
 
-MILLISECOND: Final = 1_000_000
 REPLAY_POLL_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 5.0
 """How often a node without open storage checks whether the cluster has files."""
@@ -483,7 +482,7 @@ class Files(Service):
 
     def _begin_copies(self, service: FileService) -> None:
         self._copies = Copies(service, self.host.post, self._scope)
-        self._scrubber = Scrubber(service, self._copies, self._now_ms)
+        self._scrubber = Scrubber(service, self._copies, lambda: self.host.time.now_ms)
         self._supervise(self._scrubber.run, "files-progress")
         early, self._early = self._early, []
         for sender, message in early:
@@ -501,7 +500,7 @@ class Files(Service):
             lambda: self._machine,
             service,
             self._cluster.commit,
-            self._now_ms,
+            lambda: self.host.time.passed_ms,
             members=self._cluster.members,
             lost_revisions=self.host.lost_revisions,
         )
@@ -527,6 +526,3 @@ class Files(Service):
     def _is_getting_short(self) -> bool:
         disks = (Space(each.health.total_bytes, each.health.free_bytes) for each in self._disks)
         return self.host.journal.is_getting_short or any(map(is_getting_short, disks))
-
-    def _now_ms(self) -> int:
-        return self._ports.clock.wall() // MILLISECOND
