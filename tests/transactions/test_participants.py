@@ -220,6 +220,19 @@ def test_old_calls_are_deleted_and_their_transactions_refused(engine: Engine) ->
         assert connection.execute(text("SELECT count(*) FROM quorate_calls")).scalar() == 0
 
 
+@pytest.mark.parametrize("days", [-400, 400])
+def test_a_service_whose_clock_is_wrong_forgets_no_call(
+    engine: Engine, days: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    booking, true = Booking(owner="kim", amount=1), time.time
+    headers = headers_of(f"{int(true() * 1000):012x}{0:014x}", "act")
+    for off in (min(days, 0), max(days, 0)):
+        monkeypatch.setattr(time, "time", lambda off=off: true() + off * 86_400)
+        with serving(headers):
+            participant(engine)(book)(booking)
+    assert balances(engine) == {"kim": 1}
+
+
 class Opaque:
     """An argument without a form in JSON. With `pk` it looks like an object of Django."""
 

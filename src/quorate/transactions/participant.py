@@ -12,7 +12,6 @@ import itertools
 import json
 import logging
 import re
-import time
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
@@ -28,7 +27,7 @@ from quorate.errors import InvalidRequest, ServiceRefused
 from quorate.runtime.interpreter.callbacks import awaited, plain_function, refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of
 from quorate.transactions.call import Operation
-from quorate.transactions.databases.barrier import Barrier
+from quorate.transactions.databases.barrier import Barrier, database_time
 from quorate.transactions.databases.roles import as_role
 from quorate.transactions.encoding.imports import module_name
 from quorate.transactions.encoding.json_values import from_json, to_json
@@ -141,7 +140,7 @@ class _Participant:
         rows = BARRIER.lock(connection, call.transaction, call.part)
         with _refusing(attempt):
             if not rows:
-                self._check_age(call.transaction)
+                self._check_age(call.transaction, database_time(connection))
             if function is None:
                 deduplication.check_ends_something(rows, run, operation, _names)
             if operation is Operation.ACT:
@@ -196,9 +195,9 @@ class _Participant:
             given=digest(json.dumps(plain | given, sort_keys=True).encode()),
         )
 
-    def _check_age(self, transaction: str) -> None:
+    def _check_age(self, transaction: str, now: float) -> None:
         began = TRANSACTION_ID.fullmatch(transaction)
-        if began and int(began[1], 16) / 1000 < time.time() - self._keep.total_seconds():
+        if began and int(began[1], 16) / 1000 < now - self._keep.total_seconds():
             raise ServiceRefused(
                 f"{self._name} can't tell whether it has already run: the transaction is older "
                 f"than the {self._keep} for which calls are kept"

@@ -100,7 +100,7 @@ class Transactions:
         self._planned = PlannedTransactions(context.store, coordinator, caller, context.scope)
         self._fit = Fit(context.store, engines, messages.topics, self._services)
         self._recovery = Recovery(self._context, self._planned, owner, self._fit)
-        self._inspection = Inspection(context.store, context.clock)
+        self._inspection = Inspection(context.store)
         self._repairs = Repairs(context.store, coordinator, self._inspection)
 
     def begin(

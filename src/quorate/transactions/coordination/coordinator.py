@@ -45,6 +45,7 @@ from quorate.ledger.redaction import described, redacted
 from quorate.protocol.commit import Duty, PartState, Phase
 from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Clock, Randomness
+from quorate.store.clock import store_time
 from quorate.store.compare import version
 from quorate.store.port import Store
 from quorate.store.transaction_keys import OWNERS
@@ -90,7 +91,7 @@ class Coordinator:
         self._clock = clock
         self._randomness = randomness
         self._enders = enders
-        self._cleaned_ms = 0
+        self._cleaning_at = 0
         self._cleaning: asyncio.Task[None] | None = None
         self._ending: dict[asyncio.Task[Any], None] = {}
         self._unfinished: dict[Ledger, None] = {}
@@ -102,11 +103,6 @@ class Coordinator:
         self.keep_ms: dict[bool, int] = {}
         """How long transactions are remembered, by whether they have a name, unless by default."""
 
-    @property
-    def now_ms(self) -> int:
-        """The time in Unix milliseconds."""
-        return self._clock.wall() // MILLISECOND
-
     def new(self, name: str, *, planned: bool = False, keep: float | None = None) -> Ledger:
         """Return the records of a new transaction, which the store does not have yet.
 
@@ -115,7 +111,9 @@ class Coordinator:
         if name:
             name_key(name)
         # The time shows how old something is that a dead process has left in a database.
-        identifier = f"{self.now_ms:012x}{self._randomness.bits(ID_BITS):014x}"
+        identifier = (
+            f"{self._clock.wall() // MILLISECOND:012x}{self._randomness.bits(ID_BITS):014x}"
+        )
         transaction = Transaction(Phase.OPEN, name=name, planned=planned)
         ledger = Ledger(self._store, identifier, transaction)
         if keep is not None:
@@ -222,7 +220,8 @@ class Coordinator:
             when = (version(name_key(name)) == 0, *when)
             then = (Put(name_key(name), encode(Named(ledger.id))), *then)
         while True:
-            begun = replace(ledger.transaction, began_ms=self.now_ms)
+            time = await store_time(self._store)
+            begun = replace(ledger.transaction, began_ms=time.stamp_ms)
             written = False
             try:
                 if owned:
@@ -236,7 +235,7 @@ class Coordinator:
                     ledger.release()
             if written or not name:
                 return written
-            holder = await holder_of(self._store, name, self.now_ms)
+            holder = await holder_of(self._store, name, time.now_ms)
             if holder is not None and (holder.committed or not await self._drop(holder.id)):
                 raise holder
 
@@ -272,10 +271,11 @@ class Coordinator:
         if left(Phase.COMMITTING, ledger) or not ledger.ends_at_once:
             begun = ledger.transaction
             if not ledger.begun:
-                begun = await self.owned(ledger, replace(begun, began_ms=self.now_ms))
+                time = await store_time(self._store)
+                begun = await self.owned(ledger, replace(begun, began_ms=time.stamp_ms))
             decided = await ledger.write(replace(begun, phase=Phase.COMMITTING), when, then)
         else:
-            decided = await ledger.end(when, [*then, *self._final(ledger, Phase.COMMITTING)])
+            decided = await ledger.end(when, [*then, *await self._final(ledger, Phase.COMMITTING)])
         if not decided:
             raise TransactionConflict(
                 f"the transaction {ledger.shown} was undone: a condition no longer holds"
@@ -333,7 +333,7 @@ class Coordinator:
 
     async def finish(self, ledger: Ledger) -> None:
         """Delete the records of a decided transaction, and leave its outcome."""
-        changes = self._final(ledger, ledger.transaction.phase)
+        changes = await self._final(ledger, ledger.transaction.phase)
         try:
             await ledger.end(then=changes)
         except QuotaExceeded:
@@ -357,15 +357,16 @@ class Coordinator:
 
     def clean_soon(self) -> None:
         """Begin to delete expired transactions, unless that was done a moment ago."""
-        now = self.now_ms
+        now = self._clock.monotonic()
         is_idle = self._cleaning is None or self._cleaning.done()
-        if is_idle and abs(now - self._cleaned_ms) >= CLEANING_MS:
-            self._cleaned_ms = now
-            cleaning = history.delete_expired(self._store, now)
+        if is_idle and now >= self._cleaning_at:
+            self._cleaning_at = now + CLEANING_MS * MILLISECOND
+            cleaning = history.delete_expired(self._store)
             self._cleaning = self.in_background(cleaning, "transaction-history")
 
-    def _final(self, ledger: Ledger, phase: Phase) -> list[Change]:
-        changes = history.final_changes(self._store, ledger, phase, self.now_ms)
+    async def _final(self, ledger: Ledger, phase: Phase) -> list[Change]:
+        time = await store_time(self._store)
+        changes = history.final_changes(self._store, ledger, phase, time.stamp_ms)
         if changes:
             self.clean_soon()
         return changes

@@ -13,12 +13,11 @@ from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Finished
 from quorate.protocol.commit import Phase
 from quorate.recipes.changes import read_key, read_range, wait_for_change
-from quorate.runtime.ports import Clock
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 from quorate.store.transaction_keys import OPEN
 from quorate.store.types import prefix_range
 from quorate.transactions import info
-from quorate.transactions.coordination.coordinator import MILLISECOND
 from quorate.transactions.coordination.results import decode_outcome
 from quorate.transactions.info import PartInfo, TransactionInfo
 
@@ -36,9 +35,8 @@ class Outcome(NamedTuple):
 class Inspection:
     """Reads the transactions of one store."""
 
-    def __init__(self, store: Store, clock: Clock) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._clock = clock
 
     async def find(self, transaction: str) -> Ledger | Outcome:
         """Return the transaction with an id or a name. Raises TransactionMissing."""
@@ -108,7 +106,7 @@ class Inspection:
         """Return the newest finished transactions. Raises InvalidRequest."""
         if limit < 1:
             raise InvalidRequest(f"the limit must be a positive number, not {limit}")
-        found = await history.latest(self._store, id_prefix, limit, self._now_ms())
+        found = await history.latest(self._store, id_prefix, limit, await self._now_ms())
         return [info.finished_info(*each) for each in found]
 
     async def was_committed(self, name: str) -> bool | None:
@@ -116,7 +114,7 @@ class Inspection:
         while (found := await self._store.get(records.name_key(name))) is not None:
             named = records.decode_named(found.value)
             if named.ended_ms:
-                return not history.has_expired(named, self._now_ms())
+                return not history.has_expired(named, await self._now_ms())
             record = await self._store.get(records.transaction_key(named.id))
             if record is not None:
                 return records.decode_transaction(record.value).phase is Phase.COMMITTING or None
@@ -143,8 +141,8 @@ class Inspection:
         # If it has ended meanwhile, its parts were gone.
         if ledger is not None and await self._store.get(records.transaction_key(identifier)):
             return ledger
-        found = await history.latest(self._store, identifier, 1, self._now_ms())
+        found = await history.latest(self._store, identifier, 1, await self._now_ms())
         return Outcome(*found[0]) if found else None
 
-    def _now_ms(self) -> int:
-        return self._clock.wall() // MILLISECOND
+    async def _now_ms(self) -> int:
+        return (await store_time(self._store)).now_ms

@@ -10,6 +10,7 @@ still free, there is nothing to undo, and the action will find its place taken.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Mapping
 from datetime import timedelta
@@ -54,6 +55,24 @@ INSERTS: Final[dict[str, Any]] = {
     "mysql": mysql.insert,
     "mariadb": mysql.insert,
 }
+TIME_QUERIES: Final = {
+    "postgresql": "SELECT date_part('epoch', clock_timestamp())",
+    "sqlite": "SELECT (julianday('now') - 2440587.5) * 86400",
+    "mysql": "SELECT UNIX_TIMESTAMP()",
+    "mariadb": "SELECT UNIX_TIMESTAMP()",
+}
+TIME_REFRESH_SECONDS: Final = 30.0
+
+
+def database_time(connection: Connection) -> float:
+    """Return the Unix time by the database's clock. A service's own could forget calls early."""
+    now = time.monotonic()
+    asked_at, told = connection.info.get("quorate_time", (-math.inf, 0.0))
+    if now - asked_at > TIME_REFRESH_SECONDS:
+        query = TIME_QUERIES[connection.dialect.name]
+        asked_at, told = now, float(connection.exec_driver_sql(query).scalar_one())
+        connection.info["quorate_time"] = asked_at, told
+    return float(told + now - asked_at)
 
 
 class Barrier:
@@ -127,7 +146,7 @@ class Barrier:
 
         Choose an age after which no call of a transaction can come any more, such as 30 days.
         """
-        old = self._table.c.called < int(time.time() - age.total_seconds())
+        old = self._table.c.called < int(database_time(_bare(connection)) - age.total_seconds())
         return _bare(connection).execute(delete(self._table).where(old)).rowcount
 
     def lock(self, connection: Connection, transaction: str, part: int) -> dict[str, str | None]:
@@ -155,7 +174,7 @@ class Barrier:
 
         They count as `shift` younger. So services that share the table can expire it by one rule.
         """
-        called = int(time.time() + shift.total_seconds())
+        called = int(database_time(connection) + shift.total_seconds())
         common = {"name": transaction, "part": part, "called": called}
         values = [{**common, "operation": key, "result": value} for key, value in rows.items()]
         if values:
@@ -166,7 +185,7 @@ class Barrier:
 
     def expire(self, connection: Connection, age: timedelta, limit: int) -> None:
         """Delete some transactions whose calls are all older than `age`."""
-        columns, oldest = self._table.c, int(time.time() - age.total_seconds())
+        columns, oldest = self._table.c, int(database_time(connection) - age.total_seconds())
         old = select(columns.name).where(columns.called < oldest).limit(limit)
         names = set(connection.scalars(old))
         if names:
@@ -186,7 +205,10 @@ class Barrier:
     def _take(self, connection: Connection, transaction: str, part: int, operation: str) -> bool:
         """Take the place of a call. Return False if it was taken before."""
         statement = INSERTS[connection.dialect.name](self._table).values(
-            name=transaction, part=part, operation=str(operation), called=int(time.time())
+            name=transaction,
+            part=part,
+            operation=str(operation),
+            called=int(database_time(connection)),
         )
         if not isinstance(statement, mysql.Insert):
             # An error would end PostgreSQL's transaction.

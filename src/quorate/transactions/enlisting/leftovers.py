@@ -52,7 +52,7 @@ class Leftovers(Generic[Row]):
 
     async def sweep(self, database: str) -> None:
         """Delete the old rows of a database."""
-        self._swept[database] = self._clock.wall()
+        self._swept[database] = self._clock.monotonic()
         try:
             await self._sweep(database)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
@@ -61,7 +61,7 @@ class Leftovers(Generic[Row]):
     async def sweep_if_due(self, database: str) -> None:
         """Do what `sweep` does, unless that was done in the last hour."""
         last = self._swept.get(database)
-        if last is None or self._clock.wall() - last >= SWEEP_NANOSECONDS:
+        if last is None or self._clock.monotonic() - last >= SWEEP_NANOSECONDS:
             await self.sweep(database)
 
     async def _delete_soon(self) -> None:
