@@ -20,6 +20,7 @@ from quorate.backup.manifest import BackupInfo, Catalogue, Location, Manifest, d
 from quorate.backup.places import Place
 from quorate.errors import InvalidRequest, SnapshotDamaged, StorageError
 from quorate.runtime.ports import Background, Ports
+from quorate.store.clock import OwnClock, StoreClock, StoreTime
 
 OnProgress: TypeAlias = Callable[[str, int, int], object]
 """Gets the name of a step, how many bytes of it are done, and how many there are (0: unknown)."""
@@ -34,7 +35,6 @@ RESTORED: Final = "restored"
 SILENT_MS: Final = 3_600_000
 """After this time without a sign of life, a backup counts as broken off."""
 NAMED_MAX: Final = 100
-MILLISECOND: Final = 1_000_000
 LIFE_SECONDS: Final = 300.0
 UNUSABLE: Final = (StorageError, InvalidRequest)
 """What says that one backup is damaged, unreadable, or of a newer format."""
@@ -51,12 +51,15 @@ class Repository:
         self.place: Place = place
         self.thread: Background = thread
         """All calls of `place` run here, in order."""
+        self.clock: StoreClock | OwnClock = OwnClock(ports.clock)
+        """A save or a restore sets that of its cluster. Without a cluster, nothing is deleted."""
         self._ports = ports
+        self._time: StoreTime
 
     @property
     def now_ms(self) -> int:
-        """The Unix time in milliseconds."""
-        return self._ports.clock.wall() // MILLISECOND
+        """The Unix time in milliseconds, while the place is `in_use`."""
+        return self._time.stamp_ms
 
     async def ids(self) -> list[str]:
         """Return the ids of all backups, the oldest first."""
@@ -67,9 +70,8 @@ class Repository:
 
     async def new_id(self) -> str:
         """Return an id that sorts after all others, also if the clock was set back."""
-        seconds = max(
-            self.now_ms // 1000, *(_time_ms(each) // 1000 + 1 for each in await self.ids()), 0
-        )
+        now_ms = (await self.clock.read()).stamp_ms
+        seconds = max(now_ms // 1000, *(_time_ms(each) // 1000 + 1 for each in await self.ids()), 0)
         moment = datetime.fromtimestamp(seconds, UTC)
         return f"{moment:{_TIME}}-{self._chance()}"
 
@@ -197,6 +199,7 @@ class Repository:
 
         A reader goes on without this if it can't write to the place.
         """
+        self._time = await self.clock.read()
         name = (
             backup or f"{datetime.fromtimestamp(self.now_ms // 1000, UTC):{_TIME}}-{self._chance()}"
         )
@@ -280,12 +283,16 @@ class Repository:
 
     async def _is_busy(self) -> bool:
         """Return whether somebody uses the place. Forget those that broke off."""
-        is_busy = False
+        is_busy, time = False, await self.clock.read()
         for name in filter(
             re.compile(_ID).fullmatch, await self.thread.run(self.place.sizes, RUNNING)
         ):
             seen = await self.thread.run(self.place.read, RUNNING, name)
-            if self.now_ms - (int(seen) if seen.isdigit() else _time_ms(name)) < SILENT_MS:
+            seen_ms = int(seen) if seen.isdigit() else _time_ms(name)
+            if seen_ms > time.stamp_ms + SILENT_MS:
+                # A wrong clock wrote it. Its silence counts from now, or it would never end.
+                await self.thread.run(self.place.write, RUNNING, name, [b"%d" % time.stamp_ms])
+            if time.now_ms - seen_ms < SILENT_MS:
                 is_busy = True
             else:
                 await self.remove(RUNNING, [name])

@@ -36,6 +36,7 @@ class Restore:
         self._cluster = cluster
         self._store = cluster.store
         self._repository = repository
+        repository.clock = cluster.store.server_clock
         self._on_progress = on_progress
         self._warnings: list[str] = []
 

@@ -49,6 +49,7 @@ class Save:
         self._cluster = cluster
         self._store = cluster.store
         self._repository = repository
+        repository.clock = cluster.store.server_clock
         self._on_progress = on_progress
 
     async def run(self, *, keep: int | None, full: bool) -> BackupInfo:
