@@ -314,3 +314,40 @@ def test_a_place_that_never_answers_ends_the_call(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("quorate.backup.places.ANSWER_SECONDS", 0.05)
     with Client("memory:") as client, pytest.raises(StorageFailed, match="does not answer"):
         client.backups("frozen://bucket").list()
+
+
+def test_a_wrong_clock_frees_no_blocks_of_a_running_save_and_keeps_none_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(repository, "SILENT_MS", 100_000)
+    other, year_ms = "20200101T000000Z-abcdef", 365 * 86_400_000
+    pack, mark = tmp_path / "packs" / f"{other}.0", tmp_path / "running" / other
+
+    async def test(cluster: Cluster) -> None:
+        now_ms = cluster.process.clock.wall() // 1_000_000
+        cluster.process.clock.wall_offset_ns = 9 * 86_400 * 10**9
+        async with cluster.client() as client:
+            await client.backups(tmp_path).save()
+            pack.write_bytes(b"blocks")
+            for seen_ms in (now_ms, now_ms + year_ms):
+                mark.write_bytes(b"%d" % seen_ms)
+                await client.backups(tmp_path).save()
+                assert pack.exists()
+            await asyncio.sleep(101)
+            await client.backups(tmp_path).save()
+            assert not pack.exists()
+
+    Cluster(1).run(test)
+
+
+def test_a_restore_by_a_wrong_clock_leaves_out_no_entry_of_a_map(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.map("sessions").put("ann", b"here", ttl=3_600)
+            await client.backups(tmp_path).save()
+        cluster.process.clock.wall_offset_ns = 9 * 86_400 * 10**9
+        async with cluster.client() as client:
+            await client.backups(tmp_path).restore_map("sessions", to="again")
+            assert await client.map("again").get("ann") == b"here"
+
+    Cluster(1).run(test)

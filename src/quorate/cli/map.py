@@ -383,7 +383,7 @@ async def _restore(client: AsyncClient, arguments: argparse.Namespace) -> int:
     encoded_keys = client.maps.key_client(about.kind)
     has_idle = client.maps.capabilities.max_idle
     await asyncio.to_thread(check_fits, arguments.file, name, about.kind, max_idle=has_idle)
-    restored = restore_map(encoded_keys, name, arguments.file, clock=real_ports().clock)
+    restored = restore_map(encoded_keys, name, arguments.file, store=client.store)
     return await _count(restored, arguments, f"restored to {name}")
 
 

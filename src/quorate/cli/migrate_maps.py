@@ -22,7 +22,6 @@ from quorate.dht.home import FORMAT, NODES, Home
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.maps.address import parse_maps_address
 from quorate.errors import InvalidRequest, UnsupportedByEngine
-from quorate.runtime.real.ports import real_ports
 
 VARIABLE: Final = "env:"
 STILL_LOCKED: Final = (
@@ -66,7 +65,7 @@ async def migration_of(
             def told(phase: str, entries: int) -> None:
                 progress.update(bar, description=phase, completed=entries, visible=True)
 
-            migration = MapMigration(one, other, real_ports().clock, told)
+            migration = MapMigration(one, other, told)
             await migration.check()
             yield migration
     finally:

@@ -63,7 +63,7 @@ def cluster_of(
         return [
             databases,
             Tree(client.znodes.router),
-            Maps(client.maps, store, ports.clock),
+            Maps(client.maps, store),
             FileTree(client.files, ports.randomness),
             Topics(store, broker()),
             Transactions(store, keeper, databases),

@@ -60,7 +60,7 @@ class Suspension:
 async def move(source: str, target: str) -> None:
     async with AsyncClient(source, maps="") as one, AsyncClient(target, maps="") as other:
         sides = [Side(x.maps, x.store, Home(FORMAT, NODES), x.url) for x in (one, other)]
-        run = MapMigration(sides[0], sides[1], one._ports.clock, lambda *_: None)
+        run = MapMigration(sides[0], sides[1], lambda *_: None)
         try:
             assert not (await run.run()).different
             await run.finish()

@@ -18,6 +18,8 @@ from quorate.errors import InvalidRequest, LimitExceeded, QuorateError, Unsuppor
 from quorate.runtime.disk.backup_file import BackupFile, chunks_of, verify_file
 from quorate.runtime.disk.snapshots import SnapshotMeta
 from quorate.runtime.ports import Clock, Files
+from quorate.store.clock import store_time
+from quorate.store.port import Store
 
 GROUP: Final = 2
 """The group number in the file's header, which tells these files from snapshots of the store."""
@@ -111,7 +113,7 @@ def check_fits(path: str, name: str, kind: bytes, *, max_idle: bool) -> None:
 
 
 async def restore_map(
-    encoded_keys: EncodedKeyClient, name: str, path: str, *, clock: Clock
+    encoded_keys: EncodedKeyClient, name: str, path: str, *, store: Store
 ) -> AsyncGenerator[int, None]:
     """Write the entries of a file into a map; yields the number of entries so far.
 
@@ -124,15 +126,16 @@ async def restore_map(
         rows = decode_rows(chunk)
         for start in range(0, len(rows), AT_ONCE):
             part = rows[start : start + AT_ONCE]
-            await write_rows(encoded_keys, prefix, part, clock.wall() // MILLISECOND)
+            await write_rows(encoded_keys, prefix, part, store)
             count += len(part)
             yield count
 
 
 async def write_rows(
-    encoded_keys: EncodedKeyClient, prefix: bytes, rows: Sequence[Row], now_ms: int
+    encoded_keys: EncodedKeyClient, prefix: bytes, rows: Sequence[Row], store: Store
 ) -> None:
-    """Write rows into the map with a prefix, but for those that have expired."""
+    """Write rows into the map with a prefix, but for those that have expired by a store's time."""
+    now_ms = (await store_time(store)).now_ms
     writes = [
         (prefix + key, value, ends_ms and ends_ms - now_ms, idle_ms)
         for key, value, ends_ms, idle_ms in rows

@@ -20,14 +20,13 @@ from quorate.backup.part import (
     shown,
 )
 from quorate.backup.records import RecordWriter
-from quorate.dht.client.backup import AT_ONCE, MILLISECOND, Row, decode_rows, rows_of, write_rows
+from quorate.dht.client.backup import AT_ONCE, Row, decode_rows, rows_of, write_rows
 from quorate.dht.client.map_client import MapClient
 from quorate.dht.home import HOME, NO_RECORD, home_in
 from quorate.dht.keys import KEY_BYTES_MAX, KINDS, map_prefix
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.hosting.recovery import LOST
-from quorate.runtime.ports import Clock
 from quorate.store.types import KeyValue
 
 _LETTERS: Final = {kind: letter for letter, kind in KINDS.items()}
@@ -38,10 +37,9 @@ class Maps(Part):
 
     name = "maps"
 
-    def __init__(self, maps: MapClient, store: ClusterStore, clock: Clock) -> None:
+    def __init__(self, maps: MapClient, store: ClusterStore) -> None:
         self._store = store
         self._maps = maps
-        self._clock = clock
         self._done = 0
 
     async def save(self, saving: Saving) -> list[Item]:
@@ -162,7 +160,7 @@ class Maps(Part):
 
         async def write(rows: list[Row]) -> None:
             await restoring.fence.check()
-            await write_rows(encoded_keys, prefix, rows, self._clock.wall() // MILLISECOND)
+            await write_rows(encoded_keys, prefix, rows, self._store)
 
         async for block in restoring.blocks.content(item):
             rows = decode_rows(block)

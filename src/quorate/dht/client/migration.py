@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.dht.client.backup import MILLISECOND, Row, rows_of, write_rows
+from quorate.dht.client.backup import Row, rows_of, write_rows
 from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.client.home_check import need_all_maps, read_home
 from quorate.dht.client.listing import MapInfo
@@ -22,7 +22,7 @@ from quorate.dht.home import ADOPT, INCOMPLETE, NODES, Home
 from quorate.dht.keys import PLAIN, SERIAL, key_of, map_prefix
 from quorate.engines.maps.port import MapStore
 from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied, UnsupportedByEngine
-from quorate.runtime.ports import Clock
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 
 ROWS_AT_ONCE: Final = 1_000
@@ -56,12 +56,9 @@ class MapMigration:
     `told` is called with what is being done, and with the number of entries so far.
     """
 
-    def __init__(
-        self, source: Side, target: Side, clock: Clock, told: Callable[[str, int], None]
-    ) -> None:
+    def __init__(self, source: Side, target: Side, told: Callable[[str, int], None]) -> None:
         self._source = source
         self._target = target
-        self._clock = clock
         self._told = told
         locked = (source, target) if source.store is target.store else (target,)
         nodes = (side.maps.engine.nodes("nodes") for side in locked if side.home.id == NODES)
@@ -151,7 +148,7 @@ class MapMigration:
                 self._check_idle_times(each.name, prefix, rows)
                 # This limits the harm of a run whose lock was freed although it was alive.
                 await self._need_target()
-                await write_rows(target, prefix, rows, self._now_ms())
+                await write_rows(target, prefix, rows, self._target.store)
                 entries += len(rows)
                 self._told("copying", entries)
         return MapsReport(len(maps), entries, await self._different())
@@ -212,7 +209,7 @@ class MapMigration:
 
     async def _has_all(self, client: EncodedKeyClient, prefix: bytes, rows: list[Row]) -> bool:
         others = await client.get_many([prefix + row[0] for row in rows], None)
-        soon = self._now_ms() + ENDING_MS
+        soon = (await store_time(self._target.store)).stamp_ms + ENDING_MS
         for (_, value, expires_ms, idle_ms), other in zip(rows, others, strict=True):
             if other is None or other.value is None:
                 if not (0 < expires_ms <= soon or idle_ms):
@@ -225,9 +222,6 @@ class MapMigration:
         kind = SERIAL if info.kind == "serial" else PLAIN
         source, target = (side.maps.key_client(kind) for side in (self._source, self._target))
         return map_prefix(info.name, kind), source, target
-
-    def _now_ms(self) -> int:
-        return self._clock.wall() // MILLISECOND
 
 
 async def check_source(source: Side) -> Home:
