@@ -19,7 +19,7 @@ from quorate import AsyncClient, Client, MapWrites
 
 need_driver()
 
-from quorate.engines.cassandra.clock import DRIFT, NEVER, Offset, median_of  # noqa: E402
+from quorate.engines.cassandra.clock import DRIFT, NEVER, NodeClock, Offset, median_of  # noqa: E402
 from quorate.engines.cassandra.session import Session  # noqa: E402
 
 HOUR = 3_600
@@ -150,6 +150,16 @@ def test_the_median_of_three_clocks_is_within_its_bounds_also_if_one_is_silent(
 def test_samples_narrow_the_bounds_and_time_widens_them() -> None:
     assert Offset(0, 900, 0).narrowed(Offset(500, 1_400, 0)) == Offset(500, 900, 0)
     assert Offset(0, 900, 0).later(7 * DRIFT) == Offset(-7, 907, 7 * DRIFT)
+
+
+def test_timestamps_come_back_with_a_clock_that_is_repaired() -> None:
+    clock, hour_us = NodeClock(Mock(), None), HOUR * 1_000_000
+    clock._median = Offset(hour_us, hour_us, 0)
+    ahead = clock.timestamp()
+    assert not clock.has_future_writes
+    clock._median = Offset(0, 0, 0)
+    assert clock.timestamp() < ahead - hour_us // 2
+    assert clock.has_future_writes
 
 
 def test_a_clock_that_was_set_is_measured_anew() -> None:

@@ -40,6 +40,7 @@ from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.leaderless.messages import hybrid_time
 from quorate.protocol.paxos import Operation
 from quorate.runtime.ports import Ports
+from quorate.store.health import CLOCK_SKEW_MS
 
 CALLER_BITS: Final = 62
 PARTITIONS_AT_ONCE: Final = 256
@@ -242,9 +243,19 @@ class SerialKeyClient(NodeKeyClient):
     def __init__(self, router: Router, ports: Ports) -> None:
         self.router = router
         self._wall = ports.clock.wall
+        self._randomness = ports.randomness
         self._caller = ports.randomness.bits(CALLER_BITS) + 1
         self._last = 0
         self._queues: dict[bytes, _KeyQueue] = {}
+
+    def _next_operation(self) -> Operation:
+        now_ms = self._wall() // MILLISECOND
+        if self._last > hybrid_time(now_ms + CLOCK_SKEW_MS):
+            # The clock was set back. Nodes refuse numbers from the future, and a caller's numbers
+            # must grow, so this client goes on as another caller.
+            self._caller, self._last = self._randomness.bits(CALLER_BITS) + 1, 0
+        self._last = max(self._last + 1, hybrid_time(now_ms))
+        return Operation(self._caller, self._last)
 
     async def get(self, encoded_key: bytes, level: MapConsistency | None) -> Found | None:
         """Return an encoded key's value."""
@@ -306,10 +317,7 @@ class SerialKeyClient(NodeKeyClient):
             async with queue.lock:
                 # Callers share the wait for a cluster that fails, but a long queue is no failure.
                 until = max(until, queue.answered_at + self.router.timeout)
-                self._last = max(self._last + 1, hybrid_time(self._wall() // MILLISECOND))
-                answer = await self._ask(
-                    encoded_key, Operation(self._caller, self._last), make, until
-                )
+                answer = await self._ask(encoded_key, self._next_operation(), make, until)
                 queue.answered_at = now()
                 return answer
         finally:

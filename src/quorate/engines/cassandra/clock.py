@@ -90,6 +90,8 @@ class NodeClock:
         self._slept = clocks.missed_sleep_ns() // 1_000
         self._measuring: asyncio.Task[None] | None = None
         self._last = 0
+        self._future = 0
+        """The greatest timestamp known to come from a clock that was set back since."""
         self._disagree = False
         self._has_warned = False
 
@@ -119,8 +121,23 @@ class NodeClock:
         """Return a new time that is not before the true one, and greater than `above`."""
         now = _steady_us()
         _, most, at = self._median
-        self._last = max(self._last + 1, now + most + (now - at) // DRIFT)
+        latest = now + most + (now - at) // DRIFT
+        if self._last > latest + LONGEST_WAIT_US:
+            # The clock was set back. Writes that stayed ahead would beat later ones of others.
+            self.saw(self._last)
+            self._last = 0
+        self._last = max(self._last + 1, latest)
         return max(self._last, above + 1)
+
+    def saw(self, timestamp: int) -> None:
+        """Record the timestamp of a stored write, which may be in the future."""
+        if timestamp > _steady_us() + self._median.most + LONGEST_WAIT_US:
+            self._future = max(self._future, timestamp)
+
+    @property
+    def has_future_writes(self) -> bool:
+        """Whether keys may have timestamps that are greater than a new one."""
+        return self._future > _steady_us() + self._median.least
 
     async def wait_past(self, timestamp: int) -> None:
         """Return when the true time is surely after a timestamp."""

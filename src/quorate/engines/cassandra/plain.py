@@ -68,7 +68,11 @@ class PlainTable:
         statement = self._prepared["get"].bind((name, self._layout.bucket_of(key), key))
         statement.consistency_level = level
         rows = (await self._session.execute(call, statement)).current_rows
-        return _entry_of(rows[0], self._clock.now_ms()) if rows else None
+        if not rows:
+            return None
+        entry = _entry_of(rows[0], self._clock.now_ms())
+        self._clock.saw(entry.version[0])
+        return entry
 
     async def put(self, name: bytes, writes: Sequence[KeyWrite], level: int) -> tuple[int, int]:
         """Write different keys, and return their version.
@@ -78,6 +82,11 @@ class PlainTable:
         first = self._session.call()
         await self._clock.check(first)
         time = self._clock.timestamp()
+        if self._clock.has_future_writes:
+            found = await for_each(
+                writes, lambda each: self.get(name, each[0], level), KEYS_AT_ONCE
+            )
+            time = max((time, *(each.version[0] + 1 for each in found if each)))
 
         async def put_one(write: KeyWrite) -> None:
             key, value, ttl_ms = write
