@@ -119,3 +119,46 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
             for name in re.findall(r"\w+", names) if module in compiled else ():
                 found += re.findall(rf"^class (\w+)\((?:.*, )?{name}\b", text, re.MULTILINE)
     assert not found
+
+
+OWN_CLOCK = {
+    "they are the agreed time, or its source": (
+        "engines/cluster/store.py hosting/cluster_time.py runtime/real/ports.py store/clock.py"
+    ),
+    "the data is inside this process": "engines/memory.py files/memory.py streams/memory.py",
+    "only people read the time": (
+        "cli/health.py dht/client/backup.py dht/server/recovery.py doctor/certificates.py "
+        "doctor/data.py doctor/nodes.py gateways/console/observer.py hosting/scrub.py "
+        "node/members/gossip.py node/monitoring/timeline.py runtime/host/raft_group.py"
+    ),
+    "it makes a number that is new, or higher than earlier ones": (
+        "dht/client/encoded_keys.py dht/client/plain_puts.py files/server/disks.py "
+        "node/members/lineage.py node/monitoring/link_check.py node/monitoring/survey.py "
+        "streams/client/cluster_broker.py transactions/coordination/coordinator.py"
+    ),
+    "an offline recovery has no other clock": "streams/server/recovery.py tree/server/recovery.py",
+    "the time is the user's own claim": (
+        "drivers/mount/directories.py drivers/mount/file_system.py drivers/mount/operations.py "
+        "files/client/stage.py files/client/tree.py streams/client/destination.py"
+    ),
+    "a wrong clock refuses or delays, and deletes nothing": (
+        "engines/postgresql/batches.py gateways/s3/application.py gateways/s3/policy_keys.py "
+        "gateways/s3/schedule.py node/clients/auth.py recipes/counters.py recipes/queues.py "
+        "sorting/systems.py transactions/steps/answers.py"
+    ),
+    "it only picks candidates, and the store says which have ended": (
+        "transactions/enlisting/undoable.py"
+    ),
+}
+"""The modules that may read this machine's wall clock, by the reason why it does no harm."""
+
+
+def test_ages_and_expiry_go_by_the_agreed_time() -> None:
+    """Use `host.time` on a node, and `store_time` in a client."""
+    reads = re.compile(r"(\.wall|\btime\.time(_ns)?|\bdatetime\.(now|utcnow|today))$")
+    readers = {
+        Path(name).as_posix()
+        for name, node in nodes_in_modules(r"\.(wall|time|time_ns|now|utcnow|today)\b")
+        if isinstance(node, ast.Attribute) and reads.search(ast.unparse(node))
+    }
+    assert not readers.difference(" ".join(OWN_CLOCK.values()).split())
