@@ -565,9 +565,10 @@ def test_a_majority_of_full_disks_refuses_producers_and_nothing_else(full: int) 
             for number, cramped in enumerate(cluster.nodes[:full]):
                 cramped.files.capacity = cramped.files.used + 3_000_000 + number * 300_000
             await asyncio.sleep(1)
-            with pytest.raises(DiskFull, match="too full for messages"):
-                await send(client, range(1, 10_000))
-            await asyncio.sleep(2)
+            for _ in range(2):  # a little room may be left once all has reached the disks
+                with pytest.raises(DiskFull, match="too full for messages"):
+                    await send(client, range(1, 10_000))
+                await asyncio.sleep(2)
             assert all(each.node.status(0).healthy for each in cluster.nodes)
             (problem,) = (await cluster.store(client).health()).problems
             assert "too full for messages" in problem.text

@@ -19,7 +19,6 @@ from quorate.ledger.records import Finished, Named, encode
 from quorate.ledger.redaction import redacted
 from quorate.protocol.commit import Phase
 from quorate.store import transaction_keys
-from quorate.store.clock import store_time
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import (
@@ -128,10 +127,9 @@ async def latest(
     return found
 
 
-async def delete_expired(store: Store) -> None:
+async def delete_expired(store: Store, now_ms: int) -> None:
     """Delete the outcomes and names whose time is over. A failure is logged."""
     try:
-        now_ms = (await store_time(store)).now_ms
         await _delete_range(store, transaction_keys.BY_EXPIRY, records.expiry_key(now_ms, "~"))
         await _delete_range(
             store, transaction_keys.ENDED, legacy.ended_key(now_ms - NAMED_KEPT_MS, "")

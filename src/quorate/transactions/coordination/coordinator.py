@@ -361,8 +361,11 @@ class Coordinator:
         is_idle = self._cleaning is None or self._cleaning.done()
         if is_idle and now >= self._cleaning_at:
             self._cleaning_at = now + CLEANING_MS * MILLISECOND
-            cleaning = history.delete_expired(self._store)
-            self._cleaning = self.in_background(cleaning, "transaction-history")
+            self._cleaning = self.in_background(self._clean(), "transaction-history")
+
+    async def _clean(self) -> None:
+        with suppress(QuorateError):  # the next transaction tries again
+            await history.delete_expired(self._store, (await store_time(self._store)).now_ms)
 
     async def _final(self, ledger: Ledger, phase: Phase) -> list[Change]:
         time = await store_time(self._store)
