@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.dht.client.backup import MILLISECOND, Row, rows_of, write_rows
+from quorate.dht.client.backup import Row, rows_of, write_rows
 from quorate.dht.client.encoded_keys import EncodedKeyClient
 from quorate.dht.client.home_check import need_all_maps, read_home
 from quorate.dht.client.listing import MapInfo
@@ -31,7 +31,7 @@ from quorate.errors import (
     QuorateError,
     UnsupportedByEngine,
 )
-from quorate.runtime.ports import Clock
+from quorate.store.clock import store_time
 from quorate.store.ownership import read_ownership
 from quorate.store.port import Store
 
@@ -71,14 +71,12 @@ class MapMigration:
         self,
         source: Side,
         target: Side,
-        clock: Clock,
         told: Callable[[str, int], None],
         *,
         is_handed_over: bool = False,
     ) -> None:
         self._source = source
         self._target = target
-        self._clock = clock
         self._told = told
         self._leaves_source = is_handed_over or source.store is target.store
         self._announced: MapStore | None = None
@@ -175,7 +173,7 @@ class MapMigration:
                 self._check_idle_times(each.name, prefix, rows)
                 # This limits the harm of a run whose lock was freed although it was alive.
                 await self._need_target()
-                await write_rows(target, prefix, rows, self._now_ms())
+                await write_rows(target, prefix, rows, self._target.store)
                 entries += len(rows)
                 self._told("copying", entries)
         return MapsReport(len(maps), entries, await self._different())
@@ -243,7 +241,7 @@ class MapMigration:
 
     async def _has_all(self, client: EncodedKeyClient, prefix: bytes, rows: list[Row]) -> bool:
         others = await client.get_many([prefix + row[0] for row in rows], None)
-        soon = self._now_ms() + ENDING_MS
+        soon = (await store_time(self._target.store)).stamp_ms + ENDING_MS
         for (_, value, expires_ms, idle_ms), other in zip(rows, others, strict=True):
             if other is None or other.value is None:
                 if not (0 < expires_ms <= soon or idle_ms):
@@ -256,9 +254,6 @@ class MapMigration:
         kind = SERIAL if info.kind == "serial" else PLAIN
         source, target = (side.maps.key_client(kind) for side in (self._source, self._target))
         return map_prefix(info.name, kind), source, target
-
-    def _now_ms(self) -> int:
-        return self._clock.wall() // MILLISECOND
 
 
 async def check_source(source: Side) -> Home:

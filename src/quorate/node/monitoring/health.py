@@ -157,14 +157,15 @@ class Health:
             problems.append(Problem(STORE, "", unavailable=True, text=str(sealed)))
         notes = [ownership.as_copy] if ownership.is_copy and not restoring else []
         problems.sort(key=lambda each: not each.unavailable)
+        nodes = tuple(self._nodes(findings, cuts))
         return ClusterHealth(
-            tuple(self._nodes(findings, cuts)),
+            nodes,
             tuple(services),
             tuple(problems),
             self._host.replication.copies,
             int(last) if last.isdigit() and len(last) < TIME_DIGITS_END else 0,
             restoring,
-            (*notes, *islice(self._notes(findings, may_see), PROBLEMS_MAX)),
+            (*notes, *_skewed_clocks(nodes), *islice(self._notes(findings, may_see), PROBLEMS_MAX)),
         )
 
     def _name(self, node: int) -> str:
@@ -235,6 +236,7 @@ class Health:
         view = self._host.placement.view
         placed = {each.identifier: each for each in view.wanted} if view else {}
         held = {found.name: _held(found) for found in findings.services}
+        ahead = self._host.time.ahead_ms()
         for member in self._host.store.configuration.members:
             node = placed.get(member.id) or PlacedNode(member.id)
             report = findings.reports.get(member.id) or NodeReport()
@@ -255,7 +257,14 @@ class Health:
                 damaged=sum(each.count for each in report.damage),
                 healed=report.healed,
                 unreached=tuple(sorted(map(self._name, unreached - {member.id}))),
+                clock_ahead_ms=ahead.get(member.id, 0) if member.id in findings.reports else 0,
             )
+
+
+def _skewed_clocks(nodes: Iterable[NodeHealth]) -> Iterator[str]:
+    for node in nodes:
+        if node.clock_skew:
+            yield f"the clock of {node.name} is {node.clock_skew}: check its time synchronization"
 
 
 def _blocked(found: Found, may_see: Callable[[str, str], bool]) -> Iterator[Problem]:
