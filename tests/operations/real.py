@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import msgspec
 from tests.files.objects.places import collect
-from tests.operations.site import WORK_SECONDS, Halt, Site
+from tests.operations.site import Halt, Site, work_briefly
 
 from quorate import AsyncClient, Credentials
 from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
@@ -175,7 +175,7 @@ class RealSite(Site):
         trial = f"file:{directory}/trial"
         await self._run("migrate", "--once", self.url, trial, connects=False)
         async with AsyncClient(trial) as client:
-            await client.transactions.work(timeout=WORK_SECONDS)
+            await work_briefly(client)
         await self._try_move_of_objects(directory)
 
     async def _try_move_of_objects(self, directory: Path) -> None:

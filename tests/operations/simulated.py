@@ -18,7 +18,7 @@ from typing import Any
 from unittest.mock import patch
 
 from msgspec.structs import replace
-from tests.operations.site import WORK_SECONDS, Halt, Site
+from tests.operations.site import Halt, Site, work_briefly
 
 from quorate import AsyncClient, Credentials
 from quorate.dht.server.service import MapTuning
@@ -310,7 +310,7 @@ class SimulatedSite(Site):
         async with self._command() as client, AsyncClient("memory:", ports=ports) as trial:
             (stopped := asyncio.Event()).set()
             await Migration(client.store, trial.store, self.url, lambda *_: None).run(stopped)
-            await trial.transactions.work(timeout=WORK_SECONDS)
+            await work_briefly(trial)
 
     async def restore_one(self, backup: str, option: str, name: str, to: str) -> None:
         async with self._command() as client:

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 
 from quorate import AsyncClient, Credentials
 from quorate.hosting.recovery import Loss
 
 ROOT = Credentials(user="root", password="secret")
-WORK_SECONDS = 2.0
-"""For so long a worker runs on a rehearsal or a trial store."""
+
+
+async def work_briefly(client: AsyncClient) -> None:
+    """Run a worker on a rehearsal or a trial store, long enough to take what is queued."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(2):
+            await client.transactions.work()
 
 
 class Halt(enum.StrEnum):

@@ -14,7 +14,7 @@ from tests.operations.audit import Audit, Found, unavailable_in
 from tests.operations.kinds import KINDS, NAMES, UNREADABLE, items_of, things_in, things_of
 from tests.operations.ledger import Ledger, State, Thing
 from tests.operations.programs import CHARGES, PASSING, Programs
-from tests.operations.site import ROOT, WORK_SECONDS, Halt, Site
+from tests.operations.site import ROOT, Halt, Site, work_briefly
 
 from quorate import Access, Credentials, Permission
 from quorate.errors import InvalidRequest, MembershipRefused, PermissionDenied, Unauthenticated
@@ -243,7 +243,7 @@ class Year:
         await other.restore(self._backups[-1].id)
         other.login = self._site.login
         async with self._load(), other.client(other.login) as client:
-            await client.transactions.work(timeout=WORK_SECONDS)
+            await work_briefly(client)
             await other.save(keep=1)
         await other.halt(*other.members, Halt.KILL)
         for backup in self._backups:

@@ -12,6 +12,7 @@ from tests.cli.commands import Done, here
 from tests.dht.engines.places import Places
 
 from quorate.cli.local_cluster import LocalCluster
+from quorate.dht.client import external, migration
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +28,13 @@ def url(request: pytest.FixtureRequest, places: Places) -> str:
 
 
 @pytest.fixture
-def quorate(capsys: pytest.CaptureFixture[str]) -> Callable[..., Done]:
+def quorate(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Callable[..., Done]:
+    """Runs a command whose moves wait less. The clients in this process follow suit."""
+    monkeypatch.setattr(external, "FRESH_SECONDS", 0.1)
+    for module in (external, migration):
+        monkeypatch.setattr(module, "VALID_SECONDS", 0.3)
     return lambda *arguments: here(capsys, *arguments, "--timeout", "60")
 
 

@@ -152,6 +152,10 @@ class History:
 
     def adopt(self, place):
         done = self.quorate("migrate", self.store, "--adopt-maps", place, user="mover")
+        if "--force" in done.error:  # the move had compared it, and was killed in its last steps
+            done = self.quorate(
+                "migrate", self.store, "--adopt-maps", place, "--force", user="mover"
+            )
         assert done.code == 0, done.error
 
     def finish_a_move(self):
@@ -185,6 +189,7 @@ class History:
         self.new_store()
         done = self.quorate("backup", "restore", place, "--url", self.store)
         assert done.code == 0, done.error
+        assert self.quorate("owner", "take", "--force", "--url", self.store).code == 0
         if home == NODES or home in self.apart:
             self.truth = self.apart.pop(home, dict(entries))
         else:
@@ -198,7 +203,7 @@ class History:
 
     def move_store(self):
         target = self.start_node()
-        move = "migrate", "--once", self.store, target
+        move = "migrate", "--once", "--copy", self.store, target
         if (done := self.quorate(*move, *self.maps_options())).code:
             assert "--unlock-maps" in done.error or "--adopt-maps" in done.error
             self.follow_advice()
@@ -212,6 +217,7 @@ class History:
             self.root.accounts.change_password(user, "secret")
         if not self.root.accounts.list().enabled:
             self.root.accounts.enable()
+        assert self.quorate("owner", "take", "--force", "--url", self.store).code == 0
         assert self.home() == home
 
     def maps_options(self):

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import shlex
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +26,7 @@ from quorate import (
     ConfigurationError,
     InvalidRequest,
     MapWrites,
+    OutcomeUnknown,
     Permission,
     PermissionDenied,
 )
@@ -299,7 +303,7 @@ def test_maps_move_with_their_store_to_an_engine_and_then_stay_there(
     assert quorate("migrate", "--once", store, second, "--target-maps", url).code == 0
     check_content(store, "")
     check_content(second, url)
-    assert quorate("migrate", "--once", second, third).code == 0
+    assert quorate("migrate", "--once", second, third, "--handover").code == 0
     check_content(third, url)
     with pytest.raises(InvalidRequest, match="set maps= or QUORATE_MAPS"):
         check_content(third, "")
@@ -324,6 +328,69 @@ def test_a_program_that_was_forgotten_is_refused_after_the_move(
         forgotten.kv.put("after", b"the move")
         with pytest.raises(InvalidRequest, match="set maps= or QUORATE_MAPS"):
             until(lambda: forgotten.map("sessions").get("ann") is None)
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize(
+    ("engine", "how"),
+    [
+        ("mongodb", "maps"),
+        ("mongodb", "store"),
+        pytest.param("cassandra", "maps", marks=pytest.mark.soak),
+    ],
+)
+def test_a_connected_program_loses_no_write_when_its_maps_leave_a_database(
+    places: Places, engine: str, how: str, tmp_path: Path, quorate: Command
+) -> None:
+    url, old, written = places.new(engine), f"file:{tmp_path}/old", []
+    new = old if how == "maps" else f"file:{tmp_path}/new"
+    stores = (old,) if how == "maps" else ("--once", "--handover", old, new)
+
+    def write() -> None:
+        for number in itertools.count():
+            with suppress(OutcomeUnknown):
+                busy.map("m")[number] = b""
+                written.append(number)
+
+    with Client(old, maps=url) as busy, Client(old, maps=url) as idle, ThreadPoolExecutor() as pool:
+        idle.map("m")[0] = b""
+        writing = pool.submit(write)
+        until(lambda: written)
+        done = quorate("migrate", *stores, "--source-maps", url, "--target-maps", "nodes")
+        assert done.code == 0, done
+        for call in (lambda: writing.result(60), lambda: idle.map("m").put("late", b"")):
+            with pytest.raises(InvalidRequest):
+                call()
+    with Client(new) as client:
+        assert {*client.map("m")} >= {*written}
+
+
+@pytest.mark.peer
+def test_a_trial_store_only_reads_the_maps_that_it_shares(
+    places: Places, tmp_path: Path, quorate: Command
+) -> None:
+    url, old, trial = places.new("mongodb"), f"file:{tmp_path}/old", f"file:{tmp_path}/trial"
+    with Client(old, maps=url) as client:
+        client.map("m")["ann"] = b"real"
+    assert "--copy" in quorate("migrate", "--once", old, trial).error
+    assert quorate("migrate", "--once", "--copy", old, trial).code == 0
+    with Client(trial, maps=url) as client:
+        assert client.map("m")["ann"] == b"real"
+        for change in (client.map("m").drop, lambda: client.map("m").put("ann", b"smoke")):
+            with pytest.raises(InvalidRequest, match="is a copy of"):
+                change()
+    assert (
+        "is a copy of"
+        in quorate("migrate", trial, "--source-maps", url, "--target-maps", "nodes").error
+    )
+
+
+def test_an_unfinished_copy_is_adopted_only_by_force(store: str, quorate: Command) -> None:
+    with Client(store) as client:
+        client.kv.put(HOME, '{"format": 1, "id": "7", "url": "mongodb://db/app", "has_copy": true}')
+    assert "--force" in quorate("migrate", store, "--adopt-maps", "nodes").error
+    assert quorate("migrate", store, "--adopt-maps", "nodes", "--force").code == 0
+    check_content(store, "")
 
 
 @pytest.mark.soak
