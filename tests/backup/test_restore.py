@@ -23,10 +23,8 @@ from quorate.errors import (
     SnapshotDamaged,
     Unauthenticated,
 )
-from quorate.files.entries import VERSIONED, VERSIONING
-from quorate.files.retention import LEGAL_HOLD, OBJECT_LOCK
-from quorate.gateways.s3.object_metadata import etag_in
-from quorate.gateways.s3.versions import id_of
+from quorate.files.client.versions import etag_in, id_of
+from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.store.port import Limits
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
 

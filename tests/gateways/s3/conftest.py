@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import count
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.gateways.s3.gateway import Served, client_of, serving
@@ -28,6 +29,12 @@ def s3(address: str) -> Any:
     client = client_of(address)
     yield client
     client.close()
+
+
+@pytest.fixture
+def older_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let Python make no versions, like earlier releases. What these have left must still work."""
+    monkeypatch.setattr("quorate.files.client.tree.keep_versions", AsyncMock())
 
 
 @pytest.fixture

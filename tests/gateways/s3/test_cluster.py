@@ -102,7 +102,7 @@ def test_no_version_is_lost_that_comes_through_two_nodes(
         shown = clients[1].list_object_versions(Bucket="versions")["Versions"]
         assert [each["VersionId"] for each in shown] == sorted(written, reverse=True)
         with quorate.Client(shared_servers.cluster()) as client:
-            client.files.remove("versions", recursive=True)
+            client.files.drop("versions")
 
 
 def test_a_bucket_has_no_more_than_its_quota(shared_servers: SharedServers) -> None:
@@ -128,4 +128,4 @@ def test_a_bucket_has_no_more_than_its_quota(shared_servers: SharedServers) -> N
         quota = files.quota("limited")
         assert quota is not None
         assert quota.bytes == 0
-        files.remove("limited", recursive=True)
+        files.drop("limited")

@@ -200,6 +200,7 @@ def test_a_node_carries_out_rules_without_a_client_of_s3(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("status", ["Enabled", "Suspended"])
+@pytest.mark.usefixtures("older_clients")
 def test_versions_of_a_removed_file_expire(
     served: Served, s3: Any, bucket: str, status: str
 ) -> None:

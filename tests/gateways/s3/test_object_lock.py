@@ -12,6 +12,7 @@ from tests.gateways.s3.test_objects import code_of
 from tests.gateways.s3.test_versions import keep_versions, versions_of
 
 from quorate.errors import PermissionDenied
+from quorate.files.client.files import Files
 from quorate.files.client.tree import Stage
 from quorate.gateways.s3.access import Caller
 from quorate.gateways.s3.expiry import expire
@@ -149,31 +150,50 @@ def test_lifecycle_rules_wait_for_the_end_of_a_lock(served: Served, s3: Any, vau
     assert left_at(UNTIL_MS) == [held]
 
 
-def test_python_can_neither_change_nor_move_nor_remove_a_locked_file(
+def test_python_can_neither_move_nor_remove_a_bucket_with_object_lock(
     served: Served, s3: Any, vault: str
 ) -> None:
-    async def edit(path: str) -> None:
-        async with await files.editor(path) as editor:
-            await editor.write(b"lost", 0)
-
-    files, version, path = served.files, put(s3, vault, "GOVERNANCE"), f"{vault}/{KEY}"
-    served.run(files.write(f"{vault}/other", b"lost"))
+    files, version = served.files, put(s3, vault, "GOVERNANCE")
     for change in (
-        partial(files.write, path, b"lost"),
-        partial(edit, path),
-        partial(files.remove, path),
-        partial(files.rename, path, f"{vault}/moved"),
-        partial(files.rename, f"{vault}/other", path),
-        partial(files.copy, f"{vault}/other", path),
-        partial(files.copy, path, path, attributes={}),
-        partial(files.rename, f"{vault}/backups", "elsewhere/backups"),
-        partial(files.remove, f"{vault}/backups", recursive=True),
         partial(files.remove, vault, recursive=True),
+        partial(files.drop, vault),
         partial(files.rename, vault, f"{vault}-renamed"),
     ):
         with pytest.raises(PermissionDenied, match="object lock"):
             served.run(change())
     assert s3.get_object(**version)["Body"].read() == b"kept"
+
+
+async def edit(files: Files, path: str) -> None:
+    async with await files.editor(path) as editor:
+        await editor.write(b"lost", 0)
+
+
+CHANGES = {
+    "write": lambda files, top: files.write(f"{top}/{KEY}", b"lost"),
+    "edit": lambda files, top: edit(files, f"{top}/{KEY}"),
+    "remove": lambda files, top: files.remove(f"{top}/{KEY}", for_good=True),
+    "rename": lambda files, top: files.rename(f"{top}/{KEY}", f"{top}/moved"),
+    "rename over": lambda files, top: files.rename(f"{top}/other", f"{top}/{KEY}"),
+    "copy over": lambda files, top: files.copy(f"{top}/other", f"{top}/{KEY}"),
+    "describe": lambda files, top: files.copy(f"{top}/{KEY}", f"{top}/{KEY}", attributes={}),
+    "move directory": lambda files, top: files.rename(f"{top}/backups", f"{top}-other/backups"),
+    "remove directory": lambda files, top: files.remove(f"{top}/backups", recursive=True),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_by_python_makes_a_locked_version_noncurrent_as_a_put_does(
+    served: Served, s3: Any, vault: str, change: str
+) -> None:
+    version = put(s3, vault, "GOVERNANCE")
+    served.run(served.files.write(f"{vault}/other", b"lost"))
+    served.run(CHANGES[change](served.files, vault))
+    assert s3.get_object(**version)["Body"].read() == b"kept"
+    assert code_of(s3.delete_object, **version) == DENIED
+    for each in versions_of(s3, vault):
+        if each.id != version["VersionId"]:
+            s3.delete_object(Bucket=vault, Key=each.key, VersionId=each.id)  # it has no lock
 
 
 def test_python_can_do_all_else(served: Served, s3: Any, vault: str) -> None:
@@ -186,7 +206,7 @@ def test_python_can_do_all_else(served: Served, s3: Any, vault: str) -> None:
     served.run(files.rename(f"{vault}/notes/a", f"{vault}/b"))
     served.run(files.remove_directory(f"{vault}/notes"))
     served.run(files.remove(f"{vault}/b"))
-    assert [each.key for each in versions_of(s3, vault)] == [KEY]
+    assert [each["Key"] for each in s3.list_objects_v2(Bucket=vault)["Contents"]] == [KEY]
 
 
 def test_a_folder_cannot_be_locked(s3: Any, vault: str) -> None:

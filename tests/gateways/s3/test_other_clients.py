@@ -1,4 +1,4 @@
-"""Versions keep their ids, their order and their ages, whatever other clients do to the file."""
+"""Versions keep their ids, their order and their ages, whatever older clients do to the file."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from tests.gateways.s3.test_versions import keep_versions, versions_of
 from quorate.files.client.tree import HIDDEN, Stage, Tree
 from quorate.gateways.s3 import expiry
 from quorate.gateways.s3.lifecycle import DAY_MS
+
+pytestmark = pytest.mark.usefixtures("older_clients")
 
 KEY = "live/data"
 

@@ -17,9 +17,10 @@ from quorate.errors import DirectoryNotEmpty, InvalidRequest
 from quorate.files.client import tree
 from quorate.files.client.files import Files
 from quorate.files.client.tree import Stage
+from quorate.files.client.versions import id_at
 from quorate.files.server import garbage_collector
 from quorate.gateways.s3 import versions as versions_module
-from quorate.gateways.s3.versions import Versions, id_at, set_status
+from quorate.gateways.s3.versions import Versions, set_status
 
 
 def keep_versions(s3: Any, bucket: str, status: str = "Enabled") -> None:
@@ -194,7 +195,9 @@ def test_old_versions_are_files_that_only_s3_shows(monkeypatch: pytest.MonkeyPat
         assert await files.reader_of(*version).read() == b"2"
         with pytest.raises(DirectoryNotEmpty):
             await files.remove("new")
-        await files.remove("new", recursive=True)
+        with pytest.raises(InvalidRequest, match="all versions would be lost"):
+            await files.remove("new", recursive=True)
+        await files.drop("new")
         await kept(0)
 
     with_files(body)
@@ -249,6 +252,7 @@ def test_a_bucket_moves_into_a_directory_only_without_versions() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_older_null", [False, True])
+@pytest.mark.usefixtures("older_clients")
 def test_a_file_without_an_id_is_served_without_reading_all_versions(
     served: Served, s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch, *, has_older_null: bool
 ) -> None:

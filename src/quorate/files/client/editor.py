@@ -48,7 +48,6 @@ from quorate.files.entries import (
     BLOCK_BYTES,
     HOLE,
     ID_BYTES,
-    VERSIONED,
     Entry,
     Extent,
     Kind,
@@ -56,6 +55,7 @@ from quorate.files.entries import (
     identity_of,
 )
 from quorate.files.requests import PIECE_BYTES
+from quorate.kv.retention import VERSIONED
 from quorate.store.arguments import kept_in_process
 
 HELD_BYTES: Final = 8 * 1024 * 1024

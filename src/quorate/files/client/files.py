@@ -32,6 +32,7 @@ from quorate.files.client.locating import locate, moved_extents
 from quorate.files.client.quotas import DirectoryQuota, change_quota, read_quota
 from quorate.files.client.tree import HIDDEN, PAGE, Found, Path, Stage, Tree, found_in, shown
 from quorate.files.client.upload import PermitEnded, Upload
+from quorate.files.client.versions import status_in
 from quorate.files.client.watching import watch_directory
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget, Writers
 from quorate.files.entries import (
@@ -421,8 +422,9 @@ class Files:
         """Remove a file or an empty directory, or with `recursive` a whole directory tree.
 
         The removal is atomic, however large the tree. With `for_good`, it bypasses the trash (see
-        `keep_removed`). Returns the store's revision at the removal. Raises PathMissing and
-        DirectoryNotEmpty.
+        `keep_removed`). A bucket with S3 versioning keeps the versions of what is removed in it,
+        and is itself only removed `for_good`. Returns the store's revision at the removal. Raises
+        PathMissing and DirectoryNotEmpty.
         """
         names = parse_path(path)
 
@@ -435,6 +437,11 @@ class Files:
                 await stage.remove_tree(names)
             else:
                 await stage.discard(names, recursive=True)
+                if found and is_directory and len(names) == 1 and status_in(found.entry.attributes):
+                    raise InvalidRequest(
+                        f"{shown(names)} has S3 versioning, and all versions would be lost with "
+                        "it: drop it, or remove it for good"
+                    )
 
         return await self._tree.change(remove, [names])
 
@@ -627,7 +634,7 @@ class Files:
             raise PathNotDirectory(f"{shown(names)} is a file, not a top directory")
         existed = False
         with suppress(PathMissing):
-            await self.remove(bucket, recursive=True)
+            await self.remove(bucket, recursive=True, for_good=True)
             existed = True
         # Last, so that a refusal deletes nothing. Another call finishes an interrupted one.
         await self.forget_removed(bucket)

@@ -31,8 +31,6 @@ from quorate.files.entries import (
     KEPT,
     OWN_COPIES,
     ROOT,
-    VERSIONED,
-    VERSIONING,
     Entry,
     Extent,
     Kind,
@@ -44,7 +42,7 @@ from quorate.files.entries import (
 )
 from quorate.files.quotas import QUOTA, Limits, Usage, content, limits_in, use_of, with_limits
 from quorate.files.requests import PIECE_BYTES
-from quorate.files.retention import OBJECT_LOCK
+from quorate.kv.retention import OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.runtime.ports import Randomness
 from quorate.store.types import Delete, Put
 
@@ -135,9 +133,7 @@ class FileRestore:
             self._total += sum(extent.size for extent in each.entry.extents)
         if root is None:
             raise InvalidRequest(f"the backup has no file or directory {shown(source)}")
-        trial = self._tree.stage()
-        await _make_space(trial, target, root.entry, replace=selection.replace)
-        trial.check_locks()
+        await _make_space(self._tree.stage(), target, root.entry, replace=selection.replace)
         if await self._tree.find(target[:-1]) is None:
             self._restoring.warnings.append(
                 f"{shown(target[:-1])} is created from scratch, without modes, a quota or other "
@@ -219,6 +215,7 @@ class FileRestore:
                 raise InvalidRequest(f"{shown(staging)} was removed during the restore")
             await _make_space(stage, target, entry, replace=replaces)
             stage.departures.clear()  # the trash stays with the name
+            stage.keeps_versions = False  # its files have the ids and locks that were saved
             stage.operations.append(Delete(key_of(ROOT, staging[0])))
             await stage.put(target, replace(entry, written=0))
 
@@ -368,7 +365,6 @@ async def _make_space(stage: Stage, target: Path, entry: Entry, *, replace: bool
 
 
 async def _remove_staging(staging: Path, stage: Stage) -> None:
-    stage.obeys_locks = False  # earlier releases left it with the lock of its bucket
     await stage.remove_tree(staging)
 
 

@@ -53,7 +53,7 @@ from quorate.files.entries import (
     name_in,
 )
 from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
-from quorate.files.retention import check_locks
+from quorate.kv.retention import OBJECT_LOCK
 from quorate.runtime.interpreter.callbacks import awaited
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.port import Store
@@ -208,8 +208,10 @@ class Stage:
         self.counting: QuotaAccounting = QuotaAccounting(store, counts)
         self.is_counted: bool = True
         """Whether quotas count the changes."""
-        self.obeys_locks: bool = True
-        """Whether files under object lock must stay. S3's gateway checks that itself."""
+        self.paths: dict[Path, bytes] = {}
+        """The keys of the paths that get or lose an entry."""
+        self.keeps_versions: bool = True
+        """Whether to add versions where a bucket keeps them. S3's gateway makes its own."""
         self.departures: dict[str, TopDirectoryRemoval] = {}
         """The top directories that give up their names. Their removed files must follow."""
 
@@ -217,6 +219,11 @@ class Stage:
     def now_ms(self) -> int:
         """The time to note in new entries."""
         return self._clock.wall() // MILLISECOND
+
+    @property
+    def written(self) -> Mapping[bytes, Entry | None]:
+        """The new entries by their keys. None deletes a key."""
+        return self._written
 
     @property
     def makes_a_top(self) -> bool:
@@ -296,7 +303,7 @@ class Stage:
                 # The revision is all that tells such files apart: see `identity_of`.
                 entry = msgspec.structs.replace(entry, id=self._chance.bits(64).to_bytes(8))
             self._has_empty = True
-        self._written[key] = entry
+        self._write(path, key, entry)
 
     async def put_copy(self, path: Path, entry: Entry) -> None:
         """Put a copy of a file, like `put`. As with `cp`, a file that is there keeps its mode."""
@@ -330,7 +337,7 @@ class Stage:
         key, found = await self._place(path)
         if found.entry.kind is Kind.DIRECTORY:
             raise PathIsDirectory(f"{shown(path)} is a directory")
-        self._written[key] = None
+        self._write(path, key, None)
 
     async def remove_directory(self, path: Path) -> None:
         """Remove an empty directory. Raises PathMissing, PathNotDirectory, DirectoryNotEmpty."""
@@ -346,7 +353,8 @@ class Stage:
         room at once. For that, all of it is read.
         """
         key, found = await self._place(path)
-        self._written[key] = None
+        _check_unlocked(path, found.entry)
+        self._write(path, key, None)
         self._depart(path, found.entry, None)
         if found.entry.kind is Kind.DIRECTORY:
             number = f"{self.now_ms:013x}-{self._chance.bits(64):016x}"
@@ -373,7 +381,7 @@ class Stage:
         if not seconds:
             await self.remove_tree(path)
             return
-        self._written[key] = None
+        self._write(path, key, None)
         until = self.now_ms + 1_000 * seconds
         removed = self._counted_still(key, found.entry)
         noted = {**removed.attributes, REMOVED_FROM: encode_name("/".join(path))}
@@ -403,7 +411,7 @@ class Stage:
             if name not in (REMOVED_FROM, REMOVED_MODES, COUNTED_IN)
         }
         self._written[kept] = None
-        self._written[key] = msgspec.structs.replace(found.entry, attributes=noted, written=0)
+        self._write(path, key, msgspec.structs.replace(found.entry, attributes=noted, written=0))
 
     async def _restore_directories(self, path: Path, removed: Entry) -> None:
         """Create the missing directories above something removed, with their modes and owners."""
@@ -485,6 +493,7 @@ class Stage:
         there = await self._look(key) if key else Found(Entry(Kind.DIRECTORY, ROOT), 0)
         if key == from_key:
             return
+        _check_unlocked(source, moved.entry)
         if there is not None:
             if not replace:
                 raise PathExists(f"{shown(target)} already exists")
@@ -503,10 +512,11 @@ class Stage:
             noted = with_limits(moved.entry, None)
             if moved.entry.kind is Kind.DIRECTORY:
                 noted.pop(OWN_COPIES, None)
-        self._written[from_key] = None
-        self._written[key] = msgspec.structs.replace(
+        entry = msgspec.structs.replace(
             moved.entry, id=identity_of(*moved), written=0, attributes=noted
         )
+        self._write(source, from_key, None)
+        self._write(target, key, entry)
 
     async def _drop_hidden(self, top: Path, counted_in: bytes) -> None:
         """Remove the empty hidden directories of a top directory that moves into another one.
@@ -548,7 +558,21 @@ class Stage:
     async def change(self, path: Path, entry: Entry) -> None:
         """Replace the entry of what is at a path. Raises PathMissing."""
         key, _ = await self._place(path)
-        self._written[key] = entry
+        self._write(path, key, entry)
+
+    def _write(self, path: Path, key: bytes, entry: Entry | None) -> None:
+        self._written[key], self.paths[path] = entry, key
+
+    async def names_in(self, directory: bytes, limit: int) -> Sequence[KeyValue]:
+        """Return the first stored entries of a directory. The commit demands that none is added."""
+        page = await self._store.range(content_of(directory, limit=limit))
+        self._settled.setdefault(directory, page.revision)
+        items = [*page.items]
+        while page.more and len(items) < limit:  # a page is also limited in bytes
+            after = name_in(items[-1].key)
+            page = await self._store.range(content_of(directory, after, limit - len(items)))
+            items += page.items
+        return items
 
     def replace(self, seen: Iterable[KeyValue], written: Mapping[bytes, Entry | None]) -> None:
         """Write or delete keys as they are, if those that were `seen` stay."""
@@ -576,11 +600,6 @@ class Stage:
         self.operations += operations
         for key, before, entry in counts:
             self._read[key], self._written[key], self._relied[key] = before, entry, None
-
-    def check_locks(self) -> None:
-        """Raise PermissionDenied if the changes break S3's object lock."""
-        if self.obeys_locks:
-            check_locks(self._read, self._written, self.now_ms)
 
     def end(self, revision: int) -> None:
         """Note the end of the commit, with its revision, or 0 if there was none."""
@@ -769,6 +788,17 @@ class Stage:
         if left or created:
             raise DirectoryNotEmpty(f"the directory {shown(path)} is not empty")
         self._settled[entry.id] = page.revision
+
+
+def _check_unlocked(path: Path, entry: Entry) -> None:
+    """Raise PermissionDenied for a bucket with object lock, which would take its versions along."""
+    # No bucket's name begins with a dot. Earlier releases left half-restored ones under such names.
+    is_bucket = len(path) == 1 and entry.kind is Kind.DIRECTORY and not path[0].startswith(".")
+    if is_bucket and OBJECT_LOCK in entry.attributes:
+        raise PermissionDenied(
+            f"{path[0]!r} may have files under S3's object lock: it can't be moved or removed as a "
+            "whole. Delete its objects and their versions with an S3 client"
+        )
 
 
 def shown(path: Path) -> str:

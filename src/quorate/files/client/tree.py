@@ -40,6 +40,7 @@ from quorate.files.client.stage import (
     shown,
 )
 from quorate.files.client.turns import Claim, Queues, Turn, claim_in
+from quorate.files.client.versioning import keep_versions
 from quorate.files.entries import (
     BINDING,
     content_of,
@@ -285,7 +286,8 @@ class Tree:
 
     async def _complete(self, stage: Stage) -> None:
         """Add to a stage what follows from its changes."""
-        stage.check_locks()
+        if stage.keeps_versions:
+            await keep_versions(stage, self.pages)
         if stage.makes_a_top:
             await self.need_own_files()
         await self._take_first_along(stage)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 from quorate.errors import PermissionDenied
 from quorate.files.client.files import Files
 from quorate.files.client.tree import Found
+from quorate.files.client.versions import Version
 from quorate.files.entries import Entry, Kind
 from quorate.gateways.s3.acls import OF_BUCKETS, OF_OBJECTS, READ, WRITE, Acl, acl_in
 from quorate.gateways.s3.errors import S3Error
@@ -21,7 +22,6 @@ from quorate.gateways.s3.names import is_bucket, no_bucket
 from quorate.gateways.s3.object_metadata import tags_in, text_in
 from quorate.gateways.s3.policies import AUTHOR, ON_POLICY, Policy, identity_in, policy_in
 from quorate.gateways.s3.policy_keys import EXISTING_TAG, PREFIX, Facts
-from quorate.gateways.s3.versions import Version
 from quorate.store.accounts import ROOT
 from quorate.store.port import Store
 

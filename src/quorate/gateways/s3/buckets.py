@@ -10,8 +10,8 @@ from aiohttp import web
 from quorate.errors import DirectoryNotEmpty, PathExists, PermissionDenied
 from quorate.files.client.files import PathKind
 from quorate.files.client.tree import Stage
+from quorate.files.client.versions import ENABLED
 from quorate.files.entries import Entry, Kind
-from quorate.files.retention import OBJECT_LOCK
 from quorate.gateways.s3 import locks
 from quorate.gateways.s3.access import OWNER, OWNER_IDENTITY, owner_of
 from quorate.gateways.s3.calls import Call, document, empty, person
@@ -28,7 +28,8 @@ from quorate.gateways.s3.object_metadata import (
     read_tag,
     text_in,
 )
-from quorate.gateways.s3.versions import ENABLED, remove_bucket, set_notes
+from quorate.gateways.s3.versions import remove_bucket, set_notes
+from quorate.kv.retention import OBJECT_LOCK
 from quorate.store.accounts import ROOT
 
 BUCKETS_MAX: Final = 10_000

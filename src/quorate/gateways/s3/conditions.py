@@ -9,11 +9,11 @@ from email.utils import parsedate_to_datetime
 
 from quorate.files.client.files import PathInfo
 from quorate.files.client.tree import Stage
+from quorate.files.client.versions import Version
 from quorate.gateways.s3.calls import Call
 from quorate.gateways.s3.documents import number_in
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.object_metadata import etag_of, milliseconds_of
-from quorate.gateways.s3.versions import Version
 
 
 def check_match(info: PathInfo, headers: Mapping[str, str]) -> None:

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from quorate.errors import QuorateError
 from quorate.files.client.tree import Stage, Tree
+from quorate.files.client.versions import NULL
 from quorate.gateways.s3.access import denied
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.conditions import check_deletion
@@ -18,7 +19,7 @@ from quorate.gateways.s3.documents import Content, read_document, texts_of
 from quorate.gateways.s3.errors import S3Error, error_of
 from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.names import ImpossibleKeyError, no_bucket
-from quorate.gateways.s3.versions import HEADER, MARKED, NULL
+from quorate.gateways.s3.versions import HEADER, MARKED
 
 OBJECTS_MAX: Final = 1000
 """S3's limit of one request."""

@@ -14,8 +14,8 @@ from typing import Final, TypeAlias
 
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
-from quorate.files.entries import VERSIONED, written_ms
-from quorate.files.retention import OBJECT_LOCK, is_locked
+from quorate.files.client.versions import ETAG, NONCURRENT, Version, key_in, with_note, with_notes
+from quorate.files.entries import written_ms
 from quorate.gateways.s3.history import Listed, versions_in_pages
 from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.lifecycle import (
@@ -26,10 +26,10 @@ from quorate.gateways.s3.lifecycle import (
     rules_in,
 )
 from quorate.gateways.s3.names import is_bucket
-from quorate.gateways.s3.object_metadata import ETAG, NONCURRENT, with_note
 from quorate.gateways.s3.snapshots import at_one_revision
 from quorate.gateways.s3.upload_records import all_uploads
-from quorate.gateways.s3.versions import Version, Versions, key_in, need_bucket, with_notes
+from quorate.gateways.s3.versions import Versions, need_bucket
+from quorate.kv.retention import OBJECT_LOCK, VERSIONED, is_locked
 
 PAGE: Final = 500
 AT_ONCE: Final = 32
@@ -156,6 +156,7 @@ class _Sweep:
             versions = Versions(self._tree, self._bucket, orphan.key)
             if await versions.newest(stage) is not None:
                 raise FileChanged("the object was written again")
+            stage.counting.removes = True
             await versions.mark(stage, {VERSIONED: b""})
 
         await self._commit(mark, [orphan.version])

@@ -17,6 +17,7 @@ from quorate.errors import (
     PathNotDirectory,
 )
 from quorate.files.client.tree import Stage, Tree
+from quorate.files.client.versions import NULL, Version, with_notes
 from quorate.files.entries import IMPLIED, MADE, Entry, Kind
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.leftovers import is_implied, is_vacant, mark_above, remove_below
@@ -31,7 +32,7 @@ from quorate.gateways.s3.object_metadata import (
     TAGS,
     Notes,
 )
-from quorate.gateways.s3.versions import NULL, Version, Versions, with_notes
+from quorate.gateways.s3.versions import Versions
 
 
 def versions_of(tree: Tree, bucket: str, key: str) -> Versions:
@@ -71,7 +72,7 @@ class Folder(Versions):
         try:
             await stage.make_directory(self.path, exist_ok=True)
         except PathExists:
-            raise PathNotDirectory(f"{self._key[:-1]!r} is an object, not a folder") from None
+            raise PathNotDirectory(f"{self._key!r} is an object, not a folder") from None
         found = await stage.find(self.path)
         assert found is not None
         given = {name: value for name, value in entry.attributes.items() if _is_note(name)}

@@ -7,10 +7,7 @@ from contextlib import aclosing
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.files.client.tree import HIDDEN, Found
-from quorate.files.entries import NAME_BYTES_MAX, Kind, encode_name
-from quorate.gateways.s3.keys import KeyFinder
-from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
-from quorate.gateways.s3.versions import (
+from quorate.files.client.versions import (
     NULL,
     Version,
     key_in,
@@ -19,6 +16,9 @@ from quorate.gateways.s3.versions import (
     rank_in,
     with_id,
 )
+from quorate.files.entries import NAME_BYTES_MAX, Kind, encode_name
+from quorate.gateways.s3.keys import KeyFinder
+from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
 from quorate.store.port import Store
 
 LAST: Final = "\U0010ffff"

@@ -11,13 +11,14 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from quorate.files.client.versions import etag_in
 from quorate.files.entries import Kind
 from quorate.gateways.s3.calls import Call, document
 from quorate.gateways.s3.documents import NOT_IN_XML, Content, Markup, escaped, write_elements
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.keys import NAMES_MIN, KeyFinder, Listed
 from quorate.gateways.s3.listed_metadata import metadata_of, wants_metadata
-from quorate.gateways.s3.object_metadata import CHECKSUMS, NO_BYTES_ETAG, etag_in, iso_time_at
+from quorate.gateways.s3.object_metadata import CHECKSUMS, NO_BYTES_ETAG, iso_time_at
 from quorate.gateways.s3.snapshots import Snapshot
 
 KEYS_MAX: Final = 1000

@@ -5,13 +5,14 @@ from __future__ import annotations
 from aiohttp import web
 
 from quorate.files.client.tree import Stage
-from quorate.files.retention import COMPLIANCE, GOVERNANCE, LEGAL_HOLD, OBJECT_LOCK, RETENTION
+from quorate.files.client.versions import ENABLED, status_in
 from quorate.gateways.s3 import locks
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.documents import read_document, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.reading import find
-from quorate.gateways.s3.versions import ENABLED, need_bucket, set_notes, status_in
+from quorate.gateways.s3.versions import need_bucket, set_notes
+from quorate.kv.retention import COMPLIANCE, GOVERNANCE, LEGAL_HOLD, OBJECT_LOCK, RETENTION
 
 
 async def get_configuration(call: Call) -> web.StreamResponse:

@@ -9,10 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple
+from typing import Final
 from xml.etree.ElementTree import Element
 
-from quorate.files.retention import (
+from quorate.files.retention import EPOCH, default_in, default_retention
+from quorate.gateways.s3.documents import Content, texts_of
+from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.object_metadata import LAST_MS, Notes, iso_time_at
+from quorate.kv.retention import (
     COMPLIANCE,
     GOVERNANCE,
     LEGAL_HOLD,
@@ -22,9 +26,6 @@ from quorate.files.retention import (
     is_held,
     retention_in,
 )
-from quorate.gateways.s3.documents import Content, texts_of
-from quorate.gateways.s3.errors import S3Error
-from quorate.gateways.s3.object_metadata import LAST_MS, Notes, iso_time_at, text_in
 
 MODE: Final = "x-amz-object-lock-mode"
 UNTIL: Final = "x-amz-object-lock-retain-until-date"
@@ -35,33 +36,7 @@ ENABLED: Final = b"Enabled"
 """The note of a bucket with object lock, but without a default retention."""
 YEARS_MAX: Final = 100
 """S3's limit of a default retention."""
-DAY_MS: Final = 24 * 3600 * 1000
 _DAYS: Final = {"Days": 1, "Years": 365}
-_DEFAULT: Final = re.compile(r"(GOVERNANCE|COMPLIANCE) ([0-9]{1,5}) (Days|Years)")
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class Default(NamedTuple):
-    """The retention that a bucket gives new versions."""
-
-    mode: str
-    number: int
-    unit: str
-
-    def from_now(self, now_ms: int) -> Retention:
-        """Return the retention of a version that is written now."""
-        if self.unit == "Days":
-            return Retention(self.mode, now_ms + self.number * DAY_MS)
-        # From the first of the month, since not every year has a 29th of February.
-        month = (_EPOCH + timedelta(milliseconds=now_ms)).replace(day=1)
-        days = (month.replace(year=month.year + self.number) - month).days
-        return Retention(self.mode, now_ms + days * DAY_MS)
-
-
-def default_in(bucket: Mapping[str, bytes]) -> Default | None:
-    """Return the default retention of a bucket with these notes, or None."""
-    found = _DEFAULT.fullmatch(text_in(bucket, OBJECT_LOCK))
-    return None if found is None else Default(found[1], int(found[2]), found[3])
 
 
 def need_lock(bucket: Mapping[str, bytes]) -> None:
@@ -108,7 +83,7 @@ def milliseconds_in(text: str) -> int | None:
     """Return a time that is written as in ISO 8601, or None. Without a zone, it is in UTC."""
     try:
         time = datetime.fromisoformat(text.strip())
-        return (time.replace(tzinfo=time.tzinfo or UTC) - _EPOCH) // timedelta(milliseconds=1)
+        return (time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta(milliseconds=1)
     except (ValueError, OverflowError):
         return None
 
@@ -146,8 +121,7 @@ def default_notes(bucket: Mapping[str, bytes], given: Mapping[str, bytes], now_m
         if RETENTION in given or LEGAL_HOLD in given:
             need_lock(bucket)  # it was deleted and created again since the request came
         return {}
-    default = None if RETENTION in given else default_in(bucket)
-    return {} if default is None else {RETENTION: default.from_now(now_ms).packed()}
+    return default_retention(bucket, given, now_ms)
 
 
 def retention_headers(notes: Mapping[str, bytes]) -> dict[str, str]:

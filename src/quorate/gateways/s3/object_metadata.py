@@ -15,30 +15,23 @@ from typing import Final, TypeAlias
 from urllib.parse import parse_qsl, urlencode
 from xml.etree.ElementTree import Element
 
-from msgspec.structs import replace
-
 from quorate.files.client.files import PathInfo, PathKind
 from quorate.files.client.tree import Found
-from quorate.files.entries import VERSIONING, Entry, Kind, identity_of
+from quorate.files.client.versions import ETAG, etag_in, with_note
+from quorate.files.entries import Kind
 from quorate.gateways.s3.checksums import COMPOSITE, FULL, PREFIX
 from quorate.gateways.s3.documents import elements_of, texts_of
 from quorate.gateways.s3.errors import S3Error
+from quorate.kv.retention import VERSIONING
 
 Notes: TypeAlias = dict[str, bytes]
 
-ETAG: Final = "etag"
 TYPE: Final = "content-type"
 TAGS: Final = "x-amz-tagging"
 UPLOAD: Final = "s3-upload"
 """The id of the upload in parts that made the object."""
 PARTS: Final = "s3-parts"
 """The sizes and checksums of its parts."""
-NONCURRENT: Final = "s3-noncurrent"
-"""The Unix millisecond since which a version is not the newest one."""
-NULL_RANK: Final = "s3-null-rank"
-"""The rank that the version `null` had behind an older version when that was kept; 0 for none."""
-MARKER: Final = "s3-delete-marker"
-"""What has this is no object, but says that there is none any more."""
 FOLDER: Final = "s3-folder"
 """Directories have it that a client has put as objects."""
 ACL: Final = "s3-acl"
@@ -65,7 +58,6 @@ HEADERS_MAX: Final = 80
 LAST_MS: Final = 253_370_764_800_000
 """The beginning of the year 9999. Clients can't read later times."""
 _FRACTIONS: Final = tuple(f".{each:03d}Z" for each in range(1000))
-_ETAG: Final = re.compile(rb"[0-9A-Za-z-]{1,64}")
 _CHECKSUM: Final = re.compile(rb"[0-9A-Za-z+/]{6,43}={1,2}(-[0-9]{1,5})?")
 _META_NAME: Final = re.compile(META + r"[0-9A-Za-z!#$%&'*+.^_`|~-]*")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
@@ -154,28 +146,12 @@ def etag_of(info: PathInfo) -> str:
     return f'"{text_in(info.attributes, ETAG)}"'
 
 
-def etag_in(entry: Entry, revision: int) -> str:
-    """Return the ETag of a file that a revision wrote, without quotes."""
-    noted = entry.attributes.get(ETAG)
-    if noted is not None and _ETAG.fullmatch(noted):
-        return noted.decode()
-    # One revision can write several files, and renamed directories bring them to the same key.
-    # With a hyphen, so that no client compares it with an MD5.
-    return f"{identity_of(entry, revision).hex()}{revision:016x}-0"
-
-
 def with_etag(found: Found) -> Found:
     """Return a file with the note of its ETag, also if no client of S3 has written it."""
     etag = etag_in(*found).encode()
     if found.entry.kind is not Kind.FILE or found.entry.attributes.get(ETAG) == etag:
         return found
     return with_note(found, ETAG, etag)
-
-
-def with_note(found: Found, name: str, value: bytes) -> Found:
-    """Return the same version with one more note. Its entry can be stored as it is."""
-    notes = {**found.entry.attributes, name: value}
-    return Found(replace(found.entry, attributes=notes, written=found.revision), found.revision)
 
 
 def headers_of(info: PathInfo) -> dict[str, str]:

@@ -7,9 +7,10 @@ from contextlib import suppress
 
 import msgspec
 
+from quorate.files.client.versions import ETAG
 from quorate.files.entries import Entry
 from quorate.gateways.s3.errors import unsupported
-from quorate.gateways.s3.object_metadata import ETAG, PARTS, UPLOAD, text_in
+from quorate.gateways.s3.object_metadata import PARTS, UPLOAD, text_in
 
 
 def pack_parts(parts: Iterable[tuple[int, str]]) -> bytes:

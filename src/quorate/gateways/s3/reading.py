@@ -13,8 +13,8 @@ from aiohttp import web
 from quorate.errors import QuorateError
 from quorate.files.client.files import FileReader, PathInfo
 from quorate.files.client.tree import Stage
+from quorate.files.client.versions import Version, status_in
 from quorate.files.entries import Entry
-from quorate.files.retention import OBJECT_LOCK
 from quorate.gateways.s3 import cors
 from quorate.gateways.s3.access import denied
 from quorate.gateways.s3.acls import READ, acl_in
@@ -26,7 +26,8 @@ from quorate.gateways.s3.locks import HOLD, hold_in, retention_headers
 from quorate.gateways.s3.names import ImpossibleKeyError
 from quorate.gateways.s3.object_metadata import checksum_headers, headers_of, tags_in
 from quorate.gateways.s3.parts import parts_of
-from quorate.gateways.s3.versions import HEADER, MARKED, Version, status_in
+from quorate.gateways.s3.versions import HEADER, MARKED
+from quorate.kv.retention import OBJECT_LOCK
 
 logger: Final = logging.getLogger("quorate.gateway")
 

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from quorate.files.client.tree import Found
+from quorate.files.client.versions import ENABLED, SUSPENDED, status_in
 from quorate.gateways.s3 import cors, lifecycle
 from quorate.gateways.s3.acls import acl_in
 from quorate.gateways.s3.buckets import REGION, TAGS_MAX
@@ -19,7 +20,7 @@ from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import TAGS, pack_tags, read_tags, tags_in, text_in
 from quorate.gateways.s3.policies import AUTHOR, IDENTITIES, POLICY, read_policy
 from quorate.gateways.s3.tagging import acl_document, tags_document, wanted_acl
-from quorate.gateways.s3.versions import ENABLED, SUSPENDED, set_notes, set_status, status_in
+from quorate.gateways.s3.versions import set_notes, set_status
 
 ABSENT: Final = {
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",

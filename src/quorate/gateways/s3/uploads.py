@@ -18,6 +18,7 @@ from aiohttp import web
 from quorate.errors import PathMissing
 from quorate.files.client.files import PathInfo
 from quorate.files.client.tree import Found, Stage
+from quorate.files.client.versions import ETAG, NULL
 from quorate.files.client.writers import FileWriter
 from quorate.files.entries import Entry, Extent, Kind
 from quorate.gateways.s3.calls import Call, document, empty, person
@@ -30,7 +31,6 @@ from quorate.gateways.s3.lifecycle import abortion_headers
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import (
     CHECKSUMS,
-    ETAG,
     PARTS,
     UPLOAD,
     Notes,
@@ -53,7 +53,7 @@ from quorate.gateways.s3.upload_records import (
     find_upload,
     uploads_in,
 )
-from quorate.gateways.s3.versions import HEADER, NULL, need_bucket
+from quorate.gateways.s3.versions import HEADER, need_bucket
 from quorate.gateways.s3.writing import SOURCE, find_source, pour, source_of, sum_up_named
 
 PARTS_MAX: Final = 10_000

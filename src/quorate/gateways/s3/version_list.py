@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 
 from aiohttp import web
 
+from quorate.files.client.versions import NULL, id_at
 from quorate.gateways.s3.calls import Call, document, person
 from quorate.gateways.s3.documents import Content, write_elements
 from quorate.gateways.s3.errors import S3Error
@@ -19,7 +20,7 @@ from quorate.gateways.s3.listing import KEYS_MAX, can_show, encoder_of, group_of
 from quorate.gateways.s3.names import ImpossibleKeyError
 from quorate.gateways.s3.object_metadata import etag_of, iso_time
 from quorate.gateways.s3.snapshots import Snapshot
-from quorate.gateways.s3.versions import NULL, id_at, revision_in
+from quorate.gateways.s3.versions import revision_in
 
 Group: TypeAlias = str
 """What the keys of several objects have in common, up to the delimiter."""

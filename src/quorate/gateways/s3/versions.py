@@ -1,103 +1,47 @@
-"""The versions of objects, in buckets that keep them.
+"""What S3's requests do with the versions of objects.
 
-The newest version of an object is the file at its path. The others are files in a hidden directory
-of the bucket, by their key and their rank, the newest first. If the newest one is a delete marker,
-it is there as well, without a rank in its name. So each change of an object replaces one of these
-two names, and of two changes at the same time one is made again.
-
-Other clients can put any file at the path, of any age and with any notes. So the versions behind it
-decide whether it is the version `null` and what its rank is, and each notes its own age. Each
-also notes where the version `null` is behind it. That stays true until this one is deleted, since
-versions join the older ones only at the front.
-
-Invariant: the commit that writes a version moves the one before it. So none is lost, or there
-twice.
+`quorate.files.client.versions` says how these are stored, and keeps them for all other clients.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing, suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from quorate.errors import PathNotDirectory
 from quorate.files.client.tree import HIDDEN, Found, Path, Stage, Tree
-from quorate.files.entries import ROOT, VERSIONED, Entry, Kind, identity_of, key_of, parse_path
-from quorate.files.retention import OBJECT_LOCK
+from quorate.files.client.versions import (
+    ENABLED,
+    NONCURRENT,
+    NULL,
+    NULL_RANK,
+    Version,
+    VersionChain,
+    file_at,
+    id_at,
+    name_of,
+    rank_in,
+    status_in,
+    with_id,
+    with_notes,
+)
+from quorate.files.entries import ROOT, Entry, Kind, identity_of, key_of, parse_path
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.leftovers import clear_way, is_vacant, mark_above, remove_below
 from quorate.gateways.s3.locks import check_removal, default_notes
 from quorate.gateways.s3.names import UPLOADS, no_bucket, path_of
-from quorate.gateways.s3.object_metadata import (
-    ACL,
-    ACL_VERSION,
-    MARKER,
-    NONCURRENT,
-    NULL_RANK,
-    STATUS,
-    Notes,
-    text_in,
-    with_note,
-)
+from quorate.gateways.s3.object_metadata import ACL, ACL_VERSION, STATUS, Notes
+from quorate.kv.retention import OBJECT_LOCK, VERSIONED
 from quorate.store.types import Get
 
-ENABLED, SUSPENDED = "Enabled", "Suspended"
-NULL: Final = "null"
-"""The id of versions that were written while their bucket kept none. An object has one at most."""
 HEADER: Final = "x-amz-version-id"
 MARKED: Final = "x-amz-delete-marker"
 """The header that says that the version is a delete marker."""
-_LAST: Final = 2**64 - 1
-_PAGE: Final = 100
 _ID: Final = re.compile("[0-9a-f]{32}")
-_ID_BEGINNING: Final = re.compile(b"[0-9a-f]{16}")
-
-
-class Version(NamedTuple):
-    """A version of an object, and where it is."""
-
-    path: Path
-    found: Found
-
-    @property
-    def id(self) -> str:
-        """What clients call it."""
-        return id_of(self.found.entry.attributes, self.found.revision)
-
-    @property
-    def is_marker(self) -> bool:
-        """Whether it says that the object is deleted."""
-        return self.path[1] == HIDDEN and MARKER in self.found.entry.attributes
-
-
-def status_in(notes: Mapping[str, bytes]) -> str:
-    """Return whether a bucket with these notes keeps versions, and "" if it never has."""
-    status = text_in(notes, STATUS)
-    return status if status in (ENABLED, SUSPENDED, "") else SUSPENDED
-
-
-def id_of(notes: Mapping[str, bytes], revision: int) -> str:
-    """Return what clients call a version that a revision of the store wrote."""
-    if VERSIONED not in notes:
-        return NULL
-    if _ID_BEGINNING.fullmatch(notes[VERSIONED]):
-        return f"{notes[VERSIONED].decode()}{revision:016x}"
-    return id_at(revision)
-
-
-def with_id(file: Version) -> Version:
-    """Return a file that can't be the version `null`, since its key has one, with another id."""
-    # The revision is not enough: it may have written several files that come to this key.
-    beginning = identity_of(*file.found).hex().encode()
-    return Version(file.path, with_note(file.found, VERSIONED, beginning))
-
-
-def id_at(revision: int) -> str:
-    """Return the same for versions that S3 has written, and that are not `NULL`."""
-    return f"{revision:032x}"
 
 
 def revision_in(version: str) -> int:
@@ -107,39 +51,12 @@ def revision_in(version: str) -> int:
     return int(version[16:], 16)
 
 
-def rank_above(behind: int, version: Version) -> int:
-    """Return where a version is in the order of its key, given the rank of the next older one.
-
-    That is its revision, unless it is older than its key: a renamed directory brings such files.
-    """
-    return max(version.found.revision, behind + 1)
-
-
-def rank_in(name: str) -> int:
-    """Return the rank in the name of an older version."""
-    return _LAST - int(name.rpartition("\0")[2], 16)
-
-
-def name_of(key: str, rank: int) -> str:
-    """Return the name of an older version in the hidden directory."""
-    return f"{key}\0{_LAST - rank:016x}"
-
-
-def key_in(name: str) -> tuple[str, bool]:
-    """Return the key in a name there, and whether it is that of the newest version."""
-    key, _, rank = name.rpartition("\0")
-    return key, not rank
-
-
-class Versions:
+class Versions(VersionChain):
     """The versions of one object. Raises S3Error if no object can have this key."""
 
     def __init__(self, tree: Tree, bucket: str, key: str) -> None:
-        self.path: Path = parse_path(path_of(bucket, key))
+        super().__init__(tree.pages, parse_path(path_of(bucket, key)))
         self._tree = tree
-        self._key = key
-        self._hidden: Path = (bucket, HIDDEN)
-        self._marker: Path = (bucket, HIDDEN, f"{key}\0")
         self._status = ""
         """What the bucket does, as the last change has found it."""
 
@@ -199,26 +116,12 @@ class Versions:
         return await self._step_back(stage) | default_notes(bucket.attributes, given, stage.now_ms)
 
     async def _step_back(self, stage: Stage) -> Notes:
-        stage.obeys_locks = False  # with object lock, versioning is enabled: no version is lost
+        stage.keeps_versions = False
         self._status = await self.status(stage)
         await clear_way(self._tree, stage, self.path)
         if not self._status:
             return {}
-        file = await self._current(stage)
-        replaced = None if self._status == ENABLED else await self.find(stage, NULL)
-        if replaced is not None and replaced.path != self.path:
-            await stage.remove(replaced.path)
-        marker = await self._last_marker(stage)
-        # If there are both, another client has written the file after the deletion.
-        kept = [each for each in (marker, file) if each is not None and each != replaced]
-        rank, null_rank = await self._ranks(stage) if kept else (0, 0)
-        for each in kept:
-            rank = rank_above(rank, each)
-            await self._keep(stage, each, rank, null_rank)
-            null_rank = rank if each.id == NULL else null_rank
-        if marker is not None:
-            await stage.remove(marker.path)
-        return {VERSIONED: b""} if self._status == ENABLED else {}
+        return await self.step_back(stage, self._status, await self._current(stage))
 
     def written(self, revision: int) -> dict[str, str]:
         """Return the headers about the version that a change has written."""
@@ -265,18 +168,12 @@ class Versions:
             is_kept = self._status == ENABLED or file.id != NULL
             await mark_above(stage, self.path)
             await (stage.remove if is_kept else stage.discard)(self.path)
+            stage.counting.removes = True  # but markers of missing objects must fit the quota
         await self.mark(stage, notes)
-
-    async def mark(self, stage: Stage, notes: Notes) -> None:
-        """Give an object without a newest version a delete marker."""
-        stage.counting.removes = True
-        marker = Entry(Kind.FILE, b"", stage.now_ms, (), {MARKER: b"", **notes})
-        await stage.put(self._marker, marker)
 
     async def note(self, stage: Stage, version: Version, changed: Notes) -> None:
         """Change some notes of a version; empty ones are removed. It stays the same version."""
         entry, revision = version.found
-        stage.obeys_locks = False  # who changes the notes of a lock has checked that
         if ACL in changed:
             changed = changed | {ACL_VERSION: b"%d" % revision if changed[ACL] else b""}
         notes = with_notes(entry.attributes, changed)
@@ -311,9 +208,9 @@ class Versions:
         removed = await self.find(stage, version)
         if removed is None:
             return None
+        stage.keeps_versions = False
         if OBJECT_LOCK in (await need_bucket(stage, self.path[0])).attributes:
             check_removal(removed.found.entry.attributes, stage.now_ms, bypasses=bypasses)
-            stage.obeys_locks = False
         is_plain = removed.path == self.path and not await self.status(stage)
         if removed.path == self.path:
             await mark_above(stage, self.path)
@@ -336,7 +233,7 @@ class Versions:
 
     async def remove_hidden(self, stage: Stage, version: Version) -> None:
         """Delete a version that is not the file at the path."""
-        file = await _file(stage, self.path) if version.id == NULL else None
+        file = await file_at(stage, self.path) if version.id == NULL else None
         if file is not None and VERSIONED not in file.entry.attributes:
             # It must not inherit this id: a repeated request would delete it, too.
             await stage.change(self.path, with_id(Version(self.path, file)).found.entry)
@@ -351,57 +248,13 @@ class Versions:
 
     async def _current(self, stage: Stage) -> Version | None:
         """Return the file at the path, with an id that no other version has."""
-        found = await _file(stage, self.path)
+        found = await file_at(stage, self.path)
         if found is None:
             return None
         file = Version(self.path, found)
         if file.id != NULL or not await self.status(stage):
             return file
-        marker = await self._last_marker(stage)
-        other = marker if marker and marker.id == NULL else await self._older_null(stage)
-        # A reader finds the file itself there if a write has just moved it.
-        if other is None or _as_newest(other.found) == _as_newest(found):
-            return file
-        return with_id(file)
-
-    async def _last_marker(self, stage: Stage) -> Version | None:
-        """Return the delete marker after which S3 has written nothing, or None."""
-        found = await _file(stage, self._marker)
-        return None if found is None else Version(self._marker, found)
-
-    async def _keep(self, stage: Stage, version: Version, rank: int, null_rank: int) -> None:
-        found = with_note(version.found, NONCURRENT, b"%d" % stage.now_ms)
-        entry = with_note(found, NULL_RANK, b"%d" % null_rank).entry
-        if MARKER in entry.attributes and not version.is_marker:
-            # A program gave a file this attribute.
-            notes = with_notes(entry.attributes, {MARKER: b""})
-            entry = msgspec.structs.replace(entry, attributes=notes)
-        await stage.put((*self._hidden, name_of(self._key, rank)), entry)
-
-    async def _ranks(self, stage: Stage) -> tuple[int, int]:
-        """Return the rank of the first older version, and that which `null` may have; or 0."""
-        highest = 0
-        for size in (1, _PAGE):  # only what earlier releases have kept needs more than the first
-            async with aclosing(self._older(stage, size)) as older:
-                async for each in older:
-                    rank = rank_in(each.path[-1])
-                    highest, noted = max(highest, rank), each.found.entry.attributes.get(NULL_RANK)
-                    if each.id == NULL:
-                        return highest, rank
-                    if noted is not None and noted.isdigit():
-                        return highest, int(noted)
-                    if size == 1:
-                        break
-            if not highest:
-                break
-        return highest, 0
-
-    async def _older_null(self, stage: Stage) -> Version | None:
-        """Return the older version with the id `null`, or None."""
-        _, rank = await self._ranks(stage)
-        path = (*self._hidden, name_of(self._key, rank))
-        found = await stage.find(path) if rank else None
-        return Version(path, found) if found and Version(path, found).id == NULL else None
+        return await self.identified(stage, file)
 
     async def _search(self, stage: Stage, version: str) -> Version | None:
         """Return an older version whose id does not tell its name, or None."""
@@ -413,25 +266,6 @@ class Versions:
                 if each.id == version and (found := await stage.find(each.path)):
                     return Version(each.path, found)
         return None
-
-    async def _older(self, stage: Stage, size: int = _PAGE) -> AsyncGenerator[Version, None]:
-        """Iterate over all versions but the newest one, from new to old."""
-        hidden = await stage.find(self._hidden)
-        if hidden is None or not hidden.revision:
-            return
-        begin = f"{self._key}\0"
-        async with aclosing(self._tree.pages(hidden.entry.id, after=begin, size=size)) as pages:
-            async for page in pages:
-                for name, found in page:
-                    if not name.startswith(begin):
-                        return
-                    yield Version((*self._hidden, name), found)
-
-
-def with_notes(notes: Mapping[str, bytes], changed: Mapping[str, bytes]) -> Notes:
-    """Return notes of which some have other values, or are missing if these are empty."""
-    others = {name: value for name, value in notes.items() if name not in changed}
-    return others | {name: value for name, value in changed.items() if value}
 
 
 async def need_bucket(stage: Stage, bucket: str) -> Entry:
@@ -483,11 +317,3 @@ async def _is_free(stage: Stage, path: Path) -> bool:
     with suppress(PathNotDirectory):
         return await stage.find(path) is None
     return False
-
-
-async def _file(stage: Stage, path: Path) -> Found | None:
-    """Return the file at a path, or None."""
-    with suppress(PathNotDirectory):
-        found = await stage.find(path)
-        return found if found is not None and found.entry.kind is Kind.FILE else None
-    return None

@@ -17,8 +17,9 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from quorate.errors import PermissionDenied
 from quorate.files.client.files import FileReader
 from quorate.files.client.tree import Found, Stage
+from quorate.files.client.versions import ETAG, NONCURRENT, NULL_RANK
 from quorate.files.client.writers import FileWriter
-from quorate.files.entries import AGE_FROM, VERSIONED, Entry, Kind, Slice
+from quorate.files.entries import AGE_FROM, Entry, Kind, Slice
 from quorate.gateways.s3.body import Body
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.checksums import FULL, PREFIX, new_digest
@@ -29,13 +30,9 @@ from quorate.gateways.s3.locks import OF_THE_LOCK
 from quorate.gateways.s3.names import is_directory
 from quorate.gateways.s3.object_metadata import (
     CHECKSUMS,
-    ETAG,
     FOLDER,
     KEPT,
-    MARKER,
     META,
-    NONCURRENT,
-    NULL_RANK,
     OF_THE_ACL,
     PARTS,
     TAGS,
@@ -49,6 +46,7 @@ from quorate.gateways.s3.object_metadata import (
 )
 from quorate.gateways.s3.reading import Object, find
 from quorate.gateways.s3.versions import HEADER, Versions
+from quorate.kv.retention import MARKER, VERSIONED
 
 SOURCE: Final = "x-amz-copy-source"
 ALGORITHM: Final = "x-amz-checksum-algorithm"
