@@ -135,7 +135,7 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     id: bytes = b""
     """Of a directory: the beginning of its entries' keys. Of a file or link: see `identity_of`."""
     modified_ms: int = 0
-    """In Unix milliseconds, by the clock of the client that wrote it."""
+    """In Unix milliseconds, by the clocks of the store's servers, unless a program has set it."""
     extents: tuple[Extent, ...] = ()
     """The bytes of a file, in order unless it has a layout. Most files have one extent."""
     attributes: Mapping[str, bytes] = {}

@@ -99,9 +99,9 @@ def test_a_legal_hold_gives_way_to_nothing_but_its_release(s3: Any, vault: str) 
 
 def test_a_retention_ends_at_its_time(s3: Any, vault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     version = put(s3, vault, "COMPLIANCE")
-    monkeypatch.setattr(Stage, "now_ms", UNTIL_MS - 1)
+    monkeypatch.setattr(Stage, "passed_ms", UNTIL_MS - 1)
     assert code_of(s3.delete_object, **version) == DENIED
-    monkeypatch.setattr(Stage, "now_ms", UNTIL_MS)
+    monkeypatch.setattr(Stage, "passed_ms", UNTIL_MS)
     s3.delete_object(**version)
     assert versions_of(s3, vault) == []
 

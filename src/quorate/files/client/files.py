@@ -95,7 +95,7 @@ class PathInfo(NamedTuple):
     size: int
     """In bytes; 0 for directories."""
     modified: float
-    """Unix time in seconds, by the clock of the client that wrote it."""
+    """Unix time in seconds, by the clocks of the store's servers, unless a program has set it."""
     version: int
     """Increases with each change. You can pass it to `write(expected=...)`."""
     attributes: Mapping[str, bytes]
@@ -777,6 +777,7 @@ class Files:
             raise FileChanged(f"{shown(source)} no longer has the expected version")
         attributes = _copied(found.entry) if noted is None else noted
         if found.entry.kind is Kind.LINK:
+            await self._tree.time.refresh()
             link, names = (
                 Entry(Kind.LINK, b"", self._tree.now_ms, (), attributes),
                 parse_path(target),

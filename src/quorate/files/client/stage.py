@@ -24,6 +24,7 @@ from quorate.errors import (
     PathNotDirectory,
     PermissionDenied,
 )
+from quorate.files.client.file_time import FileTime
 from quorate.files.client.quota_accounting import Counts, QuotaAccounting, entries_at
 from quorate.files.client.removed import TopDirectoryRemoval, path_in
 from quorate.files.client.upload import Permit, PermitEnded
@@ -172,21 +173,21 @@ class NameCache(NamedTuple):
     directories: Directories
     recent: RecentCache
     counts: Counts
+    time: FileTime
 
 
 class Stage:
     """Changes that become visible together."""
 
-    def __init__(self, store: Store, known: NameCache, clock: Clock, chance: Randomness) -> None:
+    def __init__(self, store: Store, known: NameCache, chance: Randomness) -> None:
         self._store = store
-        self._known, self._recent, counts = known
+        self._known, self._recent, counts, self._time = known
         self.left: set[int] = set()
         """Nodes that are leaving the cluster, or have left. One may stay after all."""
         self.may_be_old: bool = False
         """Whether anything was not read just now."""
         self.is_first_try: bool = False
         """Whether the change is made again if its commit fails, and then reads everything."""
-        self._clock = clock
         self._chance = chance
         self._read: dict[bytes, KeyValue | None] = {}
         self._relied: dict[bytes, None] = {}
@@ -218,7 +219,12 @@ class Stage:
     @property
     def now_ms(self) -> int:
         """The time to note in new entries."""
-        return self._clock.wall() // MILLISECOND
+        return self._time.stamp_ms
+
+    @property
+    def passed_ms(self) -> int:
+        """The time that decides whether a lock has ended."""
+        return self._time.passed_ms
 
     @property
     def written(self) -> Mapping[bytes, Entry | None]:

@@ -24,6 +24,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
+from quorate.files.client.file_time import FileTime
 from quorate.files.client.quota_accounting import Counts
 from quorate.files.client.removed import TopDirectoryRemoval, batches_of
 from quorate.files.client.stage import (
@@ -97,14 +98,15 @@ class Tree:
         self.store: Store = store
         self._clock = clock
         self._chance = chance
-        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance))
+        self.time: FileTime = FileTime(store, clock)
+        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance), self.time)
         self._has_own_files = False
         self._queues = Queues()
 
     @property
     def now_ms(self) -> int:
         """The time to note in new entries."""
-        return self._clock.wall() // MILLISECOND
+        return self.time.stamp_ms
 
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, or None."""
@@ -217,6 +219,7 @@ class Tree:
         for tried in range(TRIES):
             if tried or turn.is_contested:
                 await self._wait(turn, tried)
+            await self.time.refresh()
             stage = self.stage()
             stage.left = left
             await stage.prepare(paths, fresh=tried > 0)
@@ -353,4 +356,4 @@ class Tree:
 
     def stage(self) -> Stage:
         """Return an empty stage."""
-        return Stage(self.store, self._known, self._clock, self._chance)
+        return Stage(self.store, self._known, self._chance)

@@ -174,7 +174,7 @@ async def _outcome_of(
 
 class _ObjectTree(Tree):
     def stage(self) -> Stage:
-        return ObjectStage(self.store, self._known, self._clock, self._chance)
+        return ObjectStage(self.store, self._known, self._chance)
 
     async def need_own_files(self) -> None:
         """Do nothing: the `NameStore` has checked the binding."""

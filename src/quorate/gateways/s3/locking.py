@@ -50,11 +50,13 @@ async def put_retention(call: Call) -> web.StreamResponse:
     """Set or extend the retention of a version. Who may bypass it can shorten or remove it, too."""
     call = await call.admitted_with_body("PutObjectRetention", _read_retention)
     locks.need_lock(call.settings.attributes)
+    await call.files.tree.time.refresh()
     new, bypasses = locks.retention_of(call.headers, call.files.tree.now_ms), await call.bypasses()
 
     async def change(stage: Stage) -> None:
         version = (await find(call, stage)).version
-        locks.check_retention(version.found.entry.attributes, new, stage.now_ms, bypasses=bypasses)
+        notes = version.found.entry.attributes
+        locks.check_retention(notes, new, stage.passed_ms, bypasses=bypasses)
         await call.versions.note(stage, version, {RETENTION: new.packed() if new else b""})
 
     await call.files.tree.change(change)

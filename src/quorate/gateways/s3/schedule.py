@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +34,7 @@ async def run(users: UserClients) -> None:
     done: dict[str, tuple[int, bytes]] = {}
     while True:
         await asyncio.sleep(min(POLL_SECONDS, day_seconds / 10))
-        today = int(time.time() // day_seconds)
+        today = users.node.time.passed_ms // (day_seconds * 1000)
         due = {name: (today, rules) for name, rules in _rules_by_bucket(users).items()}
         done = {name: state for name, state in done.items() if due.get(name) == state}
         for name in sorted(due.keys() - done.keys()):
@@ -62,8 +61,8 @@ async def _expire(users: UserClients, bucket: str, day_seconds: int) -> bool:
     try:
         expiry = await asyncio.to_thread(EXPIRY.load)
         async with users.client_of(user) as client:
-            tree = client.files.tree
-            await expiry.expire(tree, bucket, tree.now_ms, day_seconds * 1000)
+            now_ms = users.node.time.passed_ms
+            await expiry.expire(client.files.tree, bucket, now_ms, day_seconds * 1000)
     except QuorateError as error:
         logger.warning("the lifecycle rules of %s will be tried again: %s", bucket, error)
         return False

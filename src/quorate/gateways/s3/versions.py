@@ -210,7 +210,7 @@ class Versions(VersionChain):
             return None
         stage.keeps_versions = False
         if OBJECT_LOCK in (await need_bucket(stage, self.path[0])).attributes:
-            check_removal(removed.found.entry.attributes, stage.now_ms, bypasses=bypasses)
+            check_removal(removed.found.entry.attributes, stage.passed_ms, bypasses=bypasses)
         is_plain = removed.path == self.path and not await self.status(stage)
         if removed.path == self.path:
             await mark_above(stage, self.path)
