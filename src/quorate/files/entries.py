@@ -58,8 +58,8 @@ MADE: Final = "made"
 IMPLIED: Final = "implied"
 """The attribute of a directory that was only made on the way to something. It is no key of S3."""
 AGE_FROM: Final = "age.from"
-"""The attribute of a file with the Unix millisecond from which its age counts, if a mount has
-changed its mode, owner or name."""
+"""The attribute of a file with the Unix millisecond from which its age counts, if it has got another
+name, mode or owner. That of a directory says when all that is in it arrived at its path."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""
 CHUNK_BYTES: Final = 64 * 1024 * 1024
@@ -170,9 +170,23 @@ def copies_in(top: Entry) -> int:
 
 def written_ms(entry: Entry) -> int:
     """Return from when the age of a file counts. A file that was given an old time is new."""
-    noted = entry.attributes.get(AGE_FROM, b"")
     changed_ms = entry.posix.changed_ms if entry.posix else 0
-    return max(entry.modified_ms, int(noted) if noted.isdigit() and len(noted) < 20 else changed_ms)
+    return max(entry.modified_ms, arrived_ms(entry) or changed_ms)
+
+
+def arrived_ms(entry: Entry) -> int:
+    """Return the time in the attribute `AGE_FROM`, or 0."""
+    noted = entry.attributes.get(AGE_FROM, b"")
+    return int(noted) if noted.isdigit() and len(noted) < 20 else 0
+
+
+def arriving(entry: Entry, now_ms: int) -> Entry:
+    """Return a file or directory whose age begins again, as that of a copy in S3 does.
+
+    Otherwise a lifecycle rule would delete an old file as soon as it is below the rule's prefix.
+    """
+    noted = {**entry.attributes, AGE_FROM: b"%d" % now_ms}
+    return entry if entry.kind is Kind.LINK else msgspec.structs.replace(entry, attributes=noted)
 
 
 def joined(entries: Sequence[Entry]) -> tuple[tuple[Extent, ...], tuple[Slice, ...]]:

@@ -34,6 +34,7 @@ from quorate.files.entries import (
     Entry,
     Extent,
     Kind,
+    arriving,
     encode_entry,
     encode_name,
     identity_of,
@@ -171,7 +172,8 @@ class FileRestore:
                 stage.permits |= dict.fromkeys(upload.permit for upload in uploads)
                 placed = tuple(map(stage.staying, extents))
                 # A new version: a version that a client remembers must not match again.
-                await stage.put(target, replace(saved, id=b"", written=0, extents=placed))
+                entry = replace(saved, id=b"", written=0, extents=placed)
+                await stage.put(target, arriving(entry, stage.now_ms))
 
             await self._tree.change(put, [target])
         finally:
@@ -217,7 +219,7 @@ class FileRestore:
             stage.departures.clear()  # the trash stays with the name
             stage.keeps_versions = False  # its files have the ids and locks that were saved
             stage.operations.append(Delete(key_of(ROOT, staging[0])))
-            await stage.put(target, replace(entry, written=0))
+            await stage.put(target, arriving(replace(entry, written=0), stage.now_ms))
 
         try:
             with closing(_Shared()) as shared:
@@ -282,6 +284,8 @@ class FileRestore:
             for each in absent:
                 extents = tuple(stage.staying(placed[old.id]) for old in each.entry.extents)
                 entry = replace(each.entry, extents=extents)
+                if each.directory == ROOT:  # or lifecycle rules would empty an old backup's buckets
+                    entry = arriving(entry, stage.now_ms)
                 stage.operations.append(Put(each.key, encode_entry(entry)))
 
         await run_all(look, batch, len(batch))

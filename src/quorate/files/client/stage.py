@@ -42,6 +42,7 @@ from quorate.files.entries import (
     Extent,
     Kind,
     Posix,
+    arriving,
     content_of,
     decode_entry,
     directory_in,
@@ -417,7 +418,8 @@ class Stage:
             if name not in (REMOVED_FROM, REMOVED_MODES, COUNTED_IN)
         }
         self._written[kept] = None
-        self._write(path, key, msgspec.structs.replace(found.entry, attributes=noted, written=0))
+        entry = msgspec.structs.replace(found.entry, attributes=noted, written=0)
+        self._write(path, key, arriving(entry, self.now_ms))
 
     async def _restore_directories(self, path: Path, removed: Entry) -> None:
         """Create the missing directories above something removed, with their modes and owners."""
@@ -522,7 +524,8 @@ class Stage:
             moved.entry, id=identity_of(*moved), written=0, attributes=noted
         )
         self._write(source, from_key, None)
-        self._write(target, key, entry)
+        # The objects of a renamed bucket keep their keys and their rules.
+        self._write(target, key, entry if old == new == ROOT else arriving(entry, self.now_ms))
 
     async def _drop_hidden(self, top: Path, counted_in: bytes) -> None:
         """Remove the empty hidden directories of a top directory that moves into another one.

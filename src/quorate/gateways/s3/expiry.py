@@ -7,7 +7,7 @@ versions that the rule keeps. So any number of nodes can do this at once, while 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final, TypeAlias
@@ -15,13 +15,14 @@ from typing import Final, TypeAlias
 from quorate.errors import FileChanged, FileRefused
 from quorate.files.client.tree import Path, Stage, Tree
 from quorate.files.client.versions import ETAG, NONCURRENT, Version, key_in, with_note, with_notes
-from quorate.files.entries import written_ms
+from quorate.files.entries import Entry, arrived_ms, written_ms
 from quorate.gateways.s3.history import Listed, versions_in_pages
 from quorate.gateways.s3.leftovers import remove_empty
 from quorate.gateways.s3.lifecycle import (
     NEWER_MAX,
     Calendar,
     abortion_of,
+    aged,
     expiry_of,
     rules_in,
 )
@@ -41,21 +42,23 @@ Deletion: TypeAlias = Callable[[], Awaitable[object]]
 async def expire(tree: Tree, bucket: str, now_ms: int, day_ms: int) -> None:
     """Delete all that has expired at a time. Raises the errors of the store."""
     found = await tree.find((bucket,)) if is_bucket(bucket) else None
-    sweep = _Sweep(tree, bucket, found.entry.attributes if found else {}, now_ms, Calendar(day_ms))
-    await sweep.objects()
-    await sweep.uploads()
+    if found is not None:
+        sweep = _Sweep(tree, bucket, found.entry, now_ms, Calendar(day_ms))
+        await sweep.objects()
+        await sweep.uploads()
 
 
 class _Sweep:
     """One pass over a bucket."""
 
     def __init__(
-        self, tree: Tree, bucket: str, notes: Mapping[str, bytes], now_ms: int, calendar: Calendar
+        self, tree: Tree, bucket: str, top: Entry, now_ms: int, calendar: Calendar
     ) -> None:
         self._tree = tree
         self._bucket = bucket
-        self._rules = rules_in(notes)
-        self._has_lock = OBJECT_LOCK in notes
+        self._rules = rules_in(top.attributes)
+        self._has_lock = OBJECT_LOCK in top.attributes
+        self._restored_ms = arrived_ms(top)
         self._now_ms = now_ms
         self._calendar = calendar
         self._waiting: list[Deletion] = []
@@ -121,6 +124,7 @@ class _Sweep:
             return False
         if self._has_lock and is_locked(entry.attributes, self._now_ms):
             return False
+        since = max(since, self._restored_ms)
         for rule in rules:
             if (
                 len(newer) - skipped >= rule.newer
@@ -163,6 +167,10 @@ class _Sweep:
 
     async def _delete(self, latest: Listed) -> None:
         async def delete(stage: Stage) -> None:
+            entry = await aged(stage, latest.version.path, latest.version.found.entry)
+            due = expiry_of(self._rules, latest.key, entry, self._calendar)
+            if due is None or due[0] > self._now_ms:
+                raise FileChanged("the object has arrived with its directory")
             await Versions(self._tree, self._bucket, latest.key).delete(stage)
 
         if await self._commit(delete, [latest.version]):

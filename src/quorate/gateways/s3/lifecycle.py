@@ -12,7 +12,8 @@ from xml.etree.ElementTree import Element
 
 import msgspec
 
-from quorate.files.entries import Entry, Kind, written_ms
+from quorate.files.client.tree import Path, Stage
+from quorate.files.entries import Entry, Kind, arrived_ms, arriving, written_ms
 from quorate.gateways.s3.documents import Content, elements_of, number_in, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.notes import RULES
@@ -82,6 +83,12 @@ def _stored(packed: bytes) -> tuple[Rule, ...]:
         return msgspec.json.decode(packed, type=tuple[Rule, ...])
     except (msgspec.DecodeError, UnicodeError):
         return ()
+
+
+async def aged(stage: Stage, path: Path, entry: Entry) -> Entry:
+    """Return a file that is no older than the arrival of a directory above it."""
+    above = [arrived_ms(each.entry) for each in await stage.find_each(path[:-1])]
+    return arriving(entry, max([written_ms(entry), *above]))
 
 
 def expiry_of(

@@ -22,8 +22,10 @@ from quorate.gateways.s3.calls import Call, empty
 from quorate.gateways.s3.checksums import PREFIX
 from quorate.gateways.s3.conditions import allows_range, check_match, is_known
 from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.lifecycle import aged
 from quorate.gateways.s3.locks import HOLD, hold_in, retention_headers
 from quorate.gateways.s3.names import ImpossibleKeyError
+from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import checksum_headers, headers_of, tags_in
 from quorate.gateways.s3.parts import parts_of
 from quorate.gateways.s3.versions import HEADER, MARKED
@@ -120,8 +122,8 @@ async def get_object(call: Call) -> web.StreamResponse:
         return empty(304, {name: headers[name] for name in kept if name in headers})
     if OBJECT_LOCK in call.settings.attributes:
         headers |= await _lock_headers(call, entry)
-    if "versionId" not in call.query:
-        headers |= call.expiration(entry)
+    if "versionId" not in call.query and RULES in call.settings.attributes:
+        headers |= call.expiration(await aged(await call.versions.stage(), version.path, entry))
     sums = checksum_headers(info) if "x-amz-checksum-mode" in call.headers else {}
     part = None
     if "partNumber" in call.query:
