@@ -71,6 +71,10 @@ APPENDED: Final = -3
 """Marks changed bytes that belong at the end of the file, however much others append."""
 XATTRS: Final = "user."
 """Attributes with this beginning stay when the bytes change. Others may describe these."""
+LASTING: Final = frozenset(
+    ("content-type", "content-language", "content-disposition", "cache-control", "x-amz-tagging")
+)
+"""S3's notes that stay too. Its user metadata does not: tools keep checksums and times there."""
 
 
 class Access(NamedTuple):
@@ -728,7 +732,7 @@ class FileEditor:
             name: each
             for name, each in entry.attributes.items()
             # Or it would get the id `null`, by which a client of S3 may mean an older version.
-            if name.startswith(XATTRS) or name == VERSIONED
+            if name.startswith(XATTRS) or name == VERSIONED or name in LASTING
         }
         return msgspec.structs.replace(entry, attributes=kept)
 
