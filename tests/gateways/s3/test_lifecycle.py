@@ -217,7 +217,7 @@ def test_versions_of_a_removed_file_expire(
 
 
 @pytest.mark.parametrize(("key", "other"), [("a", "a/b"), ("a/b", "a")])
-def test_versions_whose_key_is_taken_can_be_deleted(
+def test_a_marker_stays_until_the_version_whose_key_is_taken_is_deleted(
     s3: Any, bucket: str, key: str, other: str
 ) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -225,9 +225,10 @@ def test_versions_whose_key_is_taken_can_be_deleted(
     version = s3.put_object(**place, Body=b"1")["VersionId"]
     marker = s3.delete_object(**place)["VersionId"]
     s3.put_object(Bucket=bucket, Key=other, Body=b"22")
-    s3.delete_object(**place, VersionId=marker)
+    assert code_of(s3.delete_object, **place, VersionId=marker) == "OperationAborted"
     assert s3.get_object(**place, VersionId=version)["Body"].read() == b"1"
     s3.delete_object(**place, VersionId=version)
+    s3.delete_object(**place, VersionId=marker)
     assert history(s3, bucket) == ([2], 0)
 
 

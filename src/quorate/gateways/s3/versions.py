@@ -202,8 +202,8 @@ class Versions(VersionChain):
     async def remove(self, stage: Stage, version: str, *, bypasses: bool = False) -> Version | None:
         """Delete a version, and return what it was. After the newest, the next one takes its place.
 
-        It stays noncurrent if its key is taken: by a directory, or by an object above it. Raises
-        S3Error if it is locked; a caller that `bypasses` the mode GOVERNANCE may delete more.
+        Raises S3Error if that one's key is taken: by a directory, or by an object above it. Also if
+        the version is locked; a caller that `bypasses` the mode GOVERNANCE may delete more.
         """
         removed = await self.find(stage, version)
         if removed is None:
@@ -222,7 +222,11 @@ class Versions(VersionChain):
             async with aclosing(self._older(stage)) as older:
                 async for each in older:
                     if not each.is_marker and not await _is_free(stage, self.path):
-                        break
+                        raise S3Error(
+                            "OperationAborted",
+                            "the previous version can't become current, since its key conflicts "
+                            "with a folder or another object: delete that or the version first",
+                        )
                     # The commit demands that it is still there.
                     if found := await stage.find(each.path):
                         await stage.remove(each.path)
