@@ -58,7 +58,7 @@ MADE: Final = "made"
 IMPLIED: Final = "implied"
 """The attribute of a directory that was only made on the way to something. It is no key of S3."""
 AGE_FROM: Final = "age.from"
-"""The attribute of a file with the Unix millisecond from which its age counts, if it has got another
+"""The attribute of a file with the Unix millisecond from which its age counts, if it got a new
 name, mode or owner. That of a directory says when all that is in it arrived at its path."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""

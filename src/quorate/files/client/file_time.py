@@ -1,4 +1,4 @@
-"""The time that a client writes on files, and judges their locks by: that of the store's servers."""
+"""The time of the store's servers, which a client writes on files and judges their locks by."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, unquote_plus
 
 from aiohttp import web
 
+from quorate.files.retention import DAY_MS
 from quorate.gateways.s3 import locks
 from quorate.gateways.s3.object_metadata import TAGS
 
@@ -94,7 +95,7 @@ def facts_of(
     now = time.time()
     source, until = headers.get("x-amz-copy-source"), headers.get(locks.UNTIL)
     until_ms = locks.milliseconds_in(until or "")
-    days = None if until_ms is None else -((int(now * 1000) - until_ms) // locks.DAY_MS)
+    days = None if until_ms is None else -((int(now * 1000) - until_ms) // DAY_MS)
     tags = parse_qsl(headers.get(TAGS, ""), keep_blank_values=True)
     said = {
         **dict.fromkeys(("aws:currenttime", "aws:epochtime"), str(int(now))),
