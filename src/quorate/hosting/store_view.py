@@ -17,7 +17,7 @@ from quorate.kv.scopes.directory_rules import DirectoryRules
 from quorate.protocol.raft.membership import Configuration
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ProposalFailed, RaftGroup
-from quorate.store.types import Commit, Compare, Operation
+from quorate.store.types import Commit, Compare, KeyValue, Operation
 
 
 class StoreState(Protocol):
@@ -36,6 +36,9 @@ class StoreState(Protocol):
 
     def directory_rules(self, rights: Rights) -> DirectoryRules:
         """Return what a user may do with the files of top directories."""
+
+    def guarded_by(self, extent: bytes) -> list[KeyValue]:
+        """Return the entries that have some bytes, if any file may be under object lock."""
 
 
 class StoreView:

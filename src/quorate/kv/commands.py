@@ -26,12 +26,14 @@ from quorate.store.types import (
 )
 
 BATCH_FORMAT: Final = 1
+"""The version of this encoding. A node refuses entries of a newer one."""
 SCOPED_BATCH_FORMAT: Final = 2
 """The same layout, but rights on top directories and transactions count in such an entry.
 
 So the log itself says by which rules all nodes decide. Earlier releases stop at it.
 """
-"""The version of this encoding. A node refuses entries of a newer one."""
+LOCKED_BATCH_FORMAT: Final = 3
+"""The same again, and object lock counts too. `time_ms` has passed on a majority of the nodes."""
 
 
 class Enqueue(
@@ -370,7 +372,7 @@ class Envelope(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Batch(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One log entry. `time_ms` never decreases, and is for information only."""
+    """One log entry. `time_ms` is for information only, except in `LOCKED_BATCH_FORMAT`."""
 
     format: int
     time_ms: int

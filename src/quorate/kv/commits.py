@@ -14,6 +14,7 @@ from operator import eq, gt, lt, ne
 from typing import Any, Final
 
 from quorate.kv import reads
+from quorate.kv.object_lock import ObjectLock
 from quorate.kv.refusals import (
     check_revision,
     empty_key,
@@ -84,6 +85,14 @@ def _holds_for(compare: Compare, version: KeyValue | None) -> bool:
     return _OPERATORS[compare.operator](attribute, compare.operand)
 
 
+def _chosen(commit: Commit, path: Iterator[bool]) -> list[Operation]:
+    """Return the operations of the branches that a commit and its nested ones take."""
+    operations: list[Operation] = []
+    for operation in commit.then if next(path) else commit.otherwise:
+        operations += _chosen(operation, path) if type(operation) is Commit else [operation]
+    return operations
+
+
 class CommitRun:
     """Runs one commit whose shape was checked."""
 
@@ -97,12 +106,14 @@ class CommitRun:
         self._reads_history = False
         self._room = limits.page_bytes
 
-    def execute(self, commit: Commit) -> CommitResult:
+    def execute(self, commit: Commit, lock: ObjectLock | None = None) -> CommitResult:
         """Run a commit. Raises `CommandRefusedError`, and then nothing was changed.
 
         The caller moves to the next revision if the commit changed anything.
         """
         self._evaluate(commit)
+        if lock is not None:
+            lock.check(_chosen(commit, iter(self._path)))
         self._validate_writes(commit, iter(self._path))
         if self._reads_history:
             self._validate_reads(commit, iter(self._path))

@@ -23,6 +23,7 @@ from quorate.kv.commands import (
     ACCOUNT_COMMANDS,
     BATCH_FORMAT,
     LEADER_COMMANDS,
+    LOCKED_BATCH_FORMAT,
     SCOPED_BATCH_FORMAT,
     AccountCommand,
     Alarm,
@@ -52,6 +53,7 @@ from quorate.kv.commands import (
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
+from quorate.kv.object_lock import LOCK_MARK, ObjectLock, has_locked_buckets
 from quorate.kv.refusals import (
     CommandRefusedError,
     check_revision,
@@ -134,6 +136,10 @@ class KeyValueMachine:
         self._observer: Observer | None = None
         self._index = 0
         self._scopes_count = False
+        self._lock_time: int | None = None
+        """The time by which locks end in the current entry; None if they don't count there."""
+        self._lock: ObjectLock | None = None
+        self._has_locks: bool | None = None
         self._replay_end = 0
         self._commands: dict[type, Callable[[Any], Outcome]] = {
             Put: self._put,
@@ -252,7 +258,10 @@ class KeyValueMachine:
             raise ValueError(f"entry {index} came after entry {state.applied_index} was applied")
         batch = read_batch(index, data)
         self._index = index
-        self._scopes_count = batch.format == SCOPED_BATCH_FORMAT
+        self._scopes_count = batch.format != BATCH_FORMAT
+        self._lock_time = batch.time_ms if batch.format == LOCKED_BATCH_FORMAT else None
+        if self._has_locks is False and LOCK_MARK in data:
+            self._has_locks = None
         history = state.history
         # Before the entry, so that its own changes are in memory for those who follow them.
         history.archive(_SWEEP_PER_ENTRY + 2 * self._last_changes)
@@ -297,22 +306,31 @@ class KeyValueMachine:
             commands = decode_commands(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return refuse_all(body, MALFORMED)
-        execute = self._client_commands if envelope.principal else self._commands
+        allowed = self._client_commands if envelope.principal else self._commands
         depth_limit = self._limits.commit_depth
         for command in commands:
             if type(command) is Put:
                 continue
             if type(command) is Commit and commit_depth(command) > depth_limit:
                 return refuse_all(body, MALFORMED)
-            if type(command) not in execute:
+            if type(command) not in allowed:
                 return refuse_all(body, NODES_ONLY)
-        state = self._state
+        return self._execute_all(envelope, commands)
+
+    def _execute_all(self, envelope: Envelope, commands: list[Command]) -> list[Outcome]:
+        state, execute = self._state, self._commands
         must_check = bool(envelope.principal) and (state.accounts.enabled or bool(state.alarms))
+        lock: ObjectLock | None = None
+        if self._lock_time is not None:
+            lock = ObjectLock(state, self._lock_time, is_node=not envelope.principal)
+        self._lock = lock
         outcomes: list[Outcome] = []
         for command in commands:
             try:
                 if must_check:
                     self._check(envelope, command)
+                if lock is not None:
+                    lock.check((command,))  # a commit is checked once its branches are known
                 if type(command) is Put:  # the usual one: a direct call is faster
                     outcomes.append(self._put(command))
                 else:
@@ -358,6 +376,20 @@ class KeyValueMachine:
         """Return what a user with rights on top directories may do, as the files are now."""
         return DirectoryRules(self._state.history, self._state.current_file_index(), rights)
 
+    @property
+    def has_locks(self) -> bool:
+        """Whether a bucket has object lock, or had it. Nodes may differ in this."""
+        if self._has_locks is None:
+            self._has_locks = has_locked_buckets(self._state.history)
+        return self._has_locks
+
+    def guarded_by(self, extent: bytes) -> list[KeyValue]:
+        """Return the entries that have some bytes, if any file may be under object lock."""
+        if not self.has_locks:
+            return []
+        keys = self._state.current_file_index().extents.get(extent, ())
+        return [self._state.history.live[key] for key in keys]
+
     def sweep(self, limit: int) -> bool:
         """Free the memory of up to `limit` compacted changes. Return whether there are more.
 
@@ -400,7 +432,7 @@ class KeyValueMachine:
         self._replace_state(state)
 
     def _replace_state(self, state: State) -> None:
-        self._state = state
+        self._state, self._lock, self._has_locks = state, None, None
         self._end_replay()
         self._read_quota()
         if self._observer is not None:
@@ -509,7 +541,7 @@ class KeyValueMachine:
         check_commit(command, self._limits)
         history = self._state.history
         before = history.log_length()
-        result = CommitRun(self._state, self._limits).execute(command)
+        result = CommitRun(self._state, self._limits).execute(command, self._lock)
         changes = history.log_length() - before
         if changes:
             self._publish(changes)
@@ -673,7 +705,7 @@ def read_batch(index: int, data: bytes) -> Batch:
         batch = decode_batch(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise LogDamaged(f"log entry {index} is not a valid batch of commands: {error}") from error
-    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT):
+    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT, LOCKED_BATCH_FORMAT):
         raise LogDamaged(
             f"log entry {index} has format {batch.format}, this version reads {BATCH_FORMAT}:"
             " upgrade this node"

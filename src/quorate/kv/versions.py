@@ -15,4 +15,6 @@ RECOVERY_VERSION: Final = 3
 means that nothing was done, also for databases."""
 CLOCKS_VERSION: Final = 4
 """Nodes send each other the readings of their clocks."""
-HOSTING_VERSION: Final = CLOCKS_VERSION
+LOCKS_VERSION: Final = 5
+"""The store enforces S3's object lock."""
+HOSTING_VERSION: Final = LOCKS_VERSION

@@ -34,7 +34,7 @@ from quorate.kv.compaction import CompactionPolicy
 from quorate.kv.lessor import Lessor
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.requests import AskHealth, AskRing, ChangeMembers, PlaceNode, SetCopies, Status
-from quorate.kv.versions import HOSTING, MANAGED_VERSION
+from quorate.kv.versions import HOSTING, LOCKS_VERSION, MANAGED_VERSION
 from quorate.kv.watch_hub import WatchHub
 from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Tokens, root_login
 from quorate.node.clients.client_requests import ClientRequests
@@ -409,7 +409,7 @@ class Node:
         self._group = group = RaftGroup(
             STORE_GROUP,
             raft,
-            HostedMachine(self._machine, self._all_know_scopes),
+            HostedMachine(self._machine, self._all_know_scopes, self._lock_time),
             journal=self._journal,
             mailbox=outbox,
             clock=self._clock,
@@ -777,6 +777,10 @@ class Node:
     def _all_know_scopes(self) -> bool:
         members = self._group.raft.configuration.identifiers
         return not self._host.peers.older(members, HOSTING, MANAGED_VERSION)
+
+    def _lock_time(self) -> int | None:
+        older = self._host.peers.older(self.configuration.identifiers, HOSTING, LOCKS_VERSION)
+        return None if older or self.config.keep_formats else self.time.passed_ms
 
     def _lost_peer(self, node: int) -> None:
         self._group.disconnected(node)

@@ -136,7 +136,7 @@ class GarbageCollector:
         files = list(islice(self._doomed, DROP_SLICE))
         for file in files:
             del self._doomed[file]
-        files = [file for file in files if file not in self._service.unpublished]
+        files = [e for e in files if e not in self._service.unpublished and not self._is_named(e)]
         now = asyncio.get_running_loop().time()
         for file, _ in list(takewhile(lambda each: each[1] <= now, self._holds.items())):
             del self._holds[file]
@@ -147,6 +147,13 @@ class GarbageCollector:
             files = [file for file in files if file not in self._waiting]
         self._service.drop(files)
         await self._service.written()
+
+    def _is_named(self, file: bytes) -> bool:
+        """Return whether an entry has these bytes, though one that claimed them alone has ended.
+
+        Any user who may write files can forge such an entry, to get around object lock.
+        """
+        return any(file in self._extents_of(each) for each in self._machine().guarded_by(file))
 
     def _is_held(self) -> bool:
         """Return whether a backup may still read files that were deleted since its moment."""
@@ -198,7 +205,10 @@ class GarbageCollector:
             self._sweep_within(self._pause)
 
     async def _empty_trash(self) -> None:
-        while steps := await next_step(self._machine(), self._now_ms()):
+        last: list[Operation] = []
+        # The same step comes again if object lock has refused it.
+        while (steps := await next_step(self._machine(), self._now_ms())) and steps != last:
+            last = steps
             # The collection has to keep up, or it misses changes and sweeps.
             if not await self._commit(steps) or not await self._follow():
                 return

@@ -23,6 +23,8 @@ from quorate.files.requests import (
     SERVICE,
     ChunkBlocks,
     ChunkRequest,
+    ChunkWritten,
+    DropChunks,
     FilePath,
     FileRequest,
     FileResponse,
@@ -156,6 +158,8 @@ class Files(Service):
         """Carry out a client's request."""
         if isinstance(request, LocateFile):
             self._scope.spawn(self._locate(request, caller), "files-locate")
+        elif isinstance(request, DropChunks) and self._machine.guarded_by(request.file):
+            caller.reply(ChunkWritten(request.id))  # it was published a moment ago
         elif self._service is not None:
             self._service.serve(request, caller.reply)
         else:

@@ -11,7 +11,7 @@ from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.documents import read_document, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.reading import find
-from quorate.gateways.s3.versions import need_bucket, set_notes
+from quorate.gateways.s3.versions import bypass, need_bucket, set_notes
 from quorate.kv.retention import COMPLIANCE, GOVERNANCE, LEGAL_HOLD, OBJECT_LOCK, RETENTION
 
 
@@ -57,6 +57,8 @@ async def put_retention(call: Call) -> web.StreamResponse:
         version = (await find(call, stage)).version
         notes = version.found.entry.attributes
         locks.check_retention(notes, new, stage.passed_ms, bypasses=bypasses)
+        if bypasses:
+            await bypass(stage, call.bucket)
         await call.versions.note(stage, version, {RETENTION: new.packed() if new else b""})
 
     await call.files.tree.change(change)
@@ -91,6 +93,7 @@ async def put_hold(call: Call) -> web.StreamResponse:
 
     async def change(stage: Stage) -> None:
         version = (await find(call, stage)).version
+        await bypass(stage, call.bucket)
         await call.versions.note(stage, version, {LEGAL_HOLD: call.headers[locks.HOLD].encode()})
 
     await call.files.tree.change(change)

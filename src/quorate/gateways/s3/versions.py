@@ -35,7 +35,7 @@ from quorate.gateways.s3.leftovers import clear_way, is_vacant, mark_above, remo
 from quorate.gateways.s3.locks import check_removal, default_notes
 from quorate.gateways.s3.names import UPLOADS, no_bucket, path_of
 from quorate.gateways.s3.object_metadata import ACL, ACL_VERSION, STATUS, Notes
-from quorate.kv.retention import OBJECT_LOCK, VERSIONED
+from quorate.kv.retention import BYPASS_NAME, OBJECT_LOCK, VERSIONED
 from quorate.store.types import Get
 
 HEADER: Final = "x-amz-version-id"
@@ -211,6 +211,8 @@ class Versions(VersionChain):
         stage.keeps_versions = False
         if OBJECT_LOCK in (await need_bucket(stage, self.path[0])).attributes:
             check_removal(removed.found.entry.attributes, stage.passed_ms, bypasses=bypasses)
+            if bypasses:
+                await bypass(stage, self.path[0])
         is_plain = removed.path == self.path and not await self.status(stage)
         if removed.path == self.path:
             await mark_above(stage, self.path)
@@ -278,6 +280,11 @@ async def need_bucket(stage: Stage, bucket: str) -> Entry:
     if found is None or found.entry.kind is not Kind.DIRECTORY:
         raise no_bucket(bucket)
     return found.entry
+
+
+async def bypass(stage: Stage, bucket: str) -> None:
+    """Tell the nodes that a commit means to override the mode GOVERNANCE or end a legal hold."""
+    stage.operations.append(Get(key_of((await need_bucket(stage, bucket)).id, BYPASS_NAME)))
 
 
 async def set_notes(stage: Stage, bucket: str, notes: Mapping[str, bytes]) -> None:
