@@ -25,6 +25,7 @@ from quorate.files.entries import (
     OBJECT_KEYS,
     OPEN,
     QUOTAS,
+    ROOT,
     TRASH,
     WRITERS,
     Entry,
@@ -34,6 +35,7 @@ from quorate.files.entries import (
     directory_in,
     name_in,
 )
+from quorate.kv.retention import OBJECT_LOCK
 from quorate.store.optional import read_page
 from quorate.store.types import KeyValue, Range, prefix_end
 
@@ -80,15 +82,23 @@ class FileMigration:
         await _for_each(self._source, self._compare)
         if await _fingerprint(self._source) != before:
             self._different.append("what was written to the source meanwhile")
+        if not self._different:
+            # Only now, since the nodes would refuse to replace or remove a wrong copy.
+            await _for_each(self._source, self._lock, lambda directory: directory == ROOT)
         return FilesReport(count, self._total, self._different)
 
     async def _remove_if_surplus(self, there: KeyValue) -> None:
         if await self._source.tree.store.get(there.key) is None:
             await self._write(there.key, None, [])
 
+    async def _lock(self, top: KeyValue) -> None:
+        entry = decode_entry(top.value)
+        if entry.kind is Kind.DIRECTORY and OBJECT_LOCK in entry.attributes:
+            await self._write(top.key, replace(entry, written=0), [])
+
     async def _copy(self, version: KeyValue) -> None:
-        entry = decode_entry(version.value)
         there = await self._target.tree.store.get(version.key)
+        entry = _to_copy(version, there)
         if there is not None and _described(decode_entry(there.value)) == _described(entry):
             self._advance("copying", sum(extent.size for extent in entry.extents))
             return
@@ -113,8 +123,8 @@ class FileMigration:
                 upload.release()
 
     async def _compare(self, version: KeyValue) -> None:
-        entry = decode_entry(version.value)
         there = await self._target.tree.store.get(version.key)
+        entry = _to_copy(version, there)
         copy = None if there is None else decode_entry(there.value)
         if copy is None or _described(copy) != _described(entry):
             self._different.append(name_in(version.key))
@@ -202,6 +212,16 @@ async def _digest(files: Files, extent: Extent) -> bytes:
         async for piece in pieces:
             found.update(piece)
     return found.digest()
+
+
+def _to_copy(version: KeyValue, there: KeyValue | None) -> Entry:
+    """Return an entry of the source. A bucket lacks its object lock, unless its copy has one."""
+    entry = decode_entry(version.value)
+    if entry.kind is not Kind.DIRECTORY or (there and OBJECT_LOCK.encode() in there.value):
+        return entry
+    return replace(
+        entry, attributes={k: v for k, v in entry.attributes.items() if k != OBJECT_LOCK}
+    )
 
 
 def _described(entry: Entry) -> tuple[Entry, list[int]]:
