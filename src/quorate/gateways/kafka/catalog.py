@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from itertools import islice
 from typing import Final
 
 from quorate.codecs.kafka.error_codes import ErrorCode
@@ -12,6 +13,8 @@ from quorate.errors import InvalidRequest, Unavailable
 from quorate.gateways.kafka.callers import Caller, Right
 from quorate.node.node import Node
 from quorate.streams.coordinator.errors import RefusedError
+from quorate.streams.coordinator.keys import local_keys
+from quorate.streams.offsets import decode_committed, offsets_prefix
 from quorate.streams.server.hosted import Streams
 from quorate.streams.topics import Partition, TopicRecord, check_name
 
@@ -61,6 +64,12 @@ class Catalog:
     def all_local(self) -> list[TopicRecord]:
         """Return all topics that this node knows. Some may have changed since."""
         return self._local.topics()
+
+    def has_namesake(self, group: str, topic: str) -> bool:
+        """Return whether a group has offsets in a topic of this name in the user's own Kafka."""
+        found = local_keys(self._node.machine, offsets_prefix(group, topic))
+        # All offsets of a topic are in one place, so the first one tells.
+        return any(decode_committed(each.value).is_in_kafka for each in islice(found, 1))
 
     def nodes_of(self, shard: int) -> tuple[int, ...]:
         """Return the nodes that should have a copy of a shard."""

@@ -133,6 +133,8 @@ class GroupAdmin:
         places = {each: topics.locate(topic, each) for each in indexes}
         codes = {at: place for at, place in places.items() if isinstance(place, ErrorCode)}
         valid = [each for each in places if each not in codes]
+        if self._catalog.has_namesake(group, topic):
+            return {each: codes.get(each, ErrorCode.POLICY_VIOLATION) for each in places}
         is_done = not valid
         if valid and not _is_subscribed(record, topic):
             await self._drop_pending(caller, group, lambda e: e.topic == topic and e.index in valid)

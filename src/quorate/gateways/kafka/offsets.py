@@ -46,6 +46,7 @@ async def checked_offsets(
     """Return the offsets of a request that can be committed, and the errors of the others."""
     asked = {(t.name, each.partition_index): each for t in topics for each in t.partitions}
     found = await catalog.find(caller, asked, Right.READ)
+    taken = {name for name in found if catalog.has_namesake(group, name)}
     offsets, errors = [], {}
     for (name, index), each in asked.items():
         place, metadata = found.locate(name, index), each.committed_metadata or ""
@@ -53,6 +54,8 @@ async def checked_offsets(
             errors[name, index] = ErrorCode.COORDINATOR_NOT_AVAILABLE
         elif isinstance(place, ErrorCode):
             errors[name, index] = place
+        elif name in taken:
+            errors[name, index] = ErrorCode.POLICY_VIOLATION
         elif len(metadata.encode()) > METADATA_BYTES_MAX:
             errors[name, index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
         else:
