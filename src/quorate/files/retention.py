@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
-from quorate.kv.retention import OBJECT_LOCK, RETENTION, Retention
+from quorate.kv.retention import OBJECT_LOCK, RETENTION, Retention, retention_in
 
 DAY_MS: Final = 24 * 3600 * 1000
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -41,5 +41,6 @@ def default_retention(
     bucket: Mapping[str, bytes], given: Mapping[str, bytes], now_ms: int
 ) -> dict[str, bytes]:
     """Return what a bucket adds to the `given` attributes of a new version."""
-    default = None if RETENTION in given else default_in(bucket)
+    own = retention_in(given)
+    default = None if own is not None and own.until_ms > now_ms else default_in(bucket)
     return {} if default is None else {RETENTION: default.from_now(now_ms).packed()}

@@ -32,8 +32,8 @@ SCOPED_BATCH_FORMAT: Final = 2
 
 So the log itself says by which rules all nodes decide. Earlier releases stop at it.
 """
-LOCKED_BATCH_FORMAT: Final = 3
-"""The same again, and object lock counts too. `time_ms` has passed on a majority of the nodes."""
+RULED_BATCH_FORMAT: Final = 3
+"""The same again, and `bucket_rules` count too. `time_ms` has passed on a majority of nodes."""
 
 
 class Enqueue(
@@ -372,7 +372,7 @@ class Envelope(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Batch(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One log entry. `time_ms` is for information only, except in `LOCKED_BATCH_FORMAT`."""
+    """One log entry. `time_ms` is for information only, except in `RULED_BATCH_FORMAT`."""
 
     format: int
     time_ms: int

@@ -14,7 +14,7 @@ from operator import eq, gt, lt, ne
 from typing import Any, Final
 
 from quorate.kv import reads
-from quorate.kv.object_lock import ObjectLock
+from quorate.kv.bucket_rules import BucketRules
 from quorate.kv.refusals import (
     check_revision,
     empty_key,
@@ -106,14 +106,14 @@ class CommitRun:
         self._reads_history = False
         self._room = limits.page_bytes
 
-    def execute(self, commit: Commit, lock: ObjectLock | None = None) -> CommitResult:
+    def execute(self, commit: Commit, rules: BucketRules | None = None) -> CommitResult:
         """Run a commit. Raises `CommandRefusedError`, and then nothing was changed.
 
         The caller moves to the next revision if the commit changed anything.
         """
         self._evaluate(commit)
-        if lock is not None:
-            lock.check(_chosen(commit, iter(self._path)))
+        if rules is not None:
+            rules.check_commit(_chosen(commit, iter(self._path)))
         self._validate_writes(commit, iter(self._path))
         if self._reads_history:
             self._validate_reads(commit, iter(self._path))

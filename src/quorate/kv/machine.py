@@ -18,12 +18,13 @@ from quorate.errors import LogDamaged
 from quorate.kv import reads, snapshot
 from quorate.kv.accounts import Accounts, AccountsImage, Rights
 from quorate.kv.authorization import check_alarms, check_rights
+from quorate.kv.bucket_rules import LOCK_MARK, BucketRules, marks_in, may_add_marks
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import (
     ACCOUNT_COMMANDS,
     BATCH_FORMAT,
     LEADER_COMMANDS,
-    LOCKED_BATCH_FORMAT,
+    RULED_BATCH_FORMAT,
     SCOPED_BATCH_FORMAT,
     AccountCommand,
     Alarm,
@@ -53,7 +54,6 @@ from quorate.kv.commands import (
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
-from quorate.kv.object_lock import LOCK_MARK, ObjectLock, has_locked_buckets
 from quorate.kv.refusals import (
     CommandRefusedError,
     check_revision,
@@ -136,10 +136,11 @@ class KeyValueMachine:
         self._observer: Observer | None = None
         self._index = 0
         self._scopes_count = False
+        self._rules_count = False
         self._lock_time: int | None = None
-        """The time by which locks end in the current entry; None if they don't count there."""
-        self._lock: ObjectLock | None = None
-        self._has_locks: bool | None = None
+        self._rules: BucketRules | None = None
+        self._marks: set[bytes] | None = None
+        """Which rules buckets may have. It may say too much, so nodes may differ in this."""
         self._replay_end = 0
         self._commands: dict[type, Callable[[Any], Outcome]] = {
             Put: self._put,
@@ -259,9 +260,12 @@ class KeyValueMachine:
         batch = read_batch(index, data)
         self._index = index
         self._scopes_count = batch.format != BATCH_FORMAT
-        self._lock_time = batch.time_ms if batch.format == LOCKED_BATCH_FORMAT else None
-        if self._has_locks is False and LOCK_MARK in data:
-            self._has_locks = None
+        self._rules_count = batch.format == RULED_BATCH_FORMAT
+        if self._rules_count:
+            may_lock = LOCK_MARK in self._bucket_marks() or LOCK_MARK in data
+            self._lock_time = batch.time_ms if may_lock else None
+        if self._marks is not None and may_add_marks(data, self._marks):
+            self._marks = None
         history = state.history
         # Before the entry, so that its own changes are in memory for those who follow them.
         history.archive(_SWEEP_PER_ENTRY + 2 * self._last_changes)
@@ -320,17 +324,17 @@ class KeyValueMachine:
     def _execute_all(self, envelope: Envelope, commands: list[Command]) -> list[Outcome]:
         state, execute = self._state, self._commands
         must_check = bool(envelope.principal) and (state.accounts.enabled or bool(state.alarms))
-        lock: ObjectLock | None = None
-        if self._lock_time is not None:
-            lock = ObjectLock(state, self._lock_time, is_node=not envelope.principal)
-        self._lock = lock
+        rules: BucketRules | None = None
+        if self._rules_count:
+            rules = BucketRules(state, self._lock_time, is_node=not envelope.principal)
+        self._rules = rules
         outcomes: list[Outcome] = []
         for command in commands:
             try:
                 if must_check:
                     self._check(envelope, command)
-                if lock is not None:
-                    lock.check((command,))  # a commit is checked once its branches are known
+                if rules is not None and type(command) is not Commit:
+                    rules.check_plain(command)
                 if type(command) is Put:  # the usual one: a direct call is faster
                     outcomes.append(self._put(command))
                 else:
@@ -377,15 +381,18 @@ class KeyValueMachine:
         return DirectoryRules(self._state.history, self._state.current_file_index(), rights)
 
     @property
-    def has_locks(self) -> bool:
-        """Whether a bucket has object lock, or had it. Nodes may differ in this."""
-        if self._has_locks is None:
-            self._has_locks = has_locked_buckets(self._state.history)
-        return self._has_locks
+    def has_bucket_rules(self) -> bool:
+        """Whether a top directory may have versioning, object lock or a quota."""
+        return bool(self._bucket_marks())
+
+    def _bucket_marks(self) -> set[bytes]:
+        if self._marks is None:
+            self._marks = marks_in(self._state.history)
+        return self._marks
 
     def guarded_by(self, extent: bytes) -> list[KeyValue]:
         """Return the entries that have some bytes, if any file may be under object lock."""
-        if not self.has_locks:
+        if LOCK_MARK not in self._bucket_marks():
             return []
         keys = self._state.current_file_index().extents.get(extent, ())
         return [self._state.history.live[key] for key in keys]
@@ -432,7 +439,7 @@ class KeyValueMachine:
         self._replace_state(state)
 
     def _replace_state(self, state: State) -> None:
-        self._state, self._lock, self._has_locks = state, None, None
+        self._state, self._rules, self._marks = state, None, None
         self._end_replay()
         self._read_quota()
         if self._observer is not None:
@@ -541,7 +548,7 @@ class KeyValueMachine:
         check_commit(command, self._limits)
         history = self._state.history
         before = history.log_length()
-        result = CommitRun(self._state, self._limits).execute(command, self._lock)
+        result = CommitRun(self._state, self._limits).execute(command, self._rules)
         changes = history.log_length() - before
         if changes:
             self._publish(changes)
@@ -705,7 +712,7 @@ def read_batch(index: int, data: bytes) -> Batch:
         batch = decode_batch(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise LogDamaged(f"log entry {index} is not a valid batch of commands: {error}") from error
-    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT, LOCKED_BATCH_FORMAT):
+    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT, RULED_BATCH_FORMAT):
         raise LogDamaged(
             f"log entry {index} has format {batch.format}, this version reads {BATCH_FORMAT}:"
             " upgrade this node"

@@ -10,14 +10,11 @@ A command is judged by the live keys and the time in its log entry, so all nodes
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
-from quorate.kv.commands import Enqueue
-from quorate.kv.history import History
 from quorate.kv.refusals import CommandRefusedError, permission_denied
 from quorate.kv.retention import (
-    BYPASS_NAME,
     GOVERNANCE,
     MARKER,
     OBJECT_LOCK,
@@ -38,11 +35,8 @@ from quorate.kv.scopes.file_index import (
     read_entry,
 )
 from quorate.kv.state import State
-from quorate.store.types import Delete, DeleteRange, Get, KeyValue, Put, prefix_end
+from quorate.store.types import KeyValue, Put, prefix_end
 
-LOCK_MARK: Final = OBJECT_LOCK.encode()
-"""Only a log entry with these bytes can give a bucket object lock."""
-_END: Final = prefix_end(ENTRIES)
 _HIDDEN: Final = b"\0"
 _UPLOADS: Final = b"\0uploads"
 """The hidden directory of unfinished uploads. These note a lock, but are not under it yet."""
@@ -51,42 +45,8 @@ _LAST_RANK: Final = 2**64 - 1
 _SHOWN: Final = 64
 
 
-def has_locked_buckets(history: History) -> bool:
-    """Return whether any top directory may have object lock."""
-    tops = history.live_ascending(ENTRIES + ROOT, prefix_end(ENTRIES + ROOT))
-    return any(LOCK_MARK in each.value for each in tops)
-
-
-class ObjectLock:
-    """Checks the commands of one user, or of a node. `now_ms` is a time that has surely come."""
-
-    def __init__(self, state: State, now_ms: int, *, is_node: bool) -> None:
-        self._state = state
-        self._now_ms = now_ms
-        self._is_node = is_node
-
-    def check(self, operations: Iterable[object]) -> None:
-        """Refuse operations that run together if they break a lock. Raises CommandRefusedError."""
-        history, bypasses = self._state.history, False
-        writes: dict[bytes, Put | None] = {}
-        for each in operations:
-            if type(each) is Put or type(each) is Delete:
-                if each.key.startswith(ENTRIES):
-                    writes[each.key] = each if type(each) is Put else None
-            elif type(each) is DeleteRange:
-                start, end = max(each.start, ENTRIES), min(each.end or _END, _END)
-                writes |= dict.fromkeys(history.live_keys(start, end) if start < end else ())
-            elif type(each) is Enqueue and each.prefix.startswith(ENTRIES):
-                key = each.prefix + b"%016x" % (history.revision + 1)
-                writes[key] = Put(key, each.value, each.lease)
-            elif type(each) is Get:
-                bypasses |= each.key.endswith(BYPASS_NAME.encode())
-        if writes:
-            _Step(self._state, writes, self._now_ms, is_node=self._is_node, bypasses=bypasses).run()
-
-
-class _Step:
-    """All that one command does to the keys of files."""
+class LockCheck:
+    """Checks what one command does to the keys of files. `now_ms` has surely come."""
 
     def __init__(
         self,
@@ -113,6 +73,7 @@ class _Step:
                     self._named.setdefault(entry.id, []).append(key)
 
     def run(self) -> None:
+        """Raise `CommandRefusedError` if the writes break a lock."""
         for key in self._writes:
             if (version := self._live.get(key)) is not None:
                 self._check_replaced(version)

@@ -16,5 +16,5 @@ means that nothing was done, also for databases."""
 CLOCKS_VERSION: Final = 4
 """Nodes send each other the readings of their clocks."""
 LOCKS_VERSION: Final = 5
-"""The store enforces S3's object lock."""
+"""The store enforces S3's object lock, and the other rules of buckets."""
 HOSTING_VERSION: Final = LOCKS_VERSION

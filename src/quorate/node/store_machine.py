@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from quorate.kv.commands import (
     BATCH_FORMAT,
-    LOCKED_BATCH_FORMAT,
+    RULED_BATCH_FORMAT,
     SCOPED_BATCH_FORMAT,
     Batch,
     Envelope,
@@ -21,7 +21,7 @@ class HostedMachine:
 
     `knows_scopes` returns False while a member runs a release without scoped rights.
     `lock_time` returns the time by which object locks end, or None while a member can't enforce
-    them.
+    the rules of buckets.
     """
 
     def __init__(
@@ -39,8 +39,8 @@ class HostedMachine:
         time_ms = max(wall_ms, self._machine.time_ms)
         is_scoped = self._machine.accounts.has_scopes and self._knows_scopes()
         version = SCOPED_BATCH_FORMAT if is_scoped else BATCH_FORMAT
-        if self._machine.has_locks and (agreed_ms := self._lock_time()) is not None:
-            version, time_ms = LOCKED_BATCH_FORMAT, agreed_ms
+        if self._machine.has_bucket_rules and (agreed_ms := self._lock_time()) is not None:
+            version, time_ms = RULED_BATCH_FORMAT, agreed_ms
         encoded = encode_batch(Batch(version, time_ms, tuple(submissions)))
         # The log keeps the entry. The encoder's bytes have a third of unused memory behind them,
         # a copy has none.
