@@ -435,8 +435,9 @@ def test_a_failed_restore_of_a_locked_bucket_leaves_nothing(tmp_path: Path) -> N
                 await backups.restore_path("vault", replace=True, on_progress=cut)
             assert await client.files.buckets() == ["vault"]
             await backups.restore_path("vault", to="second")
+            key = (await client.files.tree.stage().version_at(("second", "a", "file"))).key
             with pytest.raises(PermissionDenied, match="object lock"):
-                await client.files.remove("second/a/file")
+                await client.kv.delete(key)
 
     Cluster(1).run(test)
 

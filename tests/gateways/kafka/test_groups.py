@@ -12,7 +12,9 @@ from tests.waiting import until
 
 import quorate
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.streams.client.topic_ids import encode_offset
 from quorate.streams.offsets import decode_committed, kafka_key, members_prefix, offset_key
+from quorate.streams.topics import KAFKA_TOPIC_ID
 
 pytestmark = pytest.mark.system
 
@@ -51,6 +53,19 @@ def test_a_coordinator_whose_record_has_changed_commits_nothing(
         client.kv.put(kafka_key(topic), b"written by another")
     assert wire.commit(topic, 1, **who) == ErrorCode.NOT_COORDINATOR
     assert wire.committed(topic, topic).committed_offset == -1
+
+
+def test_offsets_in_a_topic_of_the_same_name_in_the_users_kafka_stay(
+    wire: Wire, url: str, topic: str
+) -> None:
+    key, value = offset_key(topic, topic, 1), encode_offset(7, KAFKA_TOPIC_ID)
+    with quorate.Client(url) as client:
+        client.kv.put(key, value)
+        assert wire.commit(topic, 1, group_id=topic) == ErrorCode.POLICY_VIOLATION
+        topics = [{"name": topic, "partitions": [{"partition_index": 1}]}]
+        deleted = wire.ask("OffsetDelete", group_id=topic, topics=topics)
+        assert deleted.topics[0].partitions[0].error_code == ErrorCode.POLICY_VIOLATION
+        assert client.kv.get(key).value == value
 
 
 def test_offsets_are_keys_that_our_consumers_share(wire: Wire, url: str, topic: str) -> None:

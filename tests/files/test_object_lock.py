@@ -1,0 +1,84 @@
+"""Locked files on a cluster: their bytes stay, clocks don't end them, and they can be migrated."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.conformance.cluster import Cluster
+
+from quorate import AsyncClient, PermissionDenied
+from quorate.files.client.migration import FileMigration
+from quorate.files.entries import encode_entry, key_of
+from quorate.files.retention import DAY_MS
+from quorate.kv.retention import OBJECT_LOCK, VERSIONING, retention_in
+from quorate.store.types import Delete, Put
+
+pytestmark = pytest.mark.slow
+
+LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"COMPLIANCE 1 Days"}
+DAY_NS = DAY_MS * 1_000_000
+
+
+async def make_vault(client: AsyncClient) -> bytes:
+    """Write a locked file, and return its key."""
+    tree = client.files.tree
+    await tree.change(lambda x: x.make_directory(("vault",), exist_ok=False, attributes=LOCKED))
+    await client.files.write("vault/file", b"kept")
+    return tree.key_of(("vault", "file"))
+
+
+def test_a_forged_entry_does_not_take_the_bytes_of_a_locked_file_along() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await make_vault(client)
+            entry, _ = await client.files.tree.find(("vault", "file"))
+            forged = key_of(b"anywhere", "twin")
+            for operation in (Put(forged, encode_entry(entry)), Delete(forged)):
+                await client.store.commit(then=[operation])
+            await asyncio.sleep(200)  # long enough for the garbage collection
+            assert await client.files.read("vault/file") == b"kept"
+
+    Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("days", [9, -9])
+def test_wrong_clocks_of_the_leader_and_a_client_shorten_no_retention(days: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client():
+            leader = await cluster.leader_of("store")
+        clock = cluster.process.clock
+        true_ms = (clock.wall() - clock.wall_offset_ns) // 1_000_000
+        clock.wall_offset_ns = leader.process.clock.wall_offset_ns = days * DAY_NS
+        await asyncio.sleep(5)
+        async with cluster.client() as client:
+            key = await make_vault(client)
+            entry, _ = await client.files.tree.find(("vault", "file"))
+            assert round((entry.modified_ms - true_ms) / DAY_MS) == 0
+            assert round((retention_in(entry.attributes).until_ms - true_ms) / DAY_MS) == 1
+            with pytest.raises(PermissionDenied, match="object lock"):
+                await client.store.commit(then=[Delete(key)])
+
+    Cluster().run(test)
+
+
+def test_a_migration_can_correct_its_copies_and_then_locks_them() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with AsyncClient("memory:") as source, cluster.client() as target:
+            key = await make_vault(source)
+            first = FileMigration(source.files, target.files, lambda *_: None)
+            compare = first._compare
+
+            async def compare_and_write(version) -> None:
+                await compare(version)
+                if version.key == key:
+                    await source.files.write("vault/file", b"newer")
+
+            first._compare = compare_and_write
+            assert (await first.run()).different
+            second = FileMigration(source.files, target.files, lambda *_: None)
+            assert await second.run() == (2, 9, [])
+            with pytest.raises(PermissionDenied, match="object lock"):
+                await target.store.commit(then=[Delete(key)])
+
+    Cluster(1).run(test)
