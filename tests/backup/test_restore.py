@@ -24,6 +24,8 @@ from quorate.errors import (
     Unauthenticated,
 )
 from quorate.files.client.versions import etag_in, id_of
+from quorate.files.entries import written_ms
+from quorate.gateways.s3.lifecycle import aged
 from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.store.port import Limits
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
@@ -454,6 +456,25 @@ def test_a_restore_removes_the_locked_leftover_of_an_earlier_release(tmp_path: P
             await client.backups(tmp_path).restore_path("vault", to="second")
             assert await client.files.buckets() == ["second", "vault"]
 
+    Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("path", ["", "vault", "vault/a", "vault/a/file"])
+def test_what_is_restored_ages_from_then(tmp_path: Path, path: str) -> None:
+    async def save(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await save_a_locked_bucket(client, tmp_path)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await asyncio.sleep(100)
+            backups, tree = client.backups(tmp_path), client.files.tree
+            before, names = tree.now_ms, ("vault", "a", "file")
+            await (backups.restore_path(path) if path else backups.restore())
+            entry, _ = await tree.find(names)
+            assert entry.modified_ms < before <= written_ms(await aged(tree.stage(), names, entry))
+
+    Cluster(1).run(save)
     Cluster(1).run(test)
 
 

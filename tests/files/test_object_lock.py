@@ -11,12 +11,13 @@ from quorate import AsyncClient, PermissionDenied
 from quorate.files.client.migration import FileMigration
 from quorate.files.entries import encode_entry, key_of
 from quorate.files.retention import DAY_MS
-from quorate.kv.retention import OBJECT_LOCK, VERSIONING, retention_in
+from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONING, retention_in
 from quorate.store.types import Delete, Put
 
 pytestmark = pytest.mark.slow
 
 LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"COMPLIANCE 1 Days"}
+HELD = {LEGAL_HOLD: b"ON"}
 DAY_NS = DAY_MS * 1_000_000
 
 
@@ -66,18 +67,19 @@ def test_a_migration_can_correct_its_copies_and_then_locks_them() -> None:
     async def test(cluster: Cluster) -> None:
         async with AsyncClient("memory:") as source, cluster.client() as target:
             key = await make_vault(source)
+            await source.files.write("vault/file", b"held", attributes=HELD)
             first = FileMigration(source.files, target.files, lambda *_: None)
             compare = first._compare
 
             async def compare_and_write(version) -> None:
                 await compare(version)
                 if version.key == key:
-                    await source.files.write("vault/file", b"newer")
+                    await source.files.write("vault/file", b"newer", attributes=HELD)
 
             first._compare = compare_and_write
             assert (await first.run()).different
             second = FileMigration(source.files, target.files, lambda *_: None)
-            assert await second.run() == (2, 9, [])
+            assert await second.run() == (3, 13, [])
             with pytest.raises(PermissionDenied, match="object lock"):
                 await target.store.commit(then=[Delete(key)])
 

@@ -27,7 +27,7 @@ def test_a_moved_directory_leaves_its_versions_behind_markers(key: Key) -> None:
     version = key.put(b"1")
     key.run(key.files.rename(f"{key.bucket}/live", f"{key.bucket}/moved"))
     assert keys_in(key.s3, key.bucket) == ["moved/data"]
-    marker, _ = key.ids()
+    marker, _ = key.ids(1)
     key.delete(marker)
     assert (key.ids(), key.read()) == ([version], b"1")
 
