@@ -24,7 +24,7 @@ from quorate.errors import (
     Unauthenticated,
 )
 from quorate.files.client.versions import etag_in, id_of
-from quorate.files.entries import written_ms
+from quorate.files.entries import RULES, written_ms
 from quorate.gateways.s3.lifecycle import aged
 from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.store.port import Limits
@@ -32,7 +32,7 @@ from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 pytestmark = pytest.mark.slow
 
-LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on"}
+LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on", RULES: b"[]"}
 HELD = {VERSIONED: b"", LEGAL_HOLD: b"ON"}
 
 

@@ -544,7 +544,7 @@ class ClusterAndDirectory(RuleBasedStateMachine):
                 for mount in self.world.mounts if self.inode_at(path) else ():
                     self.compare_metadata(mount, path)
             for top in (self.top, self.versioned):
-                self.world.pythons[0].client.files.remove(top, recursive=True)
+                self.world.pythons[0].client.files.drop(top)
         finally:
             for handle in self.handles:
                 with suppress(OSError, quorate.QuorateError):

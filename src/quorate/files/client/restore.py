@@ -31,6 +31,7 @@ from quorate.files.entries import (
     KEPT,
     OWN_COPIES,
     ROOT,
+    RULES,
     Entry,
     Extent,
     Kind,
@@ -284,7 +285,7 @@ class FileRestore:
             for each in absent:
                 extents = tuple(stage.staying(placed[old.id]) for old in each.entry.extents)
                 entry = replace(each.entry, extents=extents)
-                if each.directory == ROOT:  # or lifecycle rules would empty an old backup's buckets
+                if RULES in entry.attributes:  # or they would empty the buckets of an old backup
                     entry = arriving(entry, stage.now_ms)
                 stage.operations.append(Put(each.key, encode_entry(entry)))
 

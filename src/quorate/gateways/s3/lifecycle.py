@@ -13,10 +13,9 @@ from xml.etree.ElementTree import Element
 import msgspec
 
 from quorate.files.client.tree import Path, Stage
-from quorate.files.entries import Entry, Kind, arrived_ms, arriving, written_ms
+from quorate.files.entries import RULES, Entry, Kind, arrived_ms, arriving, written_ms
 from quorate.gateways.s3.documents import Content, elements_of, number_in, texts_of
 from quorate.gateways.s3.errors import S3Error
-from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import http_time, iso_time_at, read_tag, tags_in
 
 DAY_MS: Final = 24 * 3600 * 1000

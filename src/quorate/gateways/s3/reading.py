@@ -14,7 +14,7 @@ from quorate.errors import QuorateError
 from quorate.files.client.files import FileReader, PathInfo
 from quorate.files.client.tree import Stage
 from quorate.files.client.versions import Version, status_in
-from quorate.files.entries import Entry
+from quorate.files.entries import RULES, Entry
 from quorate.gateways.s3 import cors
 from quorate.gateways.s3.access import denied
 from quorate.gateways.s3.acls import READ, acl_in
@@ -25,7 +25,6 @@ from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.lifecycle import aged
 from quorate.gateways.s3.locks import HOLD, hold_in, retention_headers
 from quorate.gateways.s3.names import ImpossibleKeyError
-from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import checksum_headers, headers_of, tags_in
 from quorate.gateways.s3.parts import parts_of
 from quorate.gateways.s3.versions import HEADER, MARKED

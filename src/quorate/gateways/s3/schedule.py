@@ -12,8 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from quorate.errors import InvalidRequest, QuorateError
-from quorate.files.entries import ENTRIES, ROOT, Kind, decode_entry, name_in
-from quorate.gateways.s3.notes import RULES
+from quorate.files.entries import ENTRIES, ROOT, RULES, Kind, decode_entry, name_in
 from quorate.loading import LazyModule
 from quorate.store import accounts
 from quorate.store.types import prefix_end

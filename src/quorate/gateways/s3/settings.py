@@ -10,13 +10,13 @@ from aiohttp import web
 
 from quorate.files.client.tree import Found
 from quorate.files.client.versions import ENABLED, SUSPENDED, status_in
+from quorate.files.entries import RULES
 from quorate.gateways.s3 import cors, lifecycle
 from quorate.gateways.s3.acls import acl_in
 from quorate.gateways.s3.buckets import REGION, TAGS_MAX
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.documents import read_document, texts_of
 from quorate.gateways.s3.errors import S3Error, unsupported
-from quorate.gateways.s3.notes import RULES
 from quorate.gateways.s3.object_metadata import TAGS, pack_tags, read_tags, tags_in, text_in
 from quorate.gateways.s3.policies import AUTHOR, IDENTITIES, POLICY, read_policy
 from quorate.gateways.s3.tagging import acl_document, tags_document, wanted_acl
