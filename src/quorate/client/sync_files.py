@@ -355,8 +355,9 @@ class SyncFiles(FilesBody):
         """Remove a file or an empty directory, or with `recursive` a whole directory tree.
 
         The removal is atomic, however large the tree. With `for_good`, it bypasses the trash (see
-        `keep_removed`). Returns the store's revision at the removal. Raises PathMissing and
-        DirectoryNotEmpty.
+        `keep_removed`). A bucket with S3 versioning keeps the versions of what is removed in it,
+        and is itself only removed `for_good`. Returns the store's revision at the removal. Raises
+        PathMissing and DirectoryNotEmpty.
         """
         return self._portal.call(
             lambda: self._wrapped.remove(path, recursive=recursive, for_good=for_good)
