@@ -279,7 +279,7 @@ def serve(  # noqa: PLR0913  the arguments of the command
 
     async def run() -> bool:
         names = files.tree
-        await names.time.refresh()  # the first `touch` must not go by this machine's clock
+        await names.read_time()  # the first `touch` must not go by this machine's clock
         if patient is not None:
             names = copy.copy(names)  # both share what is known of names
             names.store = patient.tree.store

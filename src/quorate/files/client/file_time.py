@@ -15,14 +15,13 @@ CLOSE_MS: Final = 1_000
 class FileTime:
     """Times are Unix milliseconds. Call `refresh` before anything is written or decided."""
 
-    def __init__(self, store: Store, clock: Clock) -> None:
-        self._store = store
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._reading: StoreTime | None = None
 
-    async def refresh(self) -> None:
+    async def refresh(self, store: Store) -> None:
         """Ask the servers, unless they were asked lately. Raises Unavailable."""
-        self._reading = await store_time(self._store)
+        self._reading = await store_time(store)
 
     @property
     def stamp_ms(self) -> int:

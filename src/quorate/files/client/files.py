@@ -777,7 +777,7 @@ class Files:
             raise FileChanged(f"{shown(source)} no longer has the expected version")
         attributes = _copied(found.entry) if noted is None else noted
         if found.entry.kind is Kind.LINK:
-            await self._tree.time.refresh()
+            await self._tree.read_time()
             link, names = (
                 Entry(Kind.LINK, b"", self._tree.now_ms, (), attributes),
                 parse_path(target),

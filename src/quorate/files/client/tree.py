@@ -98,15 +98,18 @@ class Tree:
         self.store: Store = store
         self._clock = clock
         self._chance = chance
-        self.time: FileTime = FileTime(store, clock)
-        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance), self.time)
+        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance), FileTime(clock))
         self._has_own_files = False
         self._queues = Queues()
 
     @property
     def now_ms(self) -> int:
         """The time to note in new entries."""
-        return self.time.stamp_ms
+        return self._known.time.stamp_ms
+
+    async def read_time(self) -> None:
+        """Let `now_ms` follow the servers. Each change does that first. Raises Unavailable."""
+        await self._known.time.refresh(self.store)
 
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, or None."""
@@ -219,7 +222,7 @@ class Tree:
         for tried in range(TRIES):
             if tried or turn.is_contested:
                 await self._wait(turn, tried)
-            await self.time.refresh()
+            await self.read_time()
             stage = self.stage()
             stage.left = left
             await stage.prepare(paths, fresh=tried > 0)

@@ -155,7 +155,7 @@ class Call(NamedTuple):
     async def new_notes(self) -> Notes:
         """Return the notes that the request gives a new object. Raises S3Error."""
         acl = await self.acl_notes()
-        await self.files.tree.time.refresh()
+        await self.files.tree.read_time()
         lock = locks.notes_for(self.headers, self.settings.attributes, self.files.tree.now_ms)
         return notes_of(self.headers) | lock | {name: value for name, value in acl.items() if value}
 

@@ -50,7 +50,7 @@ async def put_retention(call: Call) -> web.StreamResponse:
     """Set or extend the retention of a version. Who may bypass it can shorten or remove it, too."""
     call = await call.admitted_with_body("PutObjectRetention", _read_retention)
     locks.need_lock(call.settings.attributes)
-    await call.files.tree.time.refresh()
+    await call.files.tree.read_time()
     new, bypasses = locks.retention_of(call.headers, call.files.tree.now_ms), await call.bypasses()
 
     async def change(stage: Stage) -> None:
