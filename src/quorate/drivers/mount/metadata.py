@@ -21,6 +21,7 @@ from quorate.files.entries import (
     Entry,
     Kind,
     Posix,
+    arriving,
     identity_of,
     written_ms,
 )
@@ -142,14 +143,9 @@ def with_posix(owner: Owner, now_ms: int, **fields: int) -> Change:
 
 
 def after_rename(entry: Entry, now_ms: int) -> Entry:
-    """Return a file or link that has got another name.
-
-    A file's age begins again, as that of a copy in S3 does. Otherwise a lifecycle rule would delete
-    an old file as soon as it is moved below the rule's prefix.
-    """
+    """Return a file or link that has got another name."""
     posix = entry.posix and msgspec.structs.replace(entry.posix, changed_ms=now_ms)
-    age = {AGE_FROM: b"%d" % now_ms} if entry.kind is Kind.FILE else {}
-    return msgspec.structs.replace(entry, posix=posix, attributes={**entry.attributes, **age})
+    return arriving(msgspec.structs.replace(entry, posix=posix), now_ms)
 
 
 def with_time(owner: Owner, now_ms: int, written: int, **fields: int) -> Change:
