@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from tests.conformance.cluster import Cluster
+from tests.files.clusters import becomes, holders
 
 from quorate import AsyncClient, PermissionDenied
 from quorate.files.client.migration import FileMigration
@@ -41,6 +42,21 @@ def test_a_forged_entry_does_not_take_the_bytes_of_a_locked_file_along() -> None
             assert await client.files.read("vault/file") == b"kept"
 
     Cluster(1).run(test)
+
+
+def test_the_nodes_add_and_drop_copies_of_a_locked_file() -> None:
+    async def test(cluster: Cluster) -> None:
+        async def copies() -> int:
+            return len(await holders(client, "vault/file"))
+
+        async with cluster.client() as client:
+            await make_vault(client)
+            for wanted in (2, 3):
+                await client.files.set_copies("vault", wanted)
+                await becomes(copies, wanted)
+            assert await client.files.read("vault/file") == b"kept"
+
+    Cluster().run(test)
 
 
 @pytest.mark.parametrize("days", [9, -9])

@@ -281,6 +281,24 @@ def test_an_edit_or_rename_keeps_the_type_and_tags(world: World, door: Door, buc
     assert s3.get_object_tagging(**moved)["TagSet"] == [{"Key": "team", "Value": "red"}]
 
 
+def test_the_nodes_take_all_that_s3_allows_under_a_lock(world: World, bucket: str) -> None:
+    s3, key = world.s3, {"Bucket": bucket, "Key": "deep/a"}
+    keep_versions(s3, bucket)
+    configure(s3, bucket, Mode="GOVERNANCE", Days=2)
+    held = {**key, "VersionId": s3.put_object(**key, ObjectLockLegalHoldStatus="ON")["VersionId"]}
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
+    lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": tomorrow}
+    s3.abort_multipart_upload(**key, UploadId=s3.create_multipart_upload(**key, **lock)["UploadId"])
+    s3.create_multipart_upload(**key, **lock)
+    s3.delete_object(**key, VersionId=s3.delete_object(**key)["VersionId"])
+    s3.put_object_tagging(**held, Tagging={"TagSet": [{"Key": "team", "Value": "red"}]})
+    shorter = {"Mode": "GOVERNANCE", "RetainUntilDate": tomorrow}
+    s3.put_object_retention(**held, Retention=shorter, BypassGovernanceRetention=True)
+    s3.put_object_legal_hold(**held, LegalHold={"Status": "OFF"})
+    s3.delete_object(**held, BypassGovernanceRetention=True)
+    s3.delete_bucket(Bucket=bucket)
+
+
 @pytest.mark.root
 @NEEDS_FUSE
 def test_rsyncs_steps_work_under_a_default_retention(world: World, tmp_path: Path) -> None:

@@ -59,6 +59,8 @@ class BucketRules:
 
     def check_plain(self, command: object) -> None:
         """Check a command that is no commit."""
+        if type(command) is Put and not command.key.startswith(ENTRIES):
+            return  # the usual one
         writes, _ = self._writes_of((command,))
         if not writes:
             return
