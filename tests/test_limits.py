@@ -19,7 +19,7 @@ from quorate.engines import postgresql
 from quorate.engines.objects.threads import THREADS
 from quorate.engines.zookeeper import session, store
 from quorate.files import entries
-from quorate.files.client import files, links, locks, stage, tree, turns, writers
+from quorate.files.client import files, links, locks, stage, tree, turns, versioning, writers
 from quorate.files.objects import collector
 from quorate.files.objects.layout import OBJECT_BYTES
 from quorate.files.server import garbage_collector
@@ -214,6 +214,7 @@ WRITTEN: Final = {
     "group name or transactional id": [offsets.NAME_BYTES_MAX],
     "partitions that a transaction consumes from": [PARTITIONS_SAFE],
     "subdirectories moved between top directories with a quota": [stage.DIRECTORIES_MAX],
+    "files in a directory that moves or ends under versioning": [versioning.NAMES_MAX],
     "symbolic links in a path": [links.LINKS_MAX],
     "copies of a top directory": [files.COPIES_MAX],
     "object key": [s3.names.KEY_BYTES_MAX],
