@@ -123,7 +123,8 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
 
 OWN_CLOCK = {
     "they are the agreed time, or its source": (
-        "engines/cluster/store.py hosting/cluster_time.py runtime/real/ports.py store/clock.py"
+        "engines/cluster/store.py files/client/file_time.py hosting/cluster_time.py "
+        "runtime/real/ports.py store/clock.py"
     ),
     "the data is inside this process": "engines/memory.py files/memory.py streams/memory.py",
     "only people read the time": (
@@ -139,11 +140,11 @@ OWN_CLOCK = {
     "an offline recovery has no other clock": "streams/server/recovery.py tree/server/recovery.py",
     "the time is the user's own claim": (
         "drivers/mount/directories.py drivers/mount/file_system.py drivers/mount/operations.py "
-        "files/client/stage.py files/client/tree.py streams/client/destination.py"
+        "streams/client/destination.py"
     ),
     "a wrong clock refuses or delays, and deletes nothing": (
         "engines/postgresql/batches.py gateways/s3/application.py gateways/s3/policy_keys.py "
-        "gateways/s3/schedule.py node/clients/auth.py recipes/counters.py recipes/queues.py "
+        "node/clients/auth.py recipes/counters.py recipes/queues.py "
         "sorting/systems.py transactions/steps/answers.py"
     ),
     "it only picks candidates, and the store says which have ended": (

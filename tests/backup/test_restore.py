@@ -23,16 +23,16 @@ from quorate.errors import (
     SnapshotDamaged,
     Unauthenticated,
 )
-from quorate.files.entries import VERSIONED, VERSIONING
-from quorate.files.retention import LEGAL_HOLD, OBJECT_LOCK
-from quorate.gateways.s3.object_metadata import etag_in
-from quorate.gateways.s3.versions import id_of
+from quorate.files.client.versions import etag_in, id_of
+from quorate.files.entries import RULES, written_ms
+from quorate.gateways.s3.lifecycle import aged
+from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.store.port import Limits
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
 
 pytestmark = pytest.mark.slow
 
-LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on"}
+LOCKED = {VERSIONING: b"Enabled", OBJECT_LOCK: b"on", RULES: b"[]"}
 HELD = {VERSIONED: b"", LEGAL_HOLD: b"ON"}
 
 
@@ -437,8 +437,9 @@ def test_a_failed_restore_of_a_locked_bucket_leaves_nothing(tmp_path: Path) -> N
                 await backups.restore_path("vault", replace=True, on_progress=cut)
             assert await client.files.buckets() == ["vault"]
             await backups.restore_path("vault", to="second")
+            key = (await client.files.tree.stage().version_at(("second", "a", "file"))).key
             with pytest.raises(PermissionDenied, match="object lock"):
-                await client.files.remove("second/a/file")
+                await client.kv.delete(key)
 
     Cluster(1).run(test)
 
@@ -455,6 +456,25 @@ def test_a_restore_removes_the_locked_leftover_of_an_earlier_release(tmp_path: P
             await client.backups(tmp_path).restore_path("vault", to="second")
             assert await client.files.buckets() == ["second", "vault"]
 
+    Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("path", ["", "vault", "vault/a", "vault/a/file"])
+def test_what_is_restored_ages_from_then(tmp_path: Path, path: str) -> None:
+    async def save(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await save_a_locked_bucket(client, tmp_path)
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await asyncio.sleep(100)
+            backups, tree = client.backups(tmp_path), client.files.tree
+            before, names = tree.now_ms, ("vault", "a", "file")
+            await (backups.restore_path(path) if path else backups.restore())
+            entry, _ = await tree.find(names)
+            assert entry.modified_ms < before <= written_ms(await aged(tree.stage(), names, entry))
+
+    Cluster(1).run(save)
     Cluster(1).run(test)
 
 

@@ -53,17 +53,15 @@ REMOVED_FROM: Final = "removed.from"
 """The attribute of such a file that has its path."""
 REMOVED_MODES: Final = "removed.modes"
 """The attribute with the modes and owners of the directories on this path, if any has some."""
-VERSIONING: Final = "s3-versioning"
-"""The attribute of a top directory in which S3 keeps versions, or has kept some."""
-VERSIONED: Final = "s3-version"
-"""The attribute of a file that is not S3's version `null`. It may have the beginning of its id."""
+RULES: Final = "s3-lifecycle"
+"""The attribute of a top directory with its lifecycle rules."""
 MADE: Final = "made"
 """The attribute of a directory that was made for its own sake. S3 leaves it when it is empty."""
 IMPLIED: Final = "implied"
 """The attribute of a directory that was only made on the way to something. It is no key of S3."""
 AGE_FROM: Final = "age.from"
-"""The attribute of a file with the Unix millisecond from which its age counts, if a mount has
-changed its mode, owner or name."""
+"""The attribute of a file with the Unix millisecond from which its age counts, if it got a new
+name, mode or owner. That of a directory says when all that is in it arrived at its path."""
 OWN_COPIES: Final = "copies"
 """The attribute of a top directory that has its own number of copies."""
 CHUNK_BYTES: Final = 64 * 1024 * 1024
@@ -139,7 +137,7 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     id: bytes = b""
     """Of a directory: the beginning of its entries' keys. Of a file or link: see `identity_of`."""
     modified_ms: int = 0
-    """In Unix milliseconds, by the clock of the client that wrote it."""
+    """In Unix milliseconds, by the clocks of the store's servers, unless a program has set it."""
     extents: tuple[Extent, ...] = ()
     """The bytes of a file, in order unless it has a layout. Most files have one extent."""
     attributes: Mapping[str, bytes] = {}
@@ -174,9 +172,23 @@ def copies_in(top: Entry) -> int:
 
 def written_ms(entry: Entry) -> int:
     """Return from when the age of a file counts. A file that was given an old time is new."""
-    noted = entry.attributes.get(AGE_FROM, b"")
     changed_ms = entry.posix.changed_ms if entry.posix else 0
-    return max(entry.modified_ms, int(noted) if noted.isdigit() and len(noted) < 20 else changed_ms)
+    return max(entry.modified_ms, arrived_ms(entry) or changed_ms)
+
+
+def arrived_ms(entry: Entry) -> int:
+    """Return the time in the attribute `AGE_FROM`, or 0."""
+    noted = entry.attributes.get(AGE_FROM, b"")
+    return int(noted) if noted.isdigit() and len(noted) < 20 else 0
+
+
+def arriving(entry: Entry, now_ms: int) -> Entry:
+    """Return a file or directory whose age begins again, as that of a copy in S3 does.
+
+    Otherwise a lifecycle rule would delete an old file as soon as it is below the rule's prefix.
+    """
+    noted = {**entry.attributes, AGE_FROM: b"%d" % now_ms}
+    return entry if entry.kind is Kind.LINK else msgspec.structs.replace(entry, attributes=noted)
 
 
 def joined(entries: Sequence[Entry]) -> tuple[tuple[Extent, ...], tuple[Slice, ...]]:

@@ -18,11 +18,13 @@ from quorate.errors import LogDamaged
 from quorate.kv import reads, snapshot
 from quorate.kv.accounts import Accounts, AccountsImage, Rights
 from quorate.kv.authorization import check_alarms, check_rights
+from quorate.kv.bucket_rules import LOCK_MARK, BucketRules, marks_in, may_add_marks
 from quorate.kv.change_log import ChangeLog
 from quorate.kv.commands import (
     ACCOUNT_COMMANDS,
     BATCH_FORMAT,
     LEADER_COMMANDS,
+    RULED_BATCH_FORMAT,
     SCOPED_BATCH_FORMAT,
     AccountCommand,
     Alarm,
@@ -134,6 +136,11 @@ class KeyValueMachine:
         self._observer: Observer | None = None
         self._index = 0
         self._scopes_count = False
+        self._rules_count = False
+        self._lock_time: int | None = None
+        self._rules: BucketRules | None = None
+        self._marks: set[bytes] | None = None
+        """Which rules buckets may have. It may say too much, so nodes may differ in this."""
         self._replay_end = 0
         self._commands: dict[type, Callable[[Any], Outcome]] = {
             Put: self._put,
@@ -252,7 +259,13 @@ class KeyValueMachine:
             raise ValueError(f"entry {index} came after entry {state.applied_index} was applied")
         batch = read_batch(index, data)
         self._index = index
-        self._scopes_count = batch.format == SCOPED_BATCH_FORMAT
+        self._scopes_count = batch.format != BATCH_FORMAT
+        self._rules_count = batch.format == RULED_BATCH_FORMAT
+        if self._rules_count:
+            may_lock = LOCK_MARK in self._bucket_marks() or LOCK_MARK in data
+            self._lock_time = batch.time_ms if may_lock else None
+        if self._marks is not None and may_add_marks(data, self._marks):
+            self._marks = None
         history = state.history
         # Before the entry, so that its own changes are in memory for those who follow them.
         history.archive(_SWEEP_PER_ENTRY + 2 * self._last_changes)
@@ -297,22 +310,31 @@ class KeyValueMachine:
             commands = decode_commands(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return refuse_all(body, MALFORMED)
-        execute = self._client_commands if envelope.principal else self._commands
+        allowed = self._client_commands if envelope.principal else self._commands
         depth_limit = self._limits.commit_depth
         for command in commands:
             if type(command) is Put:
                 continue
             if type(command) is Commit and commit_depth(command) > depth_limit:
                 return refuse_all(body, MALFORMED)
-            if type(command) not in execute:
+            if type(command) not in allowed:
                 return refuse_all(body, NODES_ONLY)
-        state = self._state
+        return self._execute_all(envelope, commands)
+
+    def _execute_all(self, envelope: Envelope, commands: list[Command]) -> list[Outcome]:
+        state, execute = self._state, self._commands
         must_check = bool(envelope.principal) and (state.accounts.enabled or bool(state.alarms))
+        rules: BucketRules | None = None
+        if self._rules_count:
+            rules = BucketRules(state, self._lock_time, is_node=not envelope.principal)
+        self._rules = rules
         outcomes: list[Outcome] = []
         for command in commands:
             try:
                 if must_check:
                     self._check(envelope, command)
+                if rules is not None and type(command) is not Commit:
+                    rules.check_plain(command)
                 if type(command) is Put:  # the usual one: a direct call is faster
                     outcomes.append(self._put(command))
                 else:
@@ -358,6 +380,23 @@ class KeyValueMachine:
         """Return what a user with rights on top directories may do, as the files are now."""
         return DirectoryRules(self._state.history, self._state.current_file_index(), rights)
 
+    @property
+    def has_bucket_rules(self) -> bool:
+        """Whether a top directory may have versioning, object lock or a quota."""
+        return bool(self._bucket_marks())
+
+    def _bucket_marks(self) -> set[bytes]:
+        if self._marks is None:
+            self._marks = marks_in(self._state.history)
+        return self._marks
+
+    def guarded_by(self, extent: bytes) -> list[KeyValue]:
+        """Return the entries that have some bytes, if any file may be under object lock."""
+        if LOCK_MARK not in self._bucket_marks():
+            return []
+        keys = self._state.current_file_index().extents.get(extent, ())
+        return [self._state.history.live[key] for key in keys]
+
     def sweep(self, limit: int) -> bool:
         """Free the memory of up to `limit` compacted changes. Return whether there are more.
 
@@ -400,7 +439,7 @@ class KeyValueMachine:
         self._replace_state(state)
 
     def _replace_state(self, state: State) -> None:
-        self._state = state
+        self._state, self._rules, self._marks = state, None, None
         self._end_replay()
         self._read_quota()
         if self._observer is not None:
@@ -513,7 +552,7 @@ class KeyValueMachine:
         check_commit(command, self._limits)
         history = self._state.history
         before = history.log_length()
-        result = CommitRun(self._state, self._limits).execute(command)
+        result = CommitRun(self._state, self._limits).execute(command, self._rules)
         changes = history.log_length() - before
         if changes:
             self._publish(changes)
@@ -677,7 +716,7 @@ def read_batch(index: int, data: bytes) -> Batch:
         batch = decode_batch(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise LogDamaged(f"log entry {index} is not a valid batch of commands: {error}") from error
-    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT):
+    if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT, RULED_BATCH_FORMAT):
         raise LogDamaged(
             f"log entry {index} has format {batch.format}, this version reads {BATCH_FORMAT}:"
             " upgrade this node"

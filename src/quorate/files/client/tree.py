@@ -24,6 +24,7 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
+from quorate.files.client.file_time import FileTime
 from quorate.files.client.quota_accounting import Counts
 from quorate.files.client.removed import TopDirectoryRemoval, batches_of
 from quorate.files.client.stage import (
@@ -40,6 +41,7 @@ from quorate.files.client.stage import (
     shown,
 )
 from quorate.files.client.turns import Claim, Queues, Turn, claim_in
+from quorate.files.client.versioning import keep_versions
 from quorate.files.entries import (
     BINDING,
     content_of,
@@ -96,14 +98,18 @@ class Tree:
         self.store: Store = store
         self._clock = clock
         self._chance = chance
-        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance))
+        self._known = NameCache(Directories(), RecentCache(clock), Counts(chance), FileTime(clock))
         self._has_own_files = False
         self._queues = Queues()
 
     @property
     def now_ms(self) -> int:
         """The time to note in new entries."""
-        return self._clock.wall() // MILLISECOND
+        return self._known.time.stamp_ms
+
+    async def read_time(self) -> None:
+        """Let `now_ms` follow the servers. Each change does that first. Raises Unavailable."""
+        await self._known.time.refresh(self.store)
 
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, or None."""
@@ -216,6 +222,7 @@ class Tree:
         for tried in range(TRIES):
             if tried or turn.is_contested:
                 await self._wait(turn, tried)
+            await self.read_time()
             stage = self.stage()
             stage.left = left
             await stage.prepare(paths, fresh=tried > 0)
@@ -285,7 +292,8 @@ class Tree:
 
     async def _complete(self, stage: Stage) -> None:
         """Add to a stage what follows from its changes."""
-        stage.check_locks()
+        if stage.keeps_versions:
+            await keep_versions(stage, self.pages)
         if stage.makes_a_top:
             await self.need_own_files()
         await self._take_first_along(stage)
@@ -351,4 +359,4 @@ class Tree:
 
     def stage(self) -> Stage:
         """Return an empty stage."""
-        return Stage(self.store, self._known, self._clock, self._chance)
+        return Stage(self.store, self._known, self._chance)

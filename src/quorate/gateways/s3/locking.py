@@ -5,13 +5,14 @@ from __future__ import annotations
 from aiohttp import web
 
 from quorate.files.client.tree import Stage
-from quorate.files.retention import COMPLIANCE, GOVERNANCE, LEGAL_HOLD, OBJECT_LOCK, RETENTION
+from quorate.files.client.versions import ENABLED, status_in
 from quorate.gateways.s3 import locks
 from quorate.gateways.s3.calls import Call, document, empty
 from quorate.gateways.s3.documents import read_document, texts_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.s3.reading import find
-from quorate.gateways.s3.versions import ENABLED, need_bucket, set_notes, status_in
+from quorate.gateways.s3.versions import bypass, need_bucket, set_notes
+from quorate.kv.retention import COMPLIANCE, GOVERNANCE, LEGAL_HOLD, OBJECT_LOCK, RETENTION
 
 
 async def get_configuration(call: Call) -> web.StreamResponse:
@@ -49,11 +50,15 @@ async def put_retention(call: Call) -> web.StreamResponse:
     """Set or extend the retention of a version. Who may bypass it can shorten or remove it, too."""
     call = await call.admitted_with_body("PutObjectRetention", _read_retention)
     locks.need_lock(call.settings.attributes)
+    await call.files.tree.read_time()
     new, bypasses = locks.retention_of(call.headers, call.files.tree.now_ms), await call.bypasses()
 
     async def change(stage: Stage) -> None:
         version = (await find(call, stage)).version
-        locks.check_retention(version.found.entry.attributes, new, stage.now_ms, bypasses=bypasses)
+        notes = version.found.entry.attributes
+        locks.check_retention(notes, new, stage.passed_ms, bypasses=bypasses)
+        if bypasses:
+            await bypass(stage, call.bucket)
         await call.versions.note(stage, version, {RETENTION: new.packed() if new else b""})
 
     await call.files.tree.change(change)
@@ -88,6 +93,7 @@ async def put_hold(call: Call) -> web.StreamResponse:
 
     async def change(stage: Stage) -> None:
         version = (await find(call, stage)).version
+        await bypass(stage, call.bucket)
         await call.versions.note(stage, version, {LEGAL_HOLD: call.headers[locks.HOLD].encode()})
 
     await call.files.tree.change(change)

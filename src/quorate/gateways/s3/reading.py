@@ -13,8 +13,8 @@ from aiohttp import web
 from quorate.errors import QuorateError
 from quorate.files.client.files import FileReader, PathInfo
 from quorate.files.client.tree import Stage
-from quorate.files.entries import Entry
-from quorate.files.retention import OBJECT_LOCK
+from quorate.files.client.versions import Version, status_in
+from quorate.files.entries import RULES, Entry
 from quorate.gateways.s3 import cors
 from quorate.gateways.s3.access import denied
 from quorate.gateways.s3.acls import READ, acl_in
@@ -22,11 +22,13 @@ from quorate.gateways.s3.calls import Call, empty
 from quorate.gateways.s3.checksums import PREFIX
 from quorate.gateways.s3.conditions import allows_range, check_match, is_known
 from quorate.gateways.s3.errors import S3Error
+from quorate.gateways.s3.lifecycle import aged
 from quorate.gateways.s3.locks import HOLD, hold_in, retention_headers
 from quorate.gateways.s3.names import ImpossibleKeyError
 from quorate.gateways.s3.object_metadata import checksum_headers, headers_of, tags_in
 from quorate.gateways.s3.parts import parts_of
-from quorate.gateways.s3.versions import HEADER, MARKED, Version, status_in
+from quorate.gateways.s3.versions import HEADER, MARKED
+from quorate.kv.retention import OBJECT_LOCK
 
 logger: Final = logging.getLogger("quorate.gateway")
 
@@ -119,8 +121,8 @@ async def get_object(call: Call) -> web.StreamResponse:
         return empty(304, {name: headers[name] for name in kept if name in headers})
     if OBJECT_LOCK in call.settings.attributes:
         headers |= await _lock_headers(call, entry)
-    if "versionId" not in call.query:
-        headers |= call.expiration(entry)
+    if "versionId" not in call.query and RULES in call.settings.attributes:
+        headers |= call.expiration(await aged(await call.versions.stage(), version.path, entry))
     sums = checksum_headers(info) if "x-amz-checksum-mode" in call.headers else {}
     part = None
     if "partNumber" in call.query:
