@@ -132,6 +132,31 @@ def test_a_large_batch_does_not_replace_the_write_of_a_later_call(url: str) -> N
     asyncio.run(main())
 
 
+@pytest.mark.soak
+def test_a_new_client_replaces_what_was_written_while_cassandra_was_ahead(
+    places: Places, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ahead(*arguments):
+        found = await offset_of(*arguments)
+        return found and Offset(found.least + HOUR * 10**6, found.most + HOUR * 10**6, found.at)
+
+    url, offset_of = places.new("cassandra"), NodeClock._offset_of
+    with monkeypatch.context() as patched:
+        patched.setattr(NodeClock, "_offset_of", ahead)
+        with Client("memory:", maps=url, timeout=60) as client:
+            for name in ("overwritten", "dropped now", "dropped then"):
+                client.map(name)["ann"] = b"old"
+            client.map("dropped then").drop()
+    for name in ("overwritten", "dropped now", "dropped then"):
+        with Client("memory:", maps=url, timeout=60) as client:
+            if name == "dropped now":
+                client.map(name).drop()
+                assert not dict(client.map(name))
+            client.map(name)["ann"] = b"new"
+            assert dict(client.map(name)) == {"ann": b"new"}
+            assert name in [each.name for each in client.list_maps()]
+
+
 ERRORS = st.integers(0, 5_000)
 
 

@@ -3,10 +3,15 @@
 An entry is one cell, since Cassandra would settle a tie between two writes for each cell by itself.
 A deletion is an entry too, so that it has a version.
 The size beside it only plans the pages of scans.
+
+If the nodes' clocks were ahead and are set back, some entries are from the future, and would beat
+new writes. So writers note their time in one more row, the *horizon*. While that is in the future,
+each write reads its key first, and goes above it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -14,17 +19,23 @@ from typing import Any, Final
 from cassandra import ConsistencyLevel
 
 from quorate.engines.cassandra import listing
-from quorate.engines.cassandra.clock import NodeClock
+from quorate.engines.cassandra.clock import SAMPLE_SECONDS, NodeClock
 from quorate.engines.cassandra.scans import QUERIES_AT_ONCE, SIZES, Scans, in_groups
 from quorate.engines.cassandra.schema import Layout, row_ttl
 from quorate.engines.cassandra.session import Session
 from quorate.engines.maps.calls import for_each
 from quorate.engines.maps.port import Entry, KeyWrite
+from quorate.runtime.concurrency.tasks import ended
 
 KEYS_AT_ONCE: Final = 128
 """Of a call with many keys. Cassandra's own batches are slower than single statements."""
 HEADER: Final = struct.Struct(">qqq?")
 """The time in microseconds, the writer, when it expires in ms or 0, and whether a value follows."""
+OWN_ROWS: Final = b"\0"
+"""No map has this name. Its key HORIZON, and the names of maps that were dropped, have a time."""
+HORIZON: Final = b"\0"
+HORIZON_STEP_US: Final = 2_000_000
+"""A writer reads and moves the horizon when its own time has changed by so much."""
 _ROW: Final = "map = ? AND bucket = ? AND key = ?"
 STATEMENTS: Final = {
     "get": f"SELECT entry FROM {{table}} WHERE {_ROW}",
@@ -59,6 +70,8 @@ class PlainTable:
         self._layout = layout
         self._prepared = prepared
         self._writer = writer
+        self._horizon_at = 0
+        self._following: asyncio.Task[int] | None = None
         self.scans = Scans(session, clock, prepared, _entry_of)
 
     async def get(self, name: bytes, key: bytes, level: int) -> Entry | None:
@@ -82,10 +95,10 @@ class PlainTable:
         first = self._session.call()
         await self._clock.check(first)
         time = self._clock.timestamp()
+        await self._follow_horizon(time)
         if self._clock.has_future_writes:
-            found = await for_each(
-                writes, lambda each: self.get(name, each[0], level), KEYS_AT_ONCE
-            )
+            rows = [(OWN_ROWS, name), *((name, key) for key, _, _ in writes)]
+            found = await for_each(rows, lambda row: self.get(*row, level), KEYS_AT_ONCE)
             time = max((time, *(each.version[0] + 1 for each in found if each)))
 
         async def put_one(write: KeyWrite) -> None:
@@ -108,6 +121,12 @@ class PlainTable:
         buckets = range(self._layout.buckets)
         existed = await self.scans.has_entries(name, buckets)
         time = self._clock.timestamp()
+        horizon = await self._exchange_horizon(time)
+        if self._clock.has_future_writes:
+            time = max(time, horizon + HORIZON_STEP_US + 1)
+            await self._exchange_horizon(time)
+        # No row shows the time of a partition's deletion, which later writes have to go above.
+        await self._session.execute(self._session.call(), self._noting(name, time), writes=True)
 
         async def delete(group: list[int]) -> None:
             statement = self._prepared["drop"].bind((time, name, group))
@@ -117,3 +136,29 @@ class PlainTable:
         await for_each(in_groups(buckets), delete, QUERIES_AT_ONCE)
         await self._clock.wait_past(time)
         return existed
+
+    async def _follow_horizon(self, time: int) -> None:
+        """Read and move the horizon, if that is due. Concurrent writes share this."""
+        if abs(time - self._horizon_at) > HORIZON_STEP_US:
+            self._horizon_at = time
+            self._following = asyncio.create_task(self._exchange_horizon(time), name="maps-horizon")
+        if self._following is not None:
+            await ended(self._following)
+
+    async def _exchange_horizon(self, time: int) -> int:
+        """Move the horizon to a time, and return where it was. No failure keeps a write waiting."""
+        read = self._prepared["get"].bind((OWN_ROWS, self._layout.bucket_of(HORIZON), HORIZON))
+        write = self._noting(HORIZON, time)
+        read.consistency_level, write.consistency_level = ConsistencyLevel.ONE, ConsistencyLevel.ANY
+        asked = (self._session.ask_node(None, each, SAMPLE_SECONDS) for each in (read, write))
+        row, _ = await asyncio.gather(*asked)
+        horizon: int = HEADER.unpack_from(row[0])[0] if row else 0
+        self._clock.saw(horizon + HORIZON_STEP_US)
+        return horizon
+
+    def _noting(self, key: bytes, time: int) -> Any:
+        """Return the statement that gives one of the `OWN_ROWS` a time."""
+        cell, bucket = HEADER.pack(time, self._writer, 0, False), self._layout.bucket_of(key)  # noqa: FBT003  a field
+        statement = self._prepared["put"].bind((time, 0, cell, len(cell), OWN_ROWS, bucket, key))
+        statement.consistency_level = ConsistencyLevel.QUORUM
+        return statement
