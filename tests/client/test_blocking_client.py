@@ -20,7 +20,7 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
-from quorate.client.portal import Portal, iterate
+from quorate.client.portal import LoopThread, Portal, iterate
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.recipes import leases
 
@@ -87,6 +87,32 @@ def test_a_call_that_arrives_while_the_loop_ends_is_refused() -> None:
         for each in (calling, *closings):
             each.result()
     assert not began
+
+
+@pytest.mark.parametrize("turns", range(1, 4))
+def test_a_second_stop_does_not_cut_off_the_cleanup_of_the_loop(turns: int) -> None:
+    used, cleaned = LoopThread(), []
+
+    async def slow_to_end() -> None:
+        try:
+            used._stop_serving()
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+            cleaned.append(True)
+
+    def stop_after(left: int) -> None:
+        used.loop.call_soon(stop_after, left - 1) if left else used._stop_serving()
+
+    def begin() -> None:
+        tasks.append(used.loop.create_task(slow_to_end()))
+        stop_after(turns)
+
+    tasks: list[object] = []
+    used.loop.call_soon_threadsafe(begin)
+    used.thread.join()
+    assert cleaned
 
 
 def test_a_function_that_the_client_calls_can_not_call_the_client() -> None:

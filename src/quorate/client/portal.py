@@ -119,7 +119,9 @@ class LoopThread:
                 self.loop.call_soon_threadsafe(self._stop_serving)
 
     def _stop_serving(self) -> None:
-        if self._is_serving:  # else this would end the loop's cleanup
+        # Only once: uvloop stops a turn later, so a second call could end the loop's cleanup.
+        if self._is_serving:
+            self._is_serving = False
             self.loop.stop()
 
     def _start(self) -> None:
