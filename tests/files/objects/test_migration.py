@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate import AsyncClient
 from quorate.files.client.migration import FileMigration, FilesReport
+from quorate.migration import FILES_PROGRESS
 
 
 def test_a_second_run_copies_only_what_differs(tmp_path: Path) -> None:
@@ -32,6 +33,7 @@ def test_a_second_run_copies_only_what_differs(tmp_path: Path) -> None:
             (harmed, _), (other, _) = await tree.find(path), await tree.find(("top", "other"))
             await tree.change(lambda x: x.change(path, replace(harmed, extents=other.extents)))
             await source.files.remove("top/gone")
+            await target.kv.put(FILES_PROGRESS, "")  # as if the first run had written all that
 
             assert (await migrate()).different == ["harmed"]
             assert await migrate() == (2, 8, [])
