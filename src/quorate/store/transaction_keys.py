@@ -14,7 +14,8 @@ OWNERS: Final = ROOT + b"owners/"
 WAKE: Final = OWNERS + b"!"
 """Writing this key lets workers look at the transaction that its value names, or else at all."""
 HOLD: Final = OWNERS + b"!backup"
-"""While it exists, the records of transactions in the cluster's databases don't change.
+"""While it exists, the records of transactions in the cluster's databases don't change, and no
+transaction of a Kafka client commits.
 
 Every user who may run transactions can read it here."""
 NAMES: Final = ROOT + b"names/"

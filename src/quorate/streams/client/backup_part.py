@@ -1,8 +1,9 @@
 """The topics in a backup, with the offsets of their consumer groups.
 
-Their ends are read just after the store is fixed, while transactions with messages are still held
-back. So a backup has all that its offsets point to, and knows which messages of open transactions
-it has. Members of groups, and the transactions of Kafka's clients, are not saved.
+Their ends are read just after the store is fixed, while transactions with messages, ours and
+Kafka's, are still held back. So a backup has all that its offsets point to, and knows which
+messages of open transactions it has. Members of groups, and open transactions of Kafka's clients,
+are not saved.
 """
 
 from __future__ import annotations
@@ -18,14 +19,23 @@ import msgspec
 from quorate.backup.fence import Fence
 from quorate.backup.keys import put_all
 from quorate.backup.manifest import Item
-from quorate.backup.part import UNREADABLE, Part, Restoring, Saving, Selection, repeating, shown
+from quorate.backup.part import (
+    UNREADABLE,
+    MomentLostError,
+    Part,
+    Restoring,
+    Saving,
+    Selection,
+    repeating,
+    shown,
+)
 from quorate.backup.records import RecordWriter
 from quorate.codecs.kafka import batches
-from quorate.errors import InvalidRequest
-from quorate.recipes.changes import read_range
+from quorate.errors import Compacted, InvalidRequest
+from quorate.recipes.changes import read_key, read_range
 from quorate.store.compare import version
 from quorate.store.port import Store
-from quorate.store.types import Put, prefix_range
+from quorate.store.types import KeyValue, Put, prefix_range
 from quorate.streams import offsets, topics
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.outcomes import TopicGoneError, error_of, inspect_all
@@ -38,6 +48,7 @@ from quorate.streams.topics import TopicRecord, TopicSettings
 
 GATEWAY: Final = b"quorate.kafka/"
 """The keys of the gateway for Kafka's protocol. They describe clients that are connected."""
+KAFKA_TRANSACTIONS: Final = GATEWAY + b"transactions/"
 EXTERNAL: Final = b"/kafka"
 """Names the item with the offsets of groups whose topics are in a Kafka."""
 
@@ -92,8 +103,28 @@ class Topics(Part):
     @asynccontextmanager
     async def fixing(self, saving: Saving) -> AsyncIterator[None]:
         """Read the ends of all partitions after the moment."""
+        _, since = await read_key(self._store, KAFKA_TRANSACTIONS)
         yield
         await self._fix(saving)
+        try:
+            await self._check_held(since)
+        except Compacted as error:
+            raise MomentLostError("the store's latest changes can't be read") from error
+
+    async def _check_held(self, since: int) -> None:
+        """Raise MomentLostError if a node of an older release has committed for a Kafka client."""
+        query = msgspec.structs.replace(
+            prefix_range(KAFKA_TRANSACTIONS), min_mod_revision=since + 1
+        )
+        for changed in (await read_range(self._store, query))[0]:
+            later: KeyValue | None = changed
+            while later is not None and later.mod_revision > since:
+                earlier = await self._store.get(later.key, revision=later.mod_revision - 1)
+                if _committing(later) not in (None, _committing(earlier)):
+                    raise MomentLostError(
+                        "nodes on an older release keep committing Kafka transactions: upgrade them"
+                    )
+                later = earlier
 
     async def _fix(self, saving: Saving) -> None:
         async def fix(topic: TopicRecord) -> None:
@@ -145,7 +176,8 @@ class Topics(Part):
         self, saving: Saving, name: str, committed: list[tuple[str, int, offsets.Committed]]
     ) -> Item:
         (topic, infos), writer = self._fixed[name], RecordWriter(saving.blocks)
-        decided = _committing(saving) if any(each.transactions for each in infos) else set()
+        has_open = any(each.transactions for each in infos)
+        decided = set(map(_committing, saving.state.below(KAFKA_TRANSACTIONS) if has_open else ()))
         partitions, count = [], 0
         for index, info in enumerate(infos):
             reader = PartitionReader(self._broker, topic, index, info)
@@ -287,15 +319,13 @@ class _Loader:
         return [each.offset for each in outcomes]
 
 
-def _committing(saving: Saving) -> set[tuple[int, int]]:
-    """Return the producer and the serial of each committed transaction that may lack markers."""
-    found = set()
-    for each in saving.state.below(GATEWAY + b"transactions/"):
-        with suppress(msgspec.DecodeError):
-            transaction = msgspec.json.decode(each.value, type=_KafkaTransaction)
-            if transaction.state == "committing":
-                found.add((transaction.producer, transaction.serial))
-    return found
+def _committing(record: KeyValue | None) -> tuple[int, int] | None:
+    """Return the producer and the serial of a committed transaction that may lack markers."""
+    with suppress(msgspec.DecodeError):
+        transaction = msgspec.json.decode(record.value if record else b"", type=_KafkaTransaction)
+        if transaction.state == "committing":
+            return transaction.producer, transaction.serial
+    return None
 
 
 def _in_use(name: str) -> InvalidRequest:

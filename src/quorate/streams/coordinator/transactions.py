@@ -7,6 +7,7 @@ Invariants:
    one has overtaken.
 3. Markers follow the decision, and are retried until all are written. The next transaction begins
    only then, with a higher serial, so a late `Begin` or `End` does no harm.
+4. No transaction commits while a backup reads the store and the ends of the partitions.
 
 Every change demands the record's last revision. So any node may go on where another has stopped.
 """
@@ -23,10 +24,11 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.codecs.kafka.error_codes import ErrorCode
-from quorate.recipes.changes import read_range
-from quorate.store import mod_revision
+from quorate.recipes.changes import read_key, read_range, wait_for_change
+from quorate.store import mod_revision, version
 from quorate.store.clock import store_time
 from quorate.store.port import Store
+from quorate.store.transaction_keys import HOLD
 from quorate.store.types import Compare, Delete, Get, KeyValue, Operation, prefix_range
 from quorate.streams.client.broker import Broker
 from quorate.streams.commands import Begin, ClientCommand, Code, End
@@ -213,11 +215,22 @@ class TransactionalId:
             decided = replace(
                 decided, epoch=record.epoch + 1, renewed_from=before, successor=successor
             )
-        when: list[Compare] = []
+        while commits:
+            try:
+                return await self._commit(decided, record.offsets)
+            except RecordChangedError:
+                hold, revision = await read_key(self._store, HOLD)
+                if hold is None:
+                    raise
+                await wait_for_change(self._store, HOLD, None, revision)
+        return await self._save(decided)
+
+    async def _commit(self, decided: Transaction, offsets: Sequence[PendingOffset]) -> Transaction:
+        when: list[Compare] = [version(HOLD) == 0]
         writes: list[Operation] = []
-        if commits and record.offsets:
-            read = await self._store.commit(then=[Get(each.key) for each in record.offsets])
-            for offset, current in zip(record.offsets, read.results, strict=True):
+        if offsets:
+            read = await self._store.commit(then=[Get(each.key) for each in offsets])
+            for offset, current in zip(offsets, read.results, strict=True):
                 assert current is None or isinstance(current, KeyValue)
                 if offset.replaces(current):
                     when.append(
