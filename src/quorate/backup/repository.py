@@ -2,6 +2,10 @@
 
 Invariant: a pack is deleted only if every manifest could be read, none names the pack, and nobody
 else uses the place.
+
+A save that is silent for too long counts as broken off, but it may only be paused. So a collector
+removes its *claim* before it reads the manifests, and a save writes its manifest as *pending*
+before it checks its claim. Either the collector keeps the packs, or the save publishes nothing.
 """
 
 from __future__ import annotations
@@ -16,9 +20,16 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from quorate.backup.blocks import PACKS, BlockReader
-from quorate.backup.manifest import BackupInfo, Catalogue, Location, Manifest, decode_manifest
+from quorate.backup.manifest import (
+    BackupInfo,
+    Catalogue,
+    Location,
+    Manifest,
+    decode_manifest,
+    encode_manifest,
+)
 from quorate.backup.places import Place
-from quorate.errors import InvalidRequest, SnapshotDamaged, StorageError
+from quorate.errors import InvalidRequest, SnapshotDamaged, StorageError, Unavailable
 from quorate.runtime.ports import Background, Ports
 from quorate.store.clock import OwnClock, StoreClock, StoreTime
 from quorate.store.ownership import Ownership
@@ -29,6 +40,10 @@ OnProgress: TypeAlias = Callable[[str, int, int], object]
 MANIFESTS: Final = "backups"
 RUNNING: Final = "running"
 """Has a file for each save, restore or verification, with the time of its last sign of life."""
+CLAIM: Final = ".claim"
+"""Ends the name of a second file there, which a save writes only once."""
+PENDING: Final = "pending"
+"""Has the manifests that are about to be published. They keep their packs, however old they are."""
 DAMAGED: Final = "damaged"
 """Has an empty file for each pack that failed a verification: no later backup builds on it."""
 RESTORED: Final = "restored"
@@ -62,9 +77,9 @@ class Repository:
         """The Unix time in milliseconds, while the place is `in_use`."""
         return self._time.stamp_ms
 
-    async def ids(self) -> list[str]:
+    async def ids(self, folder: str = MANIFESTS) -> list[str]:
         """Return the ids of all backups, the oldest first."""
-        names = await self.thread.run(self.place.sizes, MANIFESTS)
+        names = await self.thread.run(self.place.sizes, folder)
         return sorted(
             found[1] for found in map(_MANIFEST.fullmatch, names) if found and _time_ms(found[1])
         )
@@ -76,9 +91,39 @@ class Repository:
         moment = datetime.fromtimestamp(seconds, UTC)
         return f"{moment:{_TIME}}-{self._chance()}"
 
-    async def manifest(self, backup: str) -> Manifest:
+    async def manifest(self, backup: str, folder: str = MANIFESTS) -> Manifest:
         """Return a backup's manifest. Raises SnapshotDamaged and InvalidRequest."""
-        return decode_manifest(await self.thread.run(self.place.read, MANIFESTS, f"{backup}.json"))
+        return decode_manifest(await self.thread.run(self.place.read, folder, f"{backup}.json"))
+
+    async def pin(self, manifest: Manifest, catalogue: Catalogue) -> None:
+        """Keep the packs of a save for `publish`. Raises Unavailable if they may be deleted."""
+        backup = manifest.info.id
+        try:
+            await self._write_manifest(PENDING, manifest)
+            await self._check_claim(backup)
+            await self.check_present(catalogue)
+        except BaseException:
+            with suppress(StorageError):
+                await self.remove(PENDING, [f"{backup}.json"])
+            raise
+
+    async def publish(self, manifest: Manifest) -> None:
+        """Make a pinned backup visible. Raises Unavailable if `keep_only` has deleted it since."""
+        backup = manifest.info.id
+        await self._write_manifest(MANIFESTS, manifest)
+        if backup not in await self.ids(PENDING):
+            await self.remove(MANIFESTS, [f"{backup}.json"])
+            raise _paused(backup)
+        with suppress(StorageError):  # it goes together with the manifest then
+            await self.remove(PENDING, [f"{backup}.json"])
+
+    async def _check_claim(self, backup: str) -> None:
+        if backup + CLAIM not in await self.thread.run(self.place.sizes, RUNNING):
+            raise _paused(backup)
+
+    async def _write_manifest(self, folder: str, manifest: Manifest) -> None:
+        name, encoded = f"{manifest.info.id}.json", encode_manifest(manifest)
+        await self.thread.run(self.place.write, folder, name, [encoded])
 
     async def infos(self) -> list[BackupInfo]:
         """Return all backups, the oldest first, with the damage that verifications have found."""
@@ -216,12 +261,14 @@ class Repository:
 
         showing = asyncio.ensure_future(keep_showing())
         try:
+            if backup:
+                await self.thread.run(self.place.write, RUNNING, name + CLAIM, [])
             await (show_life() if backup else show_life(StorageError))
             yield
         finally:
             showing.cancel()
             with suppress(StorageError):
-                await self.remove(RUNNING, [name])
+                await self.remove(RUNNING, [name + CLAIM, name] if backup else [name])
 
     def _chance(self) -> str:
         return f"{self._ports.randomness.bits(24):06x}"
@@ -248,6 +295,11 @@ class Repository:
         spared = {part: kept for part, kept in last.items() if part in moved and kept < oldest}
         known = {(each.series, each.owner) for each in infos if each.series}
         is_alone = known <= owners and not ownership.is_copy
+        for backup in await self.ids(PENDING):
+            with suppress(*UNUSABLE):
+                info = (await self.manifest(backup, PENDING)).info
+                if (info.series, info.owner) in owners and backup < oldest:
+                    await self.remove(PENDING, [f"{backup}.json"])
         for info in infos:
             is_own = (info.series, info.owner) in owners or (
                 is_alone and await self._is_garbled(info.id)
@@ -260,19 +312,29 @@ class Repository:
         """Delete the packs that no backup has. Raises SnapshotDamaged if that is unknown."""
         # In this order: a backup shows life before its first pack, and until after its manifest.
         garbage = set(filter(_PACK.fullmatch, await self.thread.run(self.place.sizes, PACKS)))
-        if await self._is_busy():
-            return
-        for backup in await self.ids():
-            try:
-                garbage -= await self._packs_of(backup)
-            except UNUSABLE as error:
-                raise SnapshotDamaged(
-                    f"can't free any space while the backup {backup} is unreadable ({error}): "
-                    f"repair or delete {self.place.shown}/{MANIFESTS}/{backup}.json"
-                ) from error
+        seen: set[str] = set()
+        # Twice: a save that begins meanwhile may build on a backup that is deleted meanwhile.
+        for _ in range(2):
+            if await self._is_busy():
+                return
+            for backup in await self.ids(PENDING):
+                with suppress(SnapshotDamaged):  # it is published by now, or never will be
+                    garbage -= await self._packs_of(backup, PENDING)
+            for backup in sorted(set(await self.ids()) - seen):
+                garbage -= await self._needed_by(backup)
+                seen.add(backup)
         await self.remove(PACKS, sorted(garbage))
         marks = await self.thread.run(self.place.sizes, DAMAGED)
         await self.remove(DAMAGED, sorted(garbage.intersection(marks)))
+
+    async def _needed_by(self, backup: str) -> set[str]:
+        try:
+            return await self._packs_of(backup)
+        except UNUSABLE as error:
+            raise SnapshotDamaged(
+                f"can't free any space while the backup {backup} is unreadable ({error}): "
+                f"repair or delete {self.place.shown}/{MANIFESTS}/{backup}.json"
+            ) from error
 
     async def _is_garbled(self, backup: str) -> bool:
         """Return whether a manifest fails its checksum. One of a newer format does not."""
@@ -282,8 +344,8 @@ class Repository:
             return isinstance(error, SnapshotDamaged)
         return False
 
-    async def _packs_of(self, backup: str) -> set[str]:
-        location = (await self.manifest(backup)).catalogue
+    async def _packs_of(self, backup: str, folder: str = MANIFESTS) -> set[str]:
+        location = (await self.manifest(backup, folder)).catalogue
         with closing(self.reader()) as reader:
             return {location.pack, *(await reader.catalogue(location)).packs}
 
@@ -301,8 +363,15 @@ class Repository:
             if time.now_ms - seen_ms < SILENT_MS:
                 is_busy = True
             else:
-                await self.remove(RUNNING, [name])
+                await self.remove(RUNNING, [name + CLAIM, name])
         return is_busy
+
+
+def _paused(backup: str) -> Unavailable:
+    return Unavailable(
+        f"the backup {backup} was paused for so long that another save has given up its blocks: "
+        "save again"
+    )
 
 
 def _tag(series: str) -> str:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from quorate.backup.blocks import PACKS, BlockReader, BlockWriter
 from quorate.backup.cluster import Cluster
-from quorate.backup.manifest import BackupContent, BackupInfo, Item, Manifest, encode_manifest
+from quorate.backup.manifest import BackupContent, BackupInfo, Item, Manifest
 from quorate.backup.part import FULL, TRIES, Part, Saving, repeating, shown
 from quorate.backup.repository import LIFE_SECONDS, MANIFESTS, UNUSABLE, OnProgress, Repository
 from quorate.backup.store_state import StoreState
@@ -41,6 +41,21 @@ class _Saved(NamedTuple):
     incomplete: tuple[str, ...]
     missing: dict[str, str]
     elsewhere: dict[str, str]
+
+    def described(self, backup: str, new_bytes: int) -> BackupInfo:
+        return BackupInfo(
+            id=backup,
+            time_ms=self.time_ms,
+            revision=self.revision,
+            store_bytes=self.store_bytes,
+            contents=tuple(
+                BackupContent(part, sum(x.count for x in items), sum(x.size_bytes for x in items))
+                for part, items in self.items.items()
+            ),
+            new_bytes=new_bytes,
+            missing=tuple(f"{what}: {why}" for what, why in self.missing.items()),
+            elsewhere=tuple(self.elsewhere.items()),
+        )
 
 
 class Save:
@@ -99,27 +114,25 @@ class Save:
     @asynccontextmanager
     async def _running(self, backup: str) -> AsyncIterator[None]:
         """Notify the nodes that a backup runs, so that they keep the chunks that it needs."""
-        key = backup_keys.RUNNING + backup.encode()
-
-        async def tell() -> None:
-            with suppress(*FULL):
-                lease = await self._cluster.keeper.lease(TTL_SECONDS)
-                await self._store.put(key, b"", lease=lease.id)
 
         async def keep_telling() -> None:
             while True:
                 await asyncio.sleep(LIFE_SECONDS)
                 with suppress(QuorateError):
-                    await tell()
+                    await self._tell_running(backup)
 
         telling = asyncio.ensure_future(keep_telling())
         try:
-            await repeating(tell)
             yield
         finally:
             telling.cancel()
             with suppress(QuorateError):
-                await self._store.delete(key)
+                await self._store.delete(backup_keys.RUNNING + backup.encode())
+
+    async def _tell_running(self, backup: str) -> None:
+        with suppress(*FULL):
+            lease = await self._cluster.keeper.lease(TTL_SECONDS)
+            await self._store.put(backup_keys.RUNNING + backup.encode(), b"", lease=lease.id)
 
     async def _write(
         self, backup: str, series: str, ownership: Ownership, *, full: bool, repack: bool
@@ -133,33 +146,23 @@ class Save:
             try:
                 if not full:
                     await self._build_on_last(blocks, earlier, series, repack=repack)
-                saved = await self._save_patiently(blocks)
+                saved = await self._save_patiently(backup, blocks)
                 # An earlier release refuses a backup with a part that it lacks, even an empty one.
                 items = {part: found for part, found in saved.items.items() if found}
                 location, catalogue = await blocks.finish(items, saved.incomplete)
-                await repository.check_present(catalogue)
+                info = replace(
+                    saved.described(backup, sum(blocks.written.values())),
+                    series=series,
+                    owner=ownership.id,
+                    is_copy=ownership.is_copy,
+                )
+                manifest = Manifest(info, location, ownership, url)
+                await repository.pin(manifest, catalogue)
             except BaseException:
                 with suppress(QuorateError):
                     await repository.remove(PACKS, list(blocks.written))
                 raise
-        info = BackupInfo(
-            id=backup,
-            time_ms=saved.time_ms,
-            series=series,
-            revision=saved.revision,
-            store_bytes=saved.store_bytes,
-            contents=tuple(
-                BackupContent(part, sum(x.count for x in items), sum(x.size_bytes for x in items))
-                for part, items in saved.items.items()
-            ),
-            new_bytes=sum(blocks.written.values()),
-            missing=tuple(f"{what}: {why}" for what, why in saved.missing.items()),
-            elsewhere=tuple(saved.elsewhere.items()),
-            owner=ownership.id,
-            is_copy=ownership.is_copy,
-        )
-        encoded = encode_manifest(Manifest(info, location, ownership, url))
-        await repository.thread.run(repository.place.write, MANIFESTS, f"{backup}.json", [encoded])
+        await repository.publish(manifest)
         return info
 
     async def _build_on_last(
@@ -172,12 +175,14 @@ class Save:
                 blocks.build_on(earlier, await self._repository.usable(catalogue), repack=repack)
                 return
 
-    async def _save_patiently(self, blocks: BlockWriter) -> _Saved:
+    async def _save_patiently(self, backup: str, blocks: BlockWriter) -> _Saved:
         """Begin again while failures come and go. A later try finds the blocks of the earlier."""
         saved: _Saved | None = None
         for tries_left in reversed(range(TRIES)):
             before = {} if saved is None else saved.missing
             try:
+                # For each try, since the last one may have failed by losing its lease.
+                await repeating(partial(self._tell_running, backup))
                 saved = await self._save(blocks)
             except (Unavailable, OutcomeUnknown):
                 if saved is None and not tries_left:

@@ -31,8 +31,9 @@ from quorate.backup.part import (
 )
 from quorate.backup.records import RecordWriter
 from quorate.codecs.kafka import batches
-from quorate.errors import Compacted, InvalidRequest
+from quorate.errors import Compacted, InvalidRequest, Unavailable
 from quorate.recipes.changes import read_key, read_range
+from quorate.store.backup_keys import RUNNING
 from quorate.store.compare import version
 from quorate.store.port import Store
 from quorate.store.types import KeyValue, Put, prefix_range
@@ -193,6 +194,8 @@ class Topics(Part):
                 saving.miss(what, "no node has them intact")
             onces = [key for key in info.onces if list(saving.state.below(key))]
             partitions.append(SavedPartition(reader.start, info.end, onces, info.cursors))
+        if topic.settings.compact and not await self._has_paused_compaction(saving):
+            raise Unavailable("this backup was paused, so compaction may have changed it")
         valid = [
             (group, index, msgspec.structs.replace(at, offset=min(at.offset, infos[index].end)))
             for group, index, at in committed
@@ -200,6 +203,12 @@ class Topics(Part):
         ]
         note = msgspec.msgpack.encode(SavedTopic(topic.settings, partitions, valid))
         return msgspec.structs.replace(await writer.finish(name.encode(), note), count=count)
+
+    async def _has_paused_compaction(self, saving: Saving) -> bool:
+        """Return whether a backup's key has stayed since the moment. A full store takes none."""
+        then = {each.create_revision for each in saving.state.below(RUNNING)}
+        now, _ = await read_range(self._store, prefix_range(RUNNING))
+        return not then or any(each.create_revision in then for each in now)
 
     async def existing(self) -> str:
         """Name a topic."""
