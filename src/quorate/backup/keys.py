@@ -17,6 +17,7 @@ from quorate.backup.part import Part, Restoring, Saving, Selection, repeating, r
 from quorate.backup.records import RecordWriter
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import InvalidRequest, LeaseExists, LeaseNotFound, LimitExceeded, QuotaExceeded
+from quorate.handover import PLACES
 from quorate.kv.change_log import VERSION_BYTES, counted_bytes
 from quorate.store import backup_keys
 from quorate.store.compare import lease
@@ -40,6 +41,8 @@ class Keys(Part):
     name = "keys"
 
     def __init__(self, store: ClusterStore, others: Sequence[Part]) -> None:
+        self.places: set[bytes] = set()
+        """Those of `PLACES` that a restore has written: they name what the original uses."""
         self._store = store
         self._parts = tuple(others)
         self._others = (
@@ -87,6 +90,7 @@ class Keys(Part):
             await run_all(self._grant, _decode_leases(block), AT_ONCE)
         async for puts in self._saved(restoring):
             await put_all(restoring.fence, puts)
+            self.places.update(each.key for each in puts if each.key in PLACES)
 
     async def restore_one(self, restoring: Restoring, selection: Selection) -> None:
         """Restore the keys with a prefix, but for those with a lease, which belong to programs."""

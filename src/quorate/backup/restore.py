@@ -13,11 +13,12 @@ from msgspec.structs import replace
 from quorate.backup.accounts import Accounts
 from quorate.backup.cluster import Cluster
 from quorate.backup.fence import Fence
+from quorate.backup.keys import Keys
 from quorate.backup.manifest import BackupInfo, Catalogue
 from quorate.backup.part import Part, Restoring, Selection, repeating
 from quorate.backup.repository import OnProgress, Repository
 from quorate.errors import InvalidRequest, QuotaExceeded, SnapshotDamaged, StorageError
-from quorate.handover import begin_copy, finish_copy, take_from
+from quorate.handover import PLACES, begin_copy, finish_copy, take_from
 from quorate.store import backup_keys
 from quorate.store.ownership import TAKE, Ownership, read_ownership
 from quorate.store.port import Store
@@ -62,7 +63,8 @@ class Restore:
             for part in parts:
                 await part.restore(restoring(part))
         await repeating(fence.check)
-        await repeating(partial(finish_copy, self._store, *await self._original_of(info)))
+        own = set(PLACES).difference(*(x.places for x in parts if isinstance(x, Keys)))
+        await repeating(partial(finish_copy, self._store, *await self._original_of(info), own=own))
         # Without all data, the cluster begins another series, and so keeps the older backups.
         notes = [
             Put(backup_keys.SERIES, info.series.encode()),
@@ -91,6 +93,11 @@ class Restore:
         key = backup_keys.RESTORING_ONE + name.encode() + b"/" + selection.target[:NAME_BYTES]
         begun, series = [await self._text(each) for each in (key, backup_keys.SERIES)]
         info = await self._choose(backup or begun or None, series)
+        if url := dict(info.elsewhere).get(name):
+            raise InvalidRequest(
+                f"the backup {info.id} was saved without the {name} in {url}: choose another one "
+                "from quorate backup list"
+            )
         part = next(each for each in self._cluster.parts() if each.name == name)
         fence = Fence(self._store, key, info.id)
         async with self._opened(info, fence) as (catalogue, restoring):

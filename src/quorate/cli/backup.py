@@ -22,7 +22,14 @@ from quorate.backup.backups import Backups
 from quorate.backup.manifest import BackupInfo
 from quorate.backup.repository import OnProgress
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, add_json, new_parser
+from quorate.cli.options import (
+    add_command,
+    add_commands,
+    add_connection,
+    add_files,
+    add_json,
+    new_parser,
+)
 from quorate.cli.progress_bars import progress_bars
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
@@ -36,7 +43,10 @@ and the cluster need not be empty.
 
 By default the new cluster is a copy, so you can rehearse beside production. A copy leaves the
 original's open transactions, backups, objects and external maps alone. To replace the original,
-pass --handover, or run `quorate owner take` later."""
+pass --handover, or run `quorate owner take` later.
+
+The contents of files go to --files-url, or else to the nodes. The original's bucket is safe to use:
+a new cluster gets a directory of its own there."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -48,7 +58,8 @@ def build_parser() -> argparse.ArgumentParser:
         "save",
         "back up everything while the cluster stays in use",
         about="If some data is unavailable, the rest is saved and the exit code is 1.\n"
-        "It is also 1 if --keep fails.",
+        "It is also 1 if --keep fails.\n\n"
+        "Files in an object store are saved only with --files-url or $QUORATE_FILES.",
         example="quorate backup save /backups/quorate --keep 14",
     )
     save.add_argument(
@@ -106,6 +117,8 @@ def build_parser() -> argparse.ArgumentParser:
     for command in (save, listing, verify, restore):
         command.add_argument("place", metavar="PLACE")
         (add_connection if command in (save, restore) else add_json)(command)
+    for command in (save, restore):
+        add_files(command)
     for command in (verify, restore):
         command.add_argument(
             "--backup",
@@ -120,6 +133,9 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     if parsed.command in ("list", "verify"):
         return asyncio.run(_without_cluster(parsed))
+    if url := os.environ.get("QUORATE_FILES") if parsed.files_url is None else parsed.files_url:
+        # A backup job may only be allowed to read objects, and a restore can't delete any yet.
+        parsed.files_url = url + ("&" if "?" in url else "?") + "collect=no"
     body = _save if parsed.command == "save" else _restore
     return with_client(parsed, lambda client: body(client.backups(parsed.place), parsed))
 
@@ -137,7 +153,10 @@ async def _save(backups: Backups, arguments: argparse.Namespace) -> int:
         )
     state = "saved" if info.whole else "NOT WHOLE:"
     _print_result(
-        arguments, info, f"{state} {info.id}, with {decimal(info.new_bytes)} new", contents=True
+        arguments,
+        info,
+        f"{state} {info.id}, with {decimal(info.new_bytes)} new{_lacks(info)}",
+        contents=True,
     )
     if info.keep_failed:
         print("--keep failed: older backups still take up space", file=sys.stderr)
@@ -156,7 +175,7 @@ async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
         for each in infos:
             size = decimal(sum(content.size_bytes for content in each.contents))
             state = "whole" if each.whole else f"NOT WHOLE: {(*each.damage, *each.missing)[0]}"
-            state += "".join(f", without the {part} in {url}" for part, url in each.elsewhere)
+            state += _lacks(each)
             state += f", saved by the copy {each.owner}" if each.is_copy else ""
             moment = f"{each.time:%Y-%m-%d %H:%M:%S}"
             print(row(each.id, moment, each.series, size, decimal(each.new_bytes), state))
@@ -166,7 +185,7 @@ async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
 async def _verify(backups: Backups, arguments: argparse.Namespace) -> int:
     with _progress() as on_progress:
         info = await backups.verify(arguments.backup, on_progress=on_progress)
-    _print_result(arguments, info, f"{info.id} is whole", contents=True)
+    _print_result(arguments, info, f"{info.id} is whole{_lacks(info)}", contents=True)
     return 0
 
 
@@ -210,6 +229,10 @@ def _progress() -> Iterator[OnProgress | None]:
         yield on_progress
 
 
+def _lacks(info: BackupInfo) -> str:
+    return "".join(f", without the {part} in {url}" for part, url in info.elsewhere)
+
+
 def _document(info: BackupInfo) -> dict[str, object]:
     return {**msgspec.to_builtins(info), "whole": info.whole}
 
@@ -227,10 +250,8 @@ def _print_result(
     for lack in info.missing:
         print(f"the backup is missing {lack}", file=sys.stderr)
     for part, url in info.elsewhere:
-        note = (
-            f"the {part} are in {url}, and not in this backup: back them up with that system's "
-            "own tools"
-        )
-        print(f"note: {note}", file=sys.stderr)
+        advice = "back them up with that system's own tools"
+        advice = f"save with --files-url, or {advice}" if part == "files" else advice
+        print(f"note: the {part} are in {url}, and not in this backup: {advice}", file=sys.stderr)
     for warning in info.warnings:
         print(f"note: {warning}", file=sys.stderr)

@@ -15,6 +15,8 @@ from quorate.engines.cluster import ClusterStore
 from quorate.errors import UnsupportedByEngine
 from quorate.files.client.backup_part import FileTree
 from quorate.files.client.files import Files
+from quorate.files.objects.backup_part import ObjectFileTree
+from quorate.files.objects.files import ObjectFiles
 from quorate.handover import OpenOther
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
@@ -59,6 +61,11 @@ def cluster_of(
     if not isinstance(store, ClusterStore):
         raise UnsupportedByEngine(f"{client.url} does not support backups: use quorate:// or file:")
 
+    def file_tree(files: Files) -> Part:
+        if isinstance(files, ObjectFiles):
+            return ObjectFileTree(files, store, keeper, ports.randomness)
+        return FileTree(files, ports.randomness)
+
     def parts() -> list[Part]:
         # Databases are first: their nodes keep old pages until they are saved. Transactions are
         # last: they are fixed first, and no worker should find them before their data.
@@ -67,7 +74,7 @@ def cluster_of(
             databases,
             Tree(client.znodes.router),
             Maps(client.maps, store),
-            FileTree(client.files, ports.randomness),
+            file_tree(client.files),
             Topics(store, broker()),
             Transactions(store, keeper, databases),
         ]

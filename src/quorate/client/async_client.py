@@ -577,11 +577,6 @@ class AsyncClient:
         from quorate.client._backup_parts import cluster_of
 
         self._process.check()
-        if self._objects is not None:
-            raise UnsupportedByEngine(
-                f"backups don't include the files in {self._objects.url}: copy them with that "
-                "system's own tools, and back up the rest without files= and QUORATE_FILES"
-            )
         if self._maps_address is not None:
             raise UnsupportedByEngine(
                 f"backups don't include the maps in {self._maps_address.url}: save them with that "

@@ -33,6 +33,7 @@ from quorate.files.client.restore import (
 )
 from quorate.files.client.tree import HIDDEN
 from quorate.files.entries import (
+    BINDING,
     ENTRIES,
     KEPT,
     REMOVED_FROM,
@@ -43,6 +44,7 @@ from quorate.files.entries import (
     decode_entry,
     extent_of,
 )
+from quorate.handover import place_in
 from quorate.runtime.ports import Randomness
 
 AT_ONCE: Final = 16
@@ -66,13 +68,20 @@ class FileTree(Part):
         self._timeouts: Counter[frozenset[int]] = Counter()
 
     async def save(self, saving: Saving) -> list[Item]:
-        """Save all entries, and the bytes that the last backup lacks."""
-        for count, each in enumerate(_walk(saving.state)):
+        """Save all files, unless they are in an object store that this client was not given."""
+        if (place := place_in(next(saving.state.below(BINDING), None))) is not None:
+            saving.elsewhere[self.name] = place[1]
+            return []
+        return await self._save_all(saving, "")
+
+    async def _save_all(self, saving: Saving, url: str) -> list[Item]:
+        """Save all entries, and the bytes that the last backup lacks. `url` becomes the note."""
+        for count, each in enumerate(self._walk(saving.state)):
             self._total += _stored_bytes(each)
             if not count % BATCH:
                 await asyncio.sleep(0)  # for the renewal of leases
         items = []
-        for top, entries in groupby(_walk(saving.state), _top_of):
+        for top, entries in groupby(self._walk(saving.state), _top_of):
             writer, files, size = RecordWriter(saving.blocks), 0, 0
             while batch := list(islice(entries, BATCH)):
                 lost: set[bytes] = set()
@@ -81,7 +90,7 @@ class FileTree(Part):
                     await writer.add(each)
                     files += each.entry.kind is not Kind.DIRECTORY
                     size += _stored_bytes(each)
-            item = await writer.finish(top)
+            item = await writer.finish(top, url.encode())
             items.append(msgspec.structs.replace(item, count=files, size_bytes=size))
         return items
 
@@ -92,11 +101,21 @@ class FileTree(Part):
 
     async def restore(self, restoring: Restoring) -> None:
         """Write all files."""
-        await FileRestore(self._files, restoring, self._chance).everything()
+        if restoring.items:
+            await (await self._begin_restore(restoring)).everything()
 
     async def restore_one(self, restoring: Restoring, selection: Selection) -> None:
         """Write one file or directory."""
-        await FileRestore(self._files, restoring, self._chance).one(selection)
+        await (await self._begin_restore(restoring)).one(selection)
+
+    async def _begin_restore(self, restoring: Restoring) -> FileRestore:
+        await self._files.tree.need_own_files()
+        if url := next((each.note.decode() for each in restoring.items), ""):
+            restoring.warnings.append(
+                f"the files were in {url}, and are restored to this store's own nodes: use them "
+                "without files= and QUORATE_FILES"
+            )
+        return FileRestore(self._files, restoring, self._chance)
 
     async def _save_file(self, saving: Saving, lost: set[bytes], saved: Saved) -> None:
         try:
@@ -146,30 +165,37 @@ class FileTree(Part):
         self._done += size
         saving.on_progress(self.name, min(self._done, self._total), self._total)
 
+    def _walk(self, state: StoreState) -> Iterator[Saved]:
+        """Give what is directly in the root, then each top directory, then the trash."""
+        yield from (
+            each for each in self._inside(state, ROOT, ()) if each.entry.kind is not Kind.DIRECTORY
+        )
+        tops = (each for each in self._inside(state, ROOT, ()) if each.entry.kind is Kind.DIRECTORY)
+        tops = (each for each in tops if not IS_STAGING(each.path[0]))
+        # Not by recursion: a path may be deeper than Python's stack.
+        waiting = [self._inside(state, KEPT, (REMOVED,)), tops]
+        while waiting:
+            each = next(waiting[-1], None)
+            if each is None:
+                waiting.pop()
+                continue
+            yield each
+            if each.entry.kind is Kind.DIRECTORY:
+                waiting.append(self._inside(state, each.entry.id, each.path))
 
-def _walk(state: StoreState) -> Iterator[Saved]:
-    """Give what is directly in the root, then each top directory, then the trash."""
-    yield from (each for each in _inside(state, ROOT, ()) if each.entry.kind is not Kind.DIRECTORY)
-    tops = (each for each in _inside(state, ROOT, ()) if each.entry.kind is Kind.DIRECTORY)
-    tops = (each for each in tops if not IS_STAGING(each.path[0]))
-    # Not by recursion: a path may be deeper than Python's stack.
-    waiting = [_inside(state, KEPT, (REMOVED,)), tops]
-    while waiting:
-        each = next(waiting[-1], None)
-        if each is None:
-            waiting.pop()
-            continue
-        yield each
-        if each.entry.kind is Kind.DIRECTORY:
-            waiting.append(_inside(state, each.entry.id, each.path))
+    def _inside(
+        self, state: StoreState, directory: bytes, path: tuple[bytes, ...]
+    ) -> Iterator[Saved]:
+        """Give the entries of a directory, each with the revision that is its version for users."""
+        prefix = self._names_in(directory)
+        for version in state.below(prefix):
+            entry = decode_entry(version.value)
+            entry = msgspec.structs.replace(entry, written=entry.written or version.mod_revision)
+            yield Saved((*path, version.key[len(prefix) :]), directory, entry)
 
-
-def _inside(state: StoreState, directory: bytes, path: tuple[bytes, ...]) -> Iterator[Saved]:
-    """Give the entries of a directory, each with the revision that users know as its version."""
-    for version in state.below(ENTRIES + directory):
-        entry = decode_entry(version.value)
-        entry = msgspec.structs.replace(entry, written=entry.written or version.mod_revision)
-        yield Saved((*path, version.key[len(ENTRIES + directory) :]), directory, entry)
+    def _names_in(self, directory: bytes) -> bytes:
+        """Return how the keys of a directory's entries begin."""
+        return ENTRIES + directory
 
 
 def _top_of(saved: Saved) -> bytes:

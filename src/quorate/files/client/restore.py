@@ -7,7 +7,7 @@ at the end, which counts what is there.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from hashlib import blake2b
@@ -22,7 +22,7 @@ from quorate.errors import DirectoryQuotaExceeded, InvalidRequest, PathMissing
 from quorate.files.client.files import Files
 from quorate.files.client.quota_accounting import entries_at
 from quorate.files.client.quotas import change_quota, read_quota
-from quorate.files.client.tree import HIDDEN, Path, Stage, shown
+from quorate.files.client.tree import HIDDEN, Path, Publish, Stage, shown
 from quorate.files.client.upload import Upload
 from quorate.files.entries import (
     ENTRIES,
@@ -172,12 +172,11 @@ class FileRestore:
 
             async def put(stage: Stage) -> None:
                 await _make_space(stage, target, saved, replace=replaces)
-                stage.permits |= dict.fromkeys(upload.permit for upload in uploads)
                 placed = tuple(map(stage.staying, extents))
                 # A new version: a version that a client remembers must not match again.
                 await stage.put(target, replace(saved, id=b"", written=0, extents=placed))
 
-            await self._tree.change(put, [target])
+            await self._commit(put, extents, uploads, paths=[target])
         finally:
             for upload in uploads:
                 upload.release()
@@ -281,22 +280,42 @@ class FileRestore:
             self._progress(extent.size if known else 0)
 
         async def put(stage: Stage) -> None:
-            stage.permits |= dict.fromkeys(upload.permit for upload in uploads)
             for each in absent:
                 extents = tuple(stage.staying(placed[old.id]) for old in each.entry.extents)
-                entry = replace(each.entry, extents=extents)
-                stage.operations.append(Put(each.key, encode_entry(entry)))
+                self._put_key(stage, each.key, replace(each.entry, extents=extents))
 
         await run_all(look, batch, len(batch))
         needed = {extent.id: extent for each in absent for extent in each.entry.extents}
         try:
             await run_all(place, needed.values(), AT_ONCE)
-            await self._tree.change(put, publish=self._restoring.fence.commit)
+            used = (placed[old.id] for each in absent for old in each.entry.extents)
+            await self._commit(put, used, uploads, publish=self._restoring.fence.commit)
         finally:
             for upload in uploads:
                 upload.release()
         for entry in (each.entry for each in absent if each.entry.shared):
             shared.add((old.id, placed[old.id]) for old in entry.extents)
+
+    def _put_key(self, stage: Stage, key: bytes, entry: Entry) -> None:
+        stage.operations.append(Put(key, encode_entry(entry)))
+
+    async def _commit(
+        self,
+        make: Callable[[Stage], Awaitable[None]],
+        extents: Iterable[Extent],
+        uploads: Sequence[Upload],
+        *,
+        paths: Sequence[Path] = (),
+        publish: Publish | None = None,
+    ) -> None:
+        """Commit new entries, which have these `extents`."""
+        del extents  # nodes count them by themselves
+
+        async def make_permitted(stage: Stage) -> None:
+            stage.permits |= dict.fromkeys(upload.permit for upload in uploads)
+            await make(stage)
+
+        await self._tree.change(make_permitted, paths, publish)
 
     async def _upload(self, saved: Extent, path: Path, uploads: list[Upload]) -> Extent:
         upload = await self._files.access.begin_upload(path)

@@ -31,6 +31,7 @@ from quorate.files.entries import permit_key
 from quorate.files.objects.binding import Binding
 from quorate.files.objects.holds import held_extents
 from quorate.files.objects.keys import (
+    BACKUPS,
     RELEASED,
     UNUSED,
     UPLOADS,
@@ -191,7 +192,7 @@ class Collector:
         return step
 
     async def begin_round(self) -> Round | None:
-        """Find what is dead, and announce a mark. Return None if there is nothing to do."""
+        """Find what is dead, and announce a mark. Return None if nothing can be deleted now."""
         held = await held_extents(self._store)
         unused: list[KeyValue] = []
         async for page in self._pages(UNUSED):
@@ -204,6 +205,9 @@ class Collector:
             uploads += [each for each in page if _permit(each) in ended]
             if len(uploads) >= ROUND_MAX:
                 break
+        # Last: a backup that begins after this has no file with these extents.
+        if await self._view.first(BACKUPS, prefix_end(BACKUPS), 1):
+            return None
         begun = await self._binding.begin_round() if unused or uploads else 0
         return Round(unused, uploads, begun) if begun else None
 

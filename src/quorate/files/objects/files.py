@@ -67,6 +67,11 @@ class ObjectFiles(Files):
         self._binding.on_bound = self._offer
 
     @property
+    def binding(self) -> Binding:
+        """The place, and its check against the store's record."""
+        return self._binding
+
+    @property
     def capabilities(self) -> FileCapabilities:
         """The features that these files have."""
         able = self._store.capabilities

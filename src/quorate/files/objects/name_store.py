@@ -67,7 +67,7 @@ class NameStore(Store):
     ) -> KeyValue | None:
         """Return a key, or None."""
         await self._binding.check()
-        found = await self._store.get(_stored(key), revision=revision, consistency=consistency)
+        found = await self._store.get(stored_key(key), revision=revision, consistency=consistency)
         return None if found is None else replace(found, key=key)
 
     async def range(
@@ -86,7 +86,7 @@ class NameStore(Store):
 
     async def delete(self, key: bytes) -> DeleteResult:
         """Delete one key."""
-        return await self._store.delete(_stored(key))
+        return await self._store.delete(stored_key(key))
 
     async def delete_range(self, start: bytes, end: bytes) -> DeleteResult:
         """Delete the keys in a range."""
@@ -120,7 +120,7 @@ class NameStore(Store):
 
     def _stored_condition(self, condition: Compare) -> Compare:
         if condition.end is None:
-            return replace(condition, key=_stored(condition.key))
+            return replace(condition, key=stored_key(condition.key))
         is_directory = condition.key == ENTRIES + directory_in(condition.key)
         is_about_age = is_directory and condition.target is CompareTarget.MOD_REVISION
         if is_about_age and not self.capabilities.range_compare:
@@ -155,7 +155,7 @@ class NameStore(Store):
     def watch(self, request: WatchRequest) -> Watch:
         """Watch a key or a range."""
         if request.end is None:
-            return _NameWatch(self._store.watch(replace(request, key=_stored(request.key))))
+            return _NameWatch(self._store.watch(replace(request, key=stored_key(request.key))))
         start, end = _stored_range(request.key, request.end)
         return _NameWatch(self._store.watch(replace(request, key=start, end=end)))
 
@@ -198,7 +198,8 @@ def touched_key(directory: bytes) -> bytes:
     return TOUCHED + directory.hex().encode()
 
 
-def _stored(key: bytes) -> bytes:
+def stored_key(key: bytes) -> bytes:
+    """Return the key that the engine has for one of an entry or a permit."""
     if key.startswith(ENTRIES):
         directory = directory_in(key).ljust(ID_BYTES, b"\0")
         return NAMES + directory.hex().encode() + b"/" + key[len(ENTRIES) + ID_BYTES :]
@@ -209,15 +210,15 @@ def _stored_range(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     if start.startswith(ENTRIES):
         directory = ENTRIES + directory_in(start)
         if end == prefix_end(ENTRIES):
-            return _stored(start), prefix_end(NAMES)
+            return stored_key(start), prefix_end(NAMES)
         if end == prefix_end(directory):
-            return _stored(start), prefix_end(_stored(directory))
-    return _stored(start), prefix_end(PERMITS) if end == prefix_end(WRITERS) else _stored(end)
+            return stored_key(start), prefix_end(stored_key(directory))
+    return stored_key(start), prefix_end(PERMITS) if end == prefix_end(WRITERS) else stored_key(end)
 
 
 def _stored_change(change: Operation) -> Operation:
     if isinstance(change, Put | Delete):
-        return replace(change, key=_stored(change.key))
+        return replace(change, key=stored_key(change.key))
     if isinstance(change, DeleteRange):
         return DeleteRange(*_stored_range(change.start, change.end))
     return change

@@ -16,6 +16,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.errors import FileChanged
+from quorate.files.client.stage import NameCache
 from quorate.files.client.tree import Publish, Stage
 from quorate.files.entries import (
     ENTRIES,
@@ -29,7 +30,9 @@ from quorate.files.entries import (
 )
 from quorate.files.objects.keys import RELEASED, count_key, permit_of, place_key, unused_key
 from quorate.files.objects.name_store import NameStore, touched_key
+from quorate.runtime.ports import Clock, Randomness
 from quorate.store.compare import mod_revision
+from quorate.store.port import Store
 from quorate.store.types import Compare, Delete, KeyValue, Operation, Put
 
 AT_ONCE: Final = 40
@@ -45,6 +48,13 @@ class ObjectStage(Stage):
 
     _store: NameStore
 
+    def __init__(self, store: Store, known: NameCache, clock: Clock, chance: Randomness) -> None:
+        super().__init__(store, known, clock, chance)
+        self.imported: dict[bytes, Entry] = {}
+        """The new entries among the `operations`."""
+        self.counted_ahead: Counter[tuple[bytes, int]] = Counter()
+        """What earlier commits have added to the counts for this one."""
+
     async def commit(self, publish: Publish | None = None) -> int:
         """Make the changes visible, as `Stage.commit` does.
 
@@ -56,8 +66,9 @@ class ObjectStage(Stage):
             if key.startswith(ENTRIES) and (version := self._read.get(key)) is not None
         }
         after = {key: entry for key, entry in self._written.items() if entry is not None}
+        after |= self.imported
         old, new = _extents_in(before.values()), _extents_in(after.values())
-        await self._raise_counts(new - old)
+        await self.raise_counts(new - old - self.counted_ahead)
         if released := [(*extent, fewer) for extent, fewer in (old - new).items()]:
             key = RELEASED + b"%016x" % self._chance.bits(64)
             self.operations.append(Put(key, msgspec.msgpack.encode(released)))
@@ -69,7 +80,8 @@ class ObjectStage(Stage):
             return await super().commit()
         return await super().commit(lambda when, then: publish(*self._store.stored(when, then)))
 
-    async def _raise_counts(self, gained: Counter[tuple[bytes, int]]) -> None:
+    async def raise_counts(self, gained: Counter[tuple[bytes, int]]) -> None:
+        """Let the commit add to the counts of extents, which are given with their sizes."""
         permits = {permit.number for permit in self.permits}
 
         async def count_of(extent: bytes) -> KeyValue | None:
