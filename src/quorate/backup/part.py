@@ -119,8 +119,8 @@ class Part(ABC):
     async def restore(self, restoring: Restoring) -> None:
         """Restore all items into a new cluster, which may have some from an interrupted try."""
 
-    def warn_about(self, restoring: Restoring, part: str, name: bytes) -> None:  # noqa: B027  most have nothing to say
-        """Add warnings about one thing of another part that is restored without this one."""
+    async def before_one(self, restoring: Restoring, part: Part) -> None:  # noqa: B027  most have nothing to do
+        """Prepare a part for restoring one of its things without this part."""
 
     async def restore_one(self, restoring: Restoring, selection: Selection) -> None:
         """Restore one thing into a cluster that is in use. Raises InvalidRequest."""

@@ -98,7 +98,8 @@ class Restore:
                 f"the backup {info.id} was saved without the {name} in {url}: choose another one "
                 "from quorate backup list"
             )
-        part = next(each for each in self._cluster.parts() if each.name == name)
+        parts = self._cluster.parts()
+        part = next(each for each in parts if each.name == name)
         fence = Fence(self._store, key, info.id)
         async with self._opened(info, fence) as (catalogue, restoring):
             if selection.replace and name in catalogue.incomplete and not part.has_whole_items:
@@ -110,9 +111,9 @@ class Restore:
             now = await self._store.range(Range(b"\0", b"\1", content=Content.COUNT))
             if now.revision < info.revision:
                 await self._store.raise_revision(info.revision)
+            for other in parts:
+                await other.before_one(restoring(other), part)
             await part.restore_one(restoring(part), selection)
-            for other in self._cluster.parts():
-                other.warn_about(restoring(other), name, selection.name)
         if fence.is_claimed:
             await fence.commit((), [Delete(key)])
         return replace(info, warnings=tuple(self._warnings))

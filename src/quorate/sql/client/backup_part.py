@@ -46,6 +46,8 @@ class Databases(Part):
         database: Callable[[str], Database],
         ports: Ports,
     ) -> None:
+        self.amend: Callable[[Path], None] | None = None
+        """Changes the file of a database before it is loaded. It runs in a thread."""
         self._listing = listing
         self._database = database
         self._ports = ports
@@ -151,12 +153,12 @@ class Databases(Part):
     async def _load(self, restoring: Restoring, item: Item, name: str, *, replace: bool) -> None:
         database = self._database(name)
         with _temporary_file() as path:
-            with (
-                closing(self._ports.background("quorate-backup-file")) as thread,
-                path.open("wb") as file,
-            ):
-                async for block in restoring.blocks.content(item):
-                    await thread.run(file.write, block)
+            with closing(self._ports.background("quorate-backup-file")) as thread:
+                with path.open("wb") as file:
+                    async for block in restoring.blocks.content(item):
+                        await thread.run(file.write, block)
+                if self.amend is not None:
+                    await thread.run(self.amend, path)
             await restoring.fence.check()
             try:
                 await database.load(path, replace=replace)

@@ -9,9 +9,10 @@ Transactions with messages for topics are held too, until the ends of the topics
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -20,7 +21,7 @@ from quorate.backup.keys import put_all
 from quorate.backup.manifest import Item
 from quorate.backup.part import FULL, MomentLostError, Part, Restoring, Saving, run_all
 from quorate.backup.records import RecordWriter
-from quorate.errors import Compacted, QuorateError
+from quorate.errors import Compacted, InvalidRequest, QuorateError, RowChanged
 from quorate.ledger import records
 from quorate.ledger.branches import PREFIX, is_held, is_own_branch, part_name_in
 from quorate.ledger.records import PartKind
@@ -91,7 +92,7 @@ class Transactions(Part):
         await self._check_held(since)
 
     async def save(self, saving: Saving) -> list[Item]:
-        """Save the records. The item's note names the databases with changes to undo."""
+        """Save the records. Earlier releases warn about the databases in the item's note."""
         decided = {x.key.removeprefix(OPEN): _is_decided(x.value) for x in saving.state.below(OPEN)}
         writer, undoable = RecordWriter(saving.blocks), set()
         for each in saving.state.below(ROOT):
@@ -110,15 +111,24 @@ class Transactions(Part):
         item = await writer.finish(b"", msgspec.msgpack.encode(sorted(undoable)))
         return [msgspec.structs.replace(item, count=len(decided))]
 
-    def warn_about(self, restoring: Restoring, part: str, name: bytes) -> None:
-        """Warn if a database may have changes of a transaction that had not committed."""
-        for item in restoring.items if part == Databases.name else ():
-            for engine in msgspec.msgpack.decode(item.note or b"\x90", type=list[str]):
-                if "://" not in engine or engine.encode().endswith(b"/" + name):
-                    restoring.warnings.append(
-                        f"a transaction with undo=True was open in {engine}: if that is this "
-                        "database, it has the changes until then, and nothing undoes them"
-                    )
+    async def before_one(self, restoring: Restoring, part: Part) -> None:
+        """Undo undecided transactions in a single database, since no worker will do so."""
+        if part is not self._databases:
+            return
+        marks: list[tuple[bytes, str]] = []
+        undecided: set[bytes] = set()
+        for item in restoring.items:
+            async for block in restoring.blocks.content(item):
+                for key, value in _decode(block):
+                    if key.startswith(OPEN) and not _is_decided(value):
+                        undecided.add(key.removeprefix(OPEN))
+                    elif key.startswith(PARTS):
+                        found = records.decode_part(value)
+                        if found.kind is PartKind.UNDOABLE:
+                            marks.append((key.split(b"/")[2], found.mark))
+        # The keys of a transaction's parts are in the order of its commits.
+        if latest_first := [mark for owner, mark in reversed(marks) if owner in undecided]:
+            self._databases.amend = partial(_undo_all, latest_first)
 
     async def existing(self) -> str:
         """Name an open transaction."""
@@ -206,3 +216,24 @@ class Transactions(Part):
 
 def _is_decided(record: bytes) -> bool:
     return records.decode_transaction(record).phase is Phase.COMMITTING
+
+
+def _undo_all(marks: Sequence[str], path: Path) -> None:
+    """Undo the commits with these marks that a database's file has. Raises InvalidRequest."""
+    import sqlite3
+
+    try:
+        with closing(sqlite3.connect(path)) as file:
+            if not file.execute("PRAGMA table_info(quorate_undo)").fetchall():
+                return
+            rows = file.execute("SELECT name, number FROM quorate_undo WHERE record IS NOT NULL")
+            there = {f"{number}:{name}": (name, number) for name, number in rows}
+        if commits := [there[mark] for mark in dict.fromkeys(marks) if mark in there]:
+            from quorate.transactions.databases.undo.saved_file import undo_in_file
+
+            undo_in_file(path, commits)
+    except (ImportError, RowChanged, sqlite3.Error) as error:
+        raise InvalidRequest(
+            f"the database has changes of an open transaction, which can't be undone ({error}): "
+            "choose another backup, or restore everything and let a worker end the transaction"
+        ) from error
