@@ -6,7 +6,8 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
+from itertools import count
 from pathlib import Path
 from threading import Event
 
@@ -18,6 +19,7 @@ from tests.node import procedures
 
 from quorate import Client
 from quorate.backup.blocks import BlockReader
+from quorate.backup.fence import Fence
 from quorate.backup.records import RecordWriter
 from quorate.cli.main import run
 from quorate.errors import InvalidRequest, QuorateError, QuotaExceeded, Unavailable
@@ -75,6 +77,67 @@ def test_a_frozen_restore_overwrites_nothing_after_a_second_one(
     Cluster(1).run(save)
     for calls in range(2):  # noqa: B007  `restore` reads it
         Cluster(1, life=2).run(restore)
+
+
+def test_a_restore_that_froze_while_it_checked_its_turn_overwrites_no_entry(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commit, calls = Fence.commit, count()
+
+    async def test(cluster: Cluster) -> None:
+        async def frozen(*arguments: object) -> int:
+            revision = await commit(*arguments)
+            if next(calls) == 1:  # the first check is that of the drop
+                await asyncio.sleep(60)  # virtual time
+                await other.backups(tmp_path).restore_map("users", replace=True)
+                await other.map("users").put("ann", b"later")
+            return revision
+
+        async with cluster.client() as client, cluster.client() as other:
+            await client.map("users").put("ann", b"saved")
+            await client.backups(tmp_path).save()
+            monkeypatch.setattr(Fence, "commit", frozen)
+            with pytest.raises(InvalidRequest, match="took over"):
+                await client.backups(tmp_path).restore_map("users", replace=True)
+            assert await other.map("users").get("ann") == b"later"
+
+    Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("is_overwritten", [False, True])
+def test_a_single_database_has_no_changes_of_an_open_transaction(
+    tmp_path: Path, *, is_overwritten: bool
+) -> None:
+    def stock(name: str) -> list[tuple[str, int]]:
+        return [tuple(row) for row in client.database(name).execute("SELECT * FROM stock")]
+
+    url = f"file:{tmp_path}/store"
+    shop = create_engine(f"quorate:///{url}?database=shop")
+    with Client(url) as client, ExitStack() as stack:
+        stack.callback(shop.dispose)
+        backups = client.backups(tmp_path / "place")
+        client.database("shop").execute("CREATE TABLE stock(fruit TEXT PRIMARY KEY, amount INT)")
+        with client.transaction() as committed:
+            committed.enlist(shop, undo=True).execute(text("INSERT INTO stock VALUES ('fig', 9)"))
+        with client.transaction() as transaction:
+            connection = transaction.enlist(shop, undo=True)
+            for change in (
+                "UPDATE stock SET amount = amount - 1",
+                "INSERT INTO stock VALUES ('kiwi', 1)",
+                "UPDATE stock SET amount = amount - 1",
+            ):
+                connection.execute(text(change))
+                connection.commit()
+            if is_overwritten:
+                client.database("shop").execute("UPDATE stock SET amount = 100")
+            backups.save()
+        if is_overwritten:
+            with pytest.raises(InvalidRequest, match="can't be undone"):
+                backups.restore_database("shop", replace=True)
+            assert stock("shop") == [("fig", 100), ("kiwi", 100)]
+        else:
+            assert not backups.restore_database("shop", to="saved").warnings
+            assert stock("saved") == [("fig", 9)]
 
 
 def test_a_map_that_is_being_restored_is_in_no_whole_backup_and_loses_no_block(

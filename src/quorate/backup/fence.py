@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 from quorate.errors import InvalidRequest
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import Compare, Operation
+
+FRESH_SECONDS: Final = 0.5
 
 
 class Fence:
@@ -30,7 +34,14 @@ class Fence:
 
     async def check(self) -> None:
         """Raise InvalidRequest if another restore has taken over."""
-        await self.commit((), ())
+        now, took = asyncio.get_running_loop().time, 0.0
+        # A process that was frozen while it waited has an old answer. A slow network is as slow
+        # the next time.
+        while True:
+            began, expected = now(), 2 * took + FRESH_SECONDS
+            await self.commit((), ())
+            if (took := now() - began) <= expected:
+                return
 
     async def commit(self, when: Sequence[Compare], then: Sequence[Operation]) -> int:
         """Return the revision of a commit, or 0 if `when` does not hold. Raises as `check`."""

@@ -5,7 +5,7 @@ The file has the format of snapshots, with a checksum for each chunk. It appears
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Final, TypeAlias
 
 import msgspec
@@ -132,9 +132,16 @@ async def restore_map(
 
 
 async def write_rows(
-    encoded_keys: EncodedKeyClient, prefix: bytes, rows: Sequence[Row], store: Store
+    encoded_keys: EncodedKeyClient,
+    prefix: bytes,
+    rows: Sequence[Row],
+    store: Store,
+    check: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
-    """Write rows into the map with a prefix, but for those that have expired by a store's time."""
+    """Write rows into the map with a prefix, but for those that have expired by a store's time.
+
+    `check` comes right before each batch, and may raise.
+    """
     now_ms = (await store_time(store)).now_ms
     writes = [
         (prefix + key, value, ends_ms and ends_ms - now_ms, idle_ms)
@@ -142,6 +149,8 @@ async def write_rows(
         if not 0 < ends_ms <= now_ms
     ]
     for batch in in_batches(writes):
+        if check is not None:
+            await check()
         await encoded_keys.put_many(batch, None)
 
 
