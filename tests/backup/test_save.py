@@ -351,3 +351,32 @@ def test_a_restore_by_a_wrong_clock_leaves_out_no_entry_of_a_map(tmp_path: Path)
             assert await client.map("again").get("ann") == b"here"
 
     Cluster(1).run(test)
+
+
+@pytest.mark.parametrize("folder", ["packs", "backups"])
+def test_a_backup_that_fails_verification_is_not_the_last_one_in_the_health(
+    tmp_path: Path, folder: str
+) -> None:
+    def harm(backup: str) -> None:
+        for file in (tmp_path / folder).glob(f"{backup}*"):
+            file.write_bytes(b"garbled")
+
+    async def test(cluster: Cluster) -> None:
+        async def last_after_damage_to(backup: str) -> int:
+            harm(backup)
+            with pytest.raises(SnapshotDamaged):
+                await backups.verify(backup)
+            await asyncio.sleep(1)  # virtual time, in which the health is computed again
+            return (await cluster.store(client).health()).last_backup_ms
+
+        async with cluster.client() as client:
+            backups, saved = client.backups(tmp_path), []
+            for _ in range(3):
+                saved.append(await backups.save(full=True))
+                await asyncio.sleep(5)
+            first, second, third = saved
+            assert await last_after_damage_to(first.id) == third.time_ms
+            assert await last_after_damage_to(third.id) == second.time_ms
+            assert await last_after_damage_to(second.id) == 0
+
+    Cluster(1).run(test)

@@ -50,6 +50,9 @@ def test_everything_is_saved_listed_verified_and_restored(run: Callable[..., Don
     next(Path("place/packs").iterdir()).write_bytes(b"")
     damaged = run("backup", "verify", "place")
     assert (damaged.code, "is incomplete" in damaged.error) == (1, True)
+    assert run("kv", "get", "quorate.backups/last", "--url", "file:new").code == 0
+    assert run("backup", "verify", "place", "--url", "file:new").code == 1
+    assert run("kv", "get", "quorate.backups/last", "--url", "file:new").code != 0
 
 
 def test_a_map_that_is_gone_does_not_replace_its_backup(run: Callable[..., Done]) -> None:

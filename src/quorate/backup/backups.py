@@ -13,7 +13,13 @@ from quorate.backup.places import open_place
 from quorate.backup.repository import OnProgress, Repository
 from quorate.backup.restore import Restore
 from quorate.backup.save import Save
-from quorate.errors import InvalidRequest, SnapshotDamaged, Unavailable
+from quorate.errors import (
+    InvalidRequest,
+    QuorateError,
+    SnapshotDamaged,
+    Unavailable,
+    UnsupportedByEngine,
+)
 from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.runtime.ports import Ports
 from quorate.store.arguments import checked
@@ -75,15 +81,25 @@ class Backups:
         """Read and check an entire backup (default: the latest). This needs no cluster.
 
         Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
-        such backup.
+        such backup. If it was the last good backup of the client's cluster, that is told.
         """
         report = _report_to(on_progress)
         async with self._repository() as repository:
             info = (await repository.find(backup))[-1]
             info = await repository.verify(info, report)
-        if not info.whole:
-            faults = "; ".join((*info.damage, *(f"it lacks {each}" for each in info.missing)))
-            raise SnapshotDamaged(f"the backup {info.id} is incomplete or damaged: {faults}")
+            faults = [*info.damage, *(f"it lacks {each}" for each in info.missing)]
+            try:
+                if info.damage:
+                    infos = [info if x.id == info.id else x for x in await repository.infos()]
+                    await self._cluster().discount_damaged(infos)
+            except UnsupportedByEngine:
+                pass
+            except QuorateError as error:
+                faults.append(f"this could not be recorded in the cluster's health: {error}")
+        if faults:
+            raise SnapshotDamaged(
+                f"the backup {info.id} is incomplete or damaged: {'; '.join(faults)}"
+            )
         return info
 
     async def restore(

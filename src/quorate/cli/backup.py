@@ -12,7 +12,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -32,7 +32,7 @@ from quorate.cli.options import (
 )
 from quorate.cli.progress_bars import progress_bars
 from quorate.client.async_client import AsyncClient
-from quorate.errors import InvalidRequest
+from quorate.errors import ConfigurationError, InvalidRequest
 
 SELECTIONS: Final = ("database", "map", "topic", "znode", "path", "prefix")
 UNITS: Final = {"maps": "entries of maps", "topics": "messages"}
@@ -80,7 +80,8 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "verify",
         "read an entire backup and check its integrity",
-        about="This needs no cluster. Exits with 1 if the backup is incomplete or damaged.",
+        about="Exits with 1 if the backup is incomplete or damaged. This needs no cluster, but\n"
+        "the one in --url or $QUORATE_URL no longer counts a damaged backup as its last one.",
         example="quorate backup verify /backups/quorate",
     )
     restore = add_command(
@@ -116,7 +117,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     for command in (save, listing, verify, restore):
         command.add_argument("place", metavar="PLACE")
-        (add_connection if command in (save, restore) else add_json)(command)
+        (add_json if command is listing else add_connection)(command)
     for command in (save, restore):
         add_files(command)
     for command in (verify, restore):
@@ -131,6 +132,10 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Run one `quorate backup` command."""
     parsed = build_parser().parse_args(arguments)
+    if parsed.command == "verify" and _names_cluster(parsed):
+        parsed.files_url = parsed.maps_url = ""
+        with suppress(ConfigurationError):  # such as a certificate that this user can't read
+            return with_client(parsed, lambda client: _verify(client.backups(parsed.place), parsed))
     if parsed.command in ("list", "verify"):
         return asyncio.run(_without_cluster(parsed))
     if url := os.environ.get("QUORATE_FILES") if parsed.files_url is None else parsed.files_url:
@@ -138,6 +143,11 @@ def run(arguments: list[str]) -> int:
         parsed.files_url = url + ("&" if "?" in url else "?") + "collect=no"
     body = _save if parsed.command == "save" else _restore
     return with_client(parsed, lambda client: body(client.backups(parsed.place), parsed))
+
+
+def _names_cluster(arguments: argparse.Namespace) -> bool:
+    """Return whether to verify with a client. One of a cluster connects only if it has to."""
+    return bool(arguments.url) or os.environ.get("QUORATE_URL", "").startswith("quorate://")
 
 
 async def _without_cluster(arguments: argparse.Namespace) -> int:

@@ -55,7 +55,7 @@ class SyncBackups:
         """Read and check an entire backup (default: the latest). This needs no cluster.
 
         Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
-        such backup.
+        such backup. If it was the last good backup of the client's cluster, that is told.
         """
         return self._portal.call(lambda: self._wrapped.verify(backup, on_progress=on_progress))
 

@@ -186,5 +186,5 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ $labels.job }} has not completed a backup in the last 30 hours. Run quorate backup save and check
-            its output.
+            {{ $labels.job }} has no good backup from the last 30 hours. Run quorate backup save and verify, and
+            check their output.
