@@ -267,8 +267,10 @@ def check_recovery(past: Past, directory: Path, names: Sequence[str], *, grows: 
         cluster.members = [names[0]]
         await cluster.start(names[0])
         async with cluster.client() as client:
-            await compare(client, past, names, result)
             await check_health(client, result)
+            if not grows:
+                await client.kv.delete_range(prefix="quorate.lost/")
+                await compare(client, past, names, result)
         if grows:
             await grow(cluster, past, names, result)
 
@@ -345,6 +347,55 @@ def test_a_dropped_map_is_no_loss_any_more(past: Past, tmp_path: Path) -> None:
             assert "serial" in left
 
     with_cluster(tmp_path, "", body)
+
+
+def test_lost_entries_raise_until_their_loss_is_accepted(past: Past, tmp_path: Path) -> None:
+    copy_of(past, tmp_path, "c")
+    items = [each for each in past.items.values() if each.service == "maps"]
+
+    async def outcome(client: AsyncClient, item: Item) -> object:
+        async with AsyncClient(client.url, timeout=0.3) as hasty:
+            try:
+                return await read(hasty, item)
+            except Unavailable as error:
+                return error
+
+    async def body(cluster: Cluster) -> None:
+        await cluster.recover("c")
+        async with cluster.client() as client:
+            await client.map("new").put("writes", b"go on")
+            for name in MAPS:
+                own = [each for each in items if each.name == name and each.value is not None]
+                lost = next(
+                    each for each in own if "c" not in each.holders and len(each.holders) == 3
+                )
+                key = f"quorate.lost/maps/{name}/{name}"
+                assert key in str(await outcome(client, lost))
+                for kept in (each for each in own if "c" in each.holders):
+                    await read(client, kept)
+                await client.kv.delete(key)
+                assert await read(client, lost) is None
+
+    with_cluster(tmp_path, "", body)
+
+
+def test_an_old_copy_brings_no_dropped_map_back(tmp_path: Path) -> None:
+    async def body(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for name in ("first", "second", "stays"):
+                await client.map(name).put("key", b"value")
+        await cluster.stop("a")
+        shutil.copytree(tmp_path / "a", tmp_path / "old")
+        await cluster.start("a")
+        async with cluster.client() as client:
+            # With the second drop, the cluster forgets the first.
+            for name in ("first", "second"):
+                await client.map(name).drop()
+        assert (await cluster.recover("a", ["old"])).losses == ()
+        async with cluster.client() as client:
+            assert [each.name for each in await client.list_maps()] == ["stays"]
+
+    with_cluster(tmp_path, "a", body)
 
 
 def test_damaged_copies_give_way_to_good_ones(past: Past, tmp_path: Path) -> None:

@@ -55,7 +55,8 @@ class Maps(Part):
         for lost in saving.state.below(LOST + b"maps/"):
             # Else this backup would push out those that still have the entries.
             advice = f"restore it, or delete the key {shown(lost.key)}"
-            saving.miss(f"what a recovery lost ({lost.value.decode(errors='replace')})", advice)
+            what = lost.value.partition(b"\n")[0].decode(errors="replace")
+            saving.miss(f"what a recovery lost ({what})", advice)
         items = []
         for each in listed:
             try:
@@ -67,6 +68,8 @@ class Maps(Part):
 
     def saved_value(self, found: KeyValue) -> bytes | None:
         """Save the place of the maps without the state of a move, which no restore continues."""
+        if found.key.startswith(LOST + b"maps/"):
+            return found.value.partition(b"\n")[0]  # a new cluster has other partitions
         if found.key != HOME:
             return found.value
         home = home_in(found).settled
@@ -159,8 +162,7 @@ class Maps(Part):
         encoded_keys, prefix = self._maps.key_client(item.note), map_prefix(name, item.note)
 
         async def write(rows: list[Row]) -> None:
-            await restoring.fence.check()
-            await write_rows(encoded_keys, prefix, rows, self._store)
+            await write_rows(encoded_keys, prefix, rows, self._store, restoring.fence.check)
 
         async for block in restoring.blocks.content(item):
             rows = decode_rows(block)

@@ -37,7 +37,9 @@ class StoreDropLog:
             members = self._host.store.configuration.identifiers
             everywhere = min(self._applied.get(node, 0) for node in members)
             kept = [drop for drop in drops if drop.epoch > everywhere and drop.prefix != prefix]
-            return SetSystem(REGISTER, version, encode_drops([*kept, Drop(prefix, epoch)]))
+            gone = (drop.epoch if drop.epoch <= everywhere else drop.forgotten for drop in drops)
+            new = Drop(prefix, epoch, max(gone, default=0))
+            return SetSystem(REGISTER, version, encode_drops([*kept, new]))
 
         refusal: Refusal | None = await result_of(partial(self._host.placement.fence, make))
         return refusal or committed

@@ -41,12 +41,9 @@ from quorate.dht.requests import (
     needs_upgrade,
 )
 from quorate.dht.server.lifecycle import MapLifecycle
+from quorate.dht.server.losses import LOST_MAPS, UNKNOWN, incomplete_maps, loss_key, refusal_if_lost
 from quorate.dht.server.moved_maps import WRITES, known_move, refusal_if_moved, unless_moved
 from quorate.dht.server.recovery import (
-    LOST_MAPS,
-    UNKNOWN,
-    incomplete_maps,
-    loss_key,
     recover_maps,
 )
 from quorate.dht.server.rights import check_map, may_read
@@ -62,7 +59,7 @@ from quorate.kv.requests import Failed
 from quorate.protocol.placement import View
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.monitoring.prometheus import Metric
-from quorate.store.types import Delete
+from quorate.store.types import Delete, prefix_end
 
 WHOLE_MAPS: Final = frozenset((AskMaps, ListMaps, DropMap))
 REPLAYING: Final = Refusal(
@@ -92,6 +89,8 @@ class Maps(Service):
         super().__init__(host, groups)
         self.lifecycle = MapLifecycle(host)
         self._knows_home = host.replay.follow_key(HOME)
+        self._has_losses = True
+        """It stays false, since only a recovery adds markers, while no node runs."""
 
     def on_placement(self, view: View) -> None:
         """Use a new placement of keys; the first one starts the maps."""
@@ -114,6 +113,8 @@ class Maps(Service):
         elif refusal := self.lifecycle.refusal():
             self.host.placement.begin()
             caller.reply(Failed(request.id, refusal))
+        elif refusal := self._refusal_if_lost(request):
+            caller.reply(Failed(request.id, refusal))
         elif type(request) not in WHOLE_MAPS:
             writes = type(request) in WRITES
             reply = partial(self._acknowledge, request, caller) if writes else caller.reply
@@ -124,6 +125,14 @@ class Maps(Service):
             caller.reply(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
             self.lifecycle.serve(request, partial(self._complete, request, caller))
+
+    def _refusal_if_lost(self, request: MapRequest) -> Refusal | None:
+        machine, view = self.host.machine, self.host.placement.view
+        if self._has_losses:
+            self._has_losses = machine.history.count(LOST_MAPS, prefix_end(LOST_MAPS)) > 0
+        if not self._has_losses or view is None:
+            return None
+        return refusal_if_lost(request, machine, view.partitions)
 
     def _acknowledge(self, request: MapRequest, caller: Caller, response: MapResponse) -> None:
         caller.reply(unless_moved(request, response, self.host.machine.history.live))

@@ -1,8 +1,4 @@
-"""Recovers the maps of a lost cluster: merges the records of all survivors, as owners do.
-
-A key that is lost looks like one that was never written. So each incomplete map gets a key in the
-store, and the health reports it until the map is dropped or that key is deleted.
-"""
+"""Recovers the maps of a lost cluster: merges the records of all survivors, as owners do."""
 
 from __future__ import annotations
 
@@ -24,10 +20,10 @@ from quorate.dht.server.drop_log import REGISTER
 from quorate.dht.server.drops import APPLIED, PENDING, Drop, decode_drops
 from quorate.dht.server.hybrid_clock import RESERVED_KEY
 from quorate.dht.server.listing import has_value
+from quorate.dht.server.losses import LOST_WHOLE, Gap, loss_key, lost_partitions, marker
 from quorate.dht.server.tombstones import PurgeHorizon
 from quorate.hosting.placement import REGISTER as RING
 from quorate.hosting.recovery import (
-    LOST,
     Damage,
     Loss,
     ServiceRecovery,
@@ -35,7 +31,6 @@ from quorate.hosting.recovery import (
     Survivors,
     has_every_write,
 )
-from quorate.hosting.store_view import StoreState
 from quorate.protocol.leaderless import decode_record
 from quorate.protocol.placement import View, decode_view
 from quorate.runtime.disk.storage import last_changes, settle
@@ -46,9 +41,6 @@ SERVICE: Final = "maps"
 GROUP: Final = 2
 """The group of the maps in the log, and in messages."""
 DIRECTORY: Final = "maps"
-LOST_MAPS: Final = LOST + b"maps/"
-UNKNOWN: Final = "*"
-"""In the place of a name: the maps of which no entry is left."""
 PAGE: Final = 64
 """How many records are read at once: each may have a megabyte."""
 WRITE_BYTES: Final = 16 * 1024 * 1024
@@ -58,18 +50,6 @@ WRITE_RECORDS: Final = 20_000
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_horizon: Final = msgspec.msgpack.Decoder(PurgeHorizon).decode
 _decode_number: Final = msgspec.msgpack.Decoder(int).decode
-
-
-def loss_key(prefix: bytes) -> bytes:
-    """Return the key that records that the map with this prefix is incomplete."""
-    return LOST_MAPS + f"{KINDS.get(prefix[:1])}/{name_of(prefix)}".encode()
-
-
-def incomplete_maps(machine: StoreState) -> list[str]:
-    """Return the names of the maps that recoveries left incomplete, and perhaps `UNKNOWN`."""
-    found = machine.history.live_ascending(LOST_MAPS, prefix_end(LOST_MAPS))
-    names = (each.key.removeprefix(LOST_MAPS).decode(errors="replace") for each in found)
-    return sorted({name.partition("/")[2] or UNKNOWN for name in names})
 
 
 class Source:
@@ -85,6 +65,18 @@ class Source:
         self.last_drop = int.from_bytes(self.get(APPLIED) or b"")
         self._unapplied = {drop.prefix for drop in drops if drop.epoch > self.last_drop}
         self._pending = {key.removeprefix(PENDING) for key, _ in self._scan(PENDING)}
+
+    def is_outdated(self, logs: Sequence[Sequence[Drop]]) -> bool:
+        """Return whether it has missed a drop that is in none of the survivors' logs any more.
+
+        Then any of its maps may be one that was dropped.
+        """
+        known = self.last_drop
+        for log in sorted(logs, key=lambda each: each[-1].epoch):
+            if log[-1].epoch > known and log[-1].forgotten > known:
+                return True
+            known = max(known, log[-1].epoch)
+        return False
 
     def holds(self, partition: int, newest: View) -> bool:
         """Return whether it had a whole partition, and not only what a move had copied so far."""
@@ -131,11 +123,14 @@ def recover_maps(survivors: Survivors) -> ServiceRecovery:
     # A node may have stopped between committing a drop and applying it.
     registers = {REGISTER: survivors.newest.register(REGISTER)}
     known = filter(None, (each.register(REGISTER) for each in survivors.nodes))
-    drops = [drop for each in known for drop in decode_drops(each)]
+    logs = [log for log in map(decode_drops, known) if log]
+    drops = [drop for log in logs for drop in log]
     names: set[bytes] = set()
     merges = bool(survivors.staging and survivors.others)
     with ExitStack() as opened:
         sources = [Source(each, _open(each, opened), drops) for each in survivors.nodes]
+        outdated = [each for each in sources if survivors.others and each.is_outdated(logs)]
+        sources = [each for each in sources if each not in outdated]
         records = _merged(sources, view, drops)
         noted = _noting(records, names, survivors.ports.clock.wall() // 1_000_000)
         if merges:
@@ -145,8 +140,9 @@ def recover_maps(survivors: Survivors) -> ServiceRecovery:
     if survivors.staging and not merges and (log := own.logs.get(GROUP)) and log.entries:
         with closing(survivors.ports.tables(f"{own.directory}/{DIRECTORY}")) as table:
             settle(log.entries, table)
-    found = list(_losses(survivors, sources, view, sorted(names)))
-    puts = [Put(key, loss.text.encode()) for key, loss in found if key]
+    left_out = [survivors.members.get(each.node, f"{each.node:x}") for each in outdated]
+    found = list(_losses(survivors, sources, view, sorted(names), left_out))
+    puts = [put for put, _ in found if put is not None]
     return ServiceRecovery(
         [loss for _, loss in found], registers, puts, [DIRECTORY] if merges else []
     )
@@ -220,16 +216,20 @@ def _write(
 
 
 def _losses(
-    survivors: Survivors, sources: Sequence[Source], view: View, prefixes: Sequence[bytes]
-) -> Iterator[tuple[bytes, Loss]]:
-    """Yield what each map lacks, with the key that records it, or b"". All share the partitions."""
-    missing, unconfirmed = [], []
+    survivors: Survivors,
+    sources: Sequence[Source],
+    view: View,
+    prefixes: Sequence[bytes],
+    left_out: Sequence[str],
+) -> Iterator[tuple[Put | None, Loss]]:
+    """Yield what each map lacks, with its marker if it gets one. All share the partitions."""
+    missing, unconfirmed = {}, {}
     for number, row in enumerate(view.current.rows):
         holders = [each.node for each in sources if each.holds(number, view)]
         if not holders:
-            missing.append(row)
+            missing[number] = row
         elif not has_every_write(row, holders):
-            unconfirmed.append(row)
+            unconfirmed[number] = row
     for damage, rows, words in (
         (Damage.INCOMPLETE, missing, "lacks {} of its key space"),
         (Damage.UNCONFIRMED, unconfirmed, "may lack the latest writes to {} of its key space"),
@@ -237,10 +237,17 @@ def _losses(
         if not rows:
             continue
         share = len(rows) / view.partitions
-        members = survivors.absent(node for row in rows for node in row)
+        members = survivors.absent(node for row in rows.values() for node in row)
         state = words.format(f"{100 * share:.3g}%")
-        titles = [(loss_key(e), name_of(e), f"the {KINDS[e[:1]]} map") for e in prefixes]
-        for key, name, title in (*titles, (LOST_MAPS + UNKNOWN.encode(), "", "")):
-            subject = f"{title} {name!r}" if name else "any map that has no entry here"
+        if left_out:
+            state += f" (the maps of {', '.join(left_out)} are too old, and were left out)"
+        for prefix in (*prefixes, b""):
+            key, name, subject = LOST_WHOLE, "", "any map that has no entry here"
+            if prefix:
+                key, name = loss_key(prefix), name_of(prefix)
+                subject = f"the {KINDS[prefix[:1]]} map {name!r}"
             loss = Loss(SERVICE, name, damage, f"{subject} {state}", members, share)
-            yield key if damage is Damage.INCOMPLETE else b"", loss
+            # What an earlier recovery has lost may not be accepted yet.
+            _, earlier = lost_partitions(survivors.newest.machine.history.live, prefix)
+            gap = Gap(earlier.union(rows), frozenset(() if prefix else prefixes))
+            yield Put(key, marker(loss.text, gap)) if rows is missing else None, loss
