@@ -93,6 +93,23 @@ def build_parser() -> argparse.ArgumentParser:
         "quorate backup restore /backups/quorate --handover\n"
         "quorate backup restore /backups/quorate --database shop --as shop-of-monday",
     )
+    _add_selections(restore)
+    for command in (save, listing, verify, restore):
+        command.add_argument("place", metavar="PLACE")
+        (add_json if command is listing else add_connection)(command)
+    for command in (save, restore):
+        add_files(command)
+    for command in (verify, restore):
+        command.add_argument(
+            "--backup",
+            metavar="ID",
+            help="the backup's id, or a prefix of it (default: the latest)",
+        )
+    return parser
+
+
+def _add_selections(restore: argparse.ArgumentParser) -> None:
+    """Add the options that say what to restore."""
     one = restore.add_mutually_exclusive_group()
     one.add_argument(
         "--copy", action="store_true", help="restore everything as a copy; this is the default"
@@ -115,18 +132,6 @@ def build_parser() -> argparse.ArgumentParser:
     restore.add_argument(
         "--replace", action="store_true", help="replace an existing item of the same name"
     )
-    for command in (save, listing, verify, restore):
-        command.add_argument("place", metavar="PLACE")
-        (add_json if command is listing else add_connection)(command)
-    for command in (save, restore):
-        add_files(command)
-    for command in (verify, restore):
-        command.add_argument(
-            "--backup",
-            metavar="ID",
-            help="the backup's id, or a prefix of it (default: the latest)",
-        )
-    return parser
 
 
 def run(arguments: list[str]) -> int:
