@@ -12,7 +12,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -22,10 +22,17 @@ from quorate.backup.backups import Backups
 from quorate.backup.manifest import BackupInfo
 from quorate.backup.repository import OnProgress
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, add_json, new_parser
+from quorate.cli.options import (
+    add_command,
+    add_commands,
+    add_connection,
+    add_files,
+    add_json,
+    new_parser,
+)
 from quorate.cli.progress_bars import progress_bars
 from quorate.client.async_client import AsyncClient
-from quorate.errors import InvalidRequest
+from quorate.errors import ConfigurationError, InvalidRequest
 
 SELECTIONS: Final = ("database", "map", "topic", "znode", "path", "prefix")
 UNITS: Final = {"maps": "entries of maps", "topics": "messages"}
@@ -36,7 +43,10 @@ and the cluster need not be empty.
 
 By default the new cluster is a copy, so you can rehearse beside production. A copy leaves the
 original's open transactions, backups, objects and external maps alone. To replace the original,
-pass --handover, or run `quorate owner take` later."""
+pass --handover, or run `quorate owner take` later.
+
+The contents of files go to --files-url, or else to the nodes. The original's bucket is safe to use:
+a new cluster gets a directory of its own there."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -48,7 +58,8 @@ def build_parser() -> argparse.ArgumentParser:
         "save",
         "back up everything while the cluster stays in use",
         about="If some data is unavailable, the rest is saved and the exit code is 1.\n"
-        "It is also 1 if --keep fails.",
+        "It is also 1 if --keep fails.\n\n"
+        "Files in an object store are saved only with --files-url or $QUORATE_FILES.",
         example="quorate backup save /backups/quorate --keep 14",
     )
     save.add_argument(
@@ -69,7 +80,8 @@ def build_parser() -> argparse.ArgumentParser:
         commands,
         "verify",
         "read an entire backup and check its integrity",
-        about="This needs no cluster. Exits with 1 if the backup is incomplete or damaged.",
+        about="Exits with 1 if the backup is incomplete or damaged. This needs no cluster, but\n"
+        "the one in --url or $QUORATE_URL no longer counts a damaged backup as its last one.",
         example="quorate backup verify /backups/quorate",
     )
     restore = add_command(
@@ -81,6 +93,23 @@ def build_parser() -> argparse.ArgumentParser:
         "quorate backup restore /backups/quorate --handover\n"
         "quorate backup restore /backups/quorate --database shop --as shop-of-monday",
     )
+    _add_selections(restore)
+    for command in (save, listing, verify, restore):
+        command.add_argument("place", metavar="PLACE")
+        (add_json if command is listing else add_connection)(command)
+    for command in (save, restore):
+        add_files(command)
+    for command in (verify, restore):
+        command.add_argument(
+            "--backup",
+            metavar="ID",
+            help="the backup's id, or a prefix of it (default: the latest)",
+        )
+    return parser
+
+
+def _add_selections(restore: argparse.ArgumentParser) -> None:
+    """Add the options that say what to restore."""
     one = restore.add_mutually_exclusive_group()
     one.add_argument(
         "--copy", action="store_true", help="restore everything as a copy; this is the default"
@@ -103,25 +132,27 @@ def build_parser() -> argparse.ArgumentParser:
     restore.add_argument(
         "--replace", action="store_true", help="replace an existing item of the same name"
     )
-    for command in (save, listing, verify, restore):
-        command.add_argument("place", metavar="PLACE")
-        (add_connection if command in (save, restore) else add_json)(command)
-    for command in (verify, restore):
-        command.add_argument(
-            "--backup",
-            metavar="ID",
-            help="the backup's id, or a prefix of it (default: the latest)",
-        )
-    return parser
 
 
 def run(arguments: list[str]) -> int:
     """Run one `quorate backup` command."""
     parsed = build_parser().parse_args(arguments)
+    if parsed.command == "verify" and _names_cluster(parsed):
+        parsed.files_url = parsed.maps_url = ""
+        with suppress(ConfigurationError):  # such as a certificate that this user can't read
+            return with_client(parsed, lambda client: _verify(client.backups(parsed.place), parsed))
     if parsed.command in ("list", "verify"):
         return asyncio.run(_without_cluster(parsed))
+    if url := os.environ.get("QUORATE_FILES") if parsed.files_url is None else parsed.files_url:
+        # A backup job may only be allowed to read objects, and a restore can't delete any yet.
+        parsed.files_url = url + ("&" if "?" in url else "?") + "collect=no"
     body = _save if parsed.command == "save" else _restore
     return with_client(parsed, lambda client: body(client.backups(parsed.place), parsed))
+
+
+def _names_cluster(arguments: argparse.Namespace) -> bool:
+    """Return whether to verify with a client. One of a cluster connects only if it has to."""
+    return bool(arguments.url) or os.environ.get("QUORATE_URL", "").startswith("quorate://")
 
 
 async def _without_cluster(arguments: argparse.Namespace) -> int:
@@ -137,7 +168,10 @@ async def _save(backups: Backups, arguments: argparse.Namespace) -> int:
         )
     state = "saved" if info.whole else "NOT WHOLE:"
     _print_result(
-        arguments, info, f"{state} {info.id}, with {decimal(info.new_bytes)} new", contents=True
+        arguments,
+        info,
+        f"{state} {info.id}, with {decimal(info.new_bytes)} new{_lacks(info)}",
+        contents=True,
     )
     if info.keep_failed:
         print("--keep failed: older backups still take up space", file=sys.stderr)
@@ -156,7 +190,7 @@ async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
         for each in infos:
             size = decimal(sum(content.size_bytes for content in each.contents))
             state = "whole" if each.whole else f"NOT WHOLE: {(*each.damage, *each.missing)[0]}"
-            state += "".join(f", without the {part} in {url}" for part, url in each.elsewhere)
+            state += _lacks(each)
             state += f", saved by the copy {each.owner}" if each.is_copy else ""
             moment = f"{each.time:%Y-%m-%d %H:%M:%S}"
             print(row(each.id, moment, each.series, size, decimal(each.new_bytes), state))
@@ -166,7 +200,7 @@ async def _list(backups: Backups, arguments: argparse.Namespace) -> int:
 async def _verify(backups: Backups, arguments: argparse.Namespace) -> int:
     with _progress() as on_progress:
         info = await backups.verify(arguments.backup, on_progress=on_progress)
-    _print_result(arguments, info, f"{info.id} is whole", contents=True)
+    _print_result(arguments, info, f"{info.id} is whole{_lacks(info)}", contents=True)
     return 0
 
 
@@ -210,6 +244,10 @@ def _progress() -> Iterator[OnProgress | None]:
         yield on_progress
 
 
+def _lacks(info: BackupInfo) -> str:
+    return "".join(f", without the {part} in {url}" for part, url in info.elsewhere)
+
+
 def _document(info: BackupInfo) -> dict[str, object]:
     return {**msgspec.to_builtins(info), "whole": info.whole}
 
@@ -227,10 +265,8 @@ def _print_result(
     for lack in info.missing:
         print(f"the backup is missing {lack}", file=sys.stderr)
     for part, url in info.elsewhere:
-        note = (
-            f"the {part} are in {url}, and not in this backup: back them up with that system's "
-            "own tools"
-        )
-        print(f"note: {note}", file=sys.stderr)
+        advice = "back them up with that system's own tools"
+        advice = f"save with --files-url, or {advice}" if part == "files" else advice
+        print(f"note: the {part} are in {url}, and not in this backup: {advice}", file=sys.stderr)
     for warning in info.warnings:
         print(f"note: {warning}", file=sys.stderr)

@@ -464,6 +464,8 @@ class KeyValueMachine:
         self,
         raise_by: int,
         registers: Mapping[str, bytes] | None = None,
+        without: Sequence[bytes] = (),
+        *,
         changes: Sequence[Put | Delete] = (),
         added: Sequence[str] = (),
     ) -> None:
@@ -476,14 +478,14 @@ class KeyValueMachine:
         Sessions and alarms are dropped, because they belong to the old cluster's clients and
         members. The internal registers get new values, or become empty, and their versions rise
         like the revision. The `added` ones are created.
-        Leases, users, roles and keys stay, apart from the `changes`.
+        Leases, users and roles stay, and all keys but those of `without` and of the `changes`.
 
         Raises ValueError unless `raise_by` is positive.
         """
         if raise_by < 1:
             raise ValueError(f"the revision can't rise by {raise_by}")
         state = self._state
-        for change in changes:
+        for change in (*map(Delete, without), *changes):
             if isinstance(change, Put):
                 state.put(change.key, change.value, 0, state.history.revision + 1)
             else:

@@ -203,7 +203,11 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     cluster_id = _new_cluster_id(config, meta)
     registers = {RESTORED: b"%d" % machine.time_ms} if machine.time_ms else {}
     changes = _changes_for_copy(machine, meta, cluster_id)
-    machine.reset_for_new_cluster(data_directory.REVISION_RAISE, registers, changes, [*registers])
+    # It lacks most kinds of data, so its backups must not push out those of the old cluster.
+    without = (backup_keys.SERIES, backup_keys.LAST)
+    machine.reset_for_new_cluster(
+        data_directory.REVISION_RAISE, registers, without, changes=changes, added=[*registers]
+    )
     files.make_directory(directory)
     unlock = data_directory.lock(files, directory)
     try:
@@ -232,12 +236,7 @@ def _changes_for_copy(
     original = "quorate://" + ",".join(each.address for each in members)
     identifier = f"{cluster_id % 2**handover.ID_BITS:012x}"
     parent = ownership_in(keys.get(OWNERSHIP))
-    # It lacks most kinds of data, so its backups must not push out those of the old cluster.
-    return [
-        Delete(backup_keys.SERIES),
-        Delete(backup_keys.LAST),
-        *handover.changes_for_copy(keys, parent, identifier, [original], has_backups=False),
-    ]
+    return handover.changes_for_copy(keys, parent, identifier, [original], has_backups=False)
 
 
 def _skipped_revisions(machine: KeyValueMachine) -> tuple[int, int]:
