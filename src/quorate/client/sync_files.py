@@ -215,6 +215,10 @@ class SyncFileTransaction:
         )
         return SyncFileWriter(self._portal, made)
 
+    def make_directory(self, path: str) -> None:
+        """Create a directory and its missing parents, atomically with the files."""
+        self._portal.run(lambda: self._wrapped.make_directory(path))
+
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the files."""
         self._portal.run(lambda: self._wrapped.put(key, value))

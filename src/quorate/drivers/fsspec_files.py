@@ -1,4 +1,4 @@
-"""The open files and transactions of `QuorateFileSystem`."""
+"""The open files of `QuorateFileSystem`."""
 
 from __future__ import annotations
 
@@ -6,17 +6,15 @@ import asyncio
 import io
 import os
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from fsspec.asyn import sync
 from fsspec.spec import AbstractBufferedFile
-from fsspec.transaction import Transaction
 
 from quorate.errors import InvalidRequest
 from quorate.files.client.files import FileReader, PathInfo, PathKind
-from quorate.files.client.writers import FileTransaction, FileWriter
+from quorate.files.client.writers import FileWriter
 from quorate.files.entries import SPECIAL
 from quorate.files.file_objects import Caller
 
@@ -160,48 +158,6 @@ class AsyncOutputFile:
             self.closed = True
             await self._writer.give_up()
         await self.close()
-
-
-class FsspecTransaction(Transaction):
-    """Publishes all files that are written meanwhile in one step, or none of them."""
-
-    def __init__(self, fs: Any, **options: Any) -> None:
-        super().__init__(fs, **options)
-        self.fs: Any = fs
-        self.files: Any = []
-        self._entered: AbstractAsyncContextManager[FileTransaction] | None = None
-        self._together: FileTransaction | None = None
-
-    async def together(self) -> FileTransaction:
-        """Return the client's transaction. The first file begins it."""
-        if self._together is None:
-            self._entered = self.fs.client.files.transaction()
-            self._together = await self._entered.__aenter__()
-        return self._together
-
-    def complete(self, commit: bool = True) -> None:
-        """Publish the files, or give them up. Either way, the transaction has ended."""
-        system, files = self.fs, self.files
-        try:
-            still_open = [file.name for file in files if not file.closed]
-            entered, self._entered, self._together = self._entered, None, None
-            if entered is not None:
-                error = None if commit and not still_open else asyncio.CancelledError()
-                sync(system.loop, _leave, entered, error)
-            if commit and still_open:
-                names = ", ".join(still_open)
-                raise InvalidRequest(f"nothing was written, since {names} was not closed in time")
-        finally:
-            # File systems are shared. Later writes must not wait for a transaction that has ended.
-            system._intrans = False  # noqa: SLF001  fsspec has no other name for them
-            system._transaction = None  # noqa: SLF001  as above
-            self.files, self.fs = [], None
-
-
-async def _leave(
-    entered: AbstractAsyncContextManager[FileTransaction], error: BaseException | None
-) -> None:
-    await entered.__aexit__(None if error is None else type(error), error, None)
 
 
 def details_of(info: PathInfo) -> dict[str, Any]:

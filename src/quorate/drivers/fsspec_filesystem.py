@@ -14,6 +14,7 @@ import io
 import os
 import posixpath
 import re
+import threading
 import weakref
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping
@@ -22,14 +23,14 @@ from datetime import UTC, datetime
 from functools import partial
 from glob import has_magic
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from fsspec.asyn import AsyncFileSystem, _run_coros_in_chunks, sync_wrapper
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
-from fsspec.utils import stringify_path
+from fsspec.utils import stringify_path, tokenize
 
 from quorate.client.async_client import AsyncClient, resolve_url
 from quorate.client.event_stream import TIMEOUT_SECONDS
@@ -37,15 +38,16 @@ from quorate.drivers.fsspec_files import (
     AsyncInputFile,
     AsyncOutputFile,
     CompressedOutput,
-    FsspecTransaction,
     InputFile,
     LoopCaller,
     details_of,
 )
+from quorate.drivers.fsspec_transactions import FsspecTransaction, Transactions
 from quorate.errors import (
     DirectoryNotEmpty,
     FileRefused,
     InvalidRequest,
+    PathExists,
     PathIsDirectory,
     PathMissing,
     PathNotDirectory,
@@ -95,12 +97,32 @@ class _ByLogin(type(AsyncFileSystem)):  # type: ignore[misc]  # fsspec has no ty
         """The defaults that the environment sets, in a form that reports no secrets."""
         return hashlib.sha256(repr([*map(os.environ.get, ENVIRONMENT)]).encode()).hexdigest()
 
+    @property
+    def thread(cls) -> int:
+        """Gives each thread its own object, so that others' transactions don't concern it."""
+        return threading.get_ident()
+
     def __call__(cls, *arguments: Any, **options: Any) -> Any:
         for name in ("credentials", "tls"):
             if given := options.get(name):
                 fields = given if isinstance(given, Mapping) else msgspec.structs.asdict(given)
                 options[name] = {each: fields[each] for each in sorted(fields) if fields[each]}
-        return super().__call__(*arguments, **options)
+        system = super().__call__(*arguments, **options)
+        if not options.get("skip_instance_cache") and not system.asynchronous:
+            key = tokenize(cls, os.getpid(), cls.environment, **dict(sorted(options.items())))
+            system.transactions.peers = _shared.setdefault(key, system.transactions.peers)
+        return system
+
+
+class _Connections:
+    """The clients of all file system objects that differ only in their threads."""
+
+    def __init__(self) -> None:
+        self.clients: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
+        weakref.finalize(self, _close_unused, os.getpid(), self.clients).atexit = False
+
+
+_shared: Final[weakref.WeakValueDictionary[str, _Connections]] = weakref.WeakValueDictionary()
 
 
 class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
@@ -113,7 +135,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
 
     protocol = "quorate"
     transaction_type = FsspecTransaction
-    _extra_tokenize_attributes = ("environment",)
+    _extra_tokenize_attributes = ("environment", "thread")
 
     def __init__(  # noqa: PLR0913  all are keywords
         self,
@@ -141,8 +163,37 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             self._tls = TlsConfig.of_environment()
         self._timeout = timeout
         self._files_url = os.environ.get("QUORATE_FILES", "") if files is None else files
-        self._clients: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
-        weakref.finalize(self, _close_unused, os.getpid(), self._clients).atexit = False
+        self.transactions = Transactions(_Connections())
+
+    @property
+    def _clients(self) -> dict[asyncio.AbstractEventLoop, AsyncClient]:
+        return cast("_Connections", self.transactions.peers).clients
+
+    @property
+    def loop(self) -> Any:
+        """The event loop of the blocking methods. Each reads this in the thread of its caller."""
+        self.transactions.note_caller()
+        return super().loop
+
+    @property
+    def transaction(self) -> FsspecTransaction:
+        """The transaction that this thread or task has started, or else a new one."""
+        found = self.transactions.current()
+        return found if found is not None and found.is_callers else FsspecTransaction(self)
+
+    def start_transaction(self) -> FsspecTransaction:
+        """Begin a transaction without a `with`."""
+        transaction = self.transaction
+        transaction.start()
+        return transaction
+
+    def end_transaction(self) -> None:
+        """Publish the files of the transaction that this thread or task has started."""
+        found = self.transactions.current()
+        if found is not None:
+            found.complete()
+        elif self.transactions.open:
+            raise InvalidRequest("only the thread or task that started a transaction can end it")
 
     @property
     def client(self) -> AsyncClient:
@@ -191,7 +242,16 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         except PathNotDirectory as error:
             # `exists` expects this error.
             raise PathMissing(str(error)) from error
+        except PathMissing:
+            if not self._is_staged(path):
+                raise
+            info = PathInfo(path, PathKind.DIRECTORY, 0, files.tree.now_ms / 1000, 0, {})
         return await self._details(info, directories=True) | {"name": path.rstrip("/")}
+
+    def _is_staged(self, path: str) -> bool:
+        """Return whether the caller's transaction will create this directory."""
+        transaction = self.transactions.current()
+        return transaction is not None and path in transaction.directories
 
     async def _details(self, info: PathInfo, *, directories: bool = False) -> dict[str, Any]:
         """Describe a link as its target. Not one to a directory in a listing: walks could loop."""
@@ -206,6 +266,10 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         files, path = self.client.files, self._strip_protocol(path)
         try:
             found = await files.list(path)
+        except PathMissing:
+            if not self._is_staged(path):
+                raise
+            found = []
         except PathNotDirectory:
             own = await self._info(path)
             if own["type"] != "directory":
@@ -242,13 +306,20 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
     async def _mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
         path = self._strip_protocol(path)
         if not create_parents:
-            await self.client.files.info(self._parent(path))
-        await self.client.files.make_directory(path, exist_ok=False)
+            await self._info(self._parent(path))
+        await self._makedirs(path)
 
     async def _makedirs(self, path: str, exist_ok: bool = False) -> None:
-        await self.client.files.make_directory(self._strip_protocol(path), exist_ok=exist_ok)
+        path, transaction = self._strip_protocol(path), self.transactions.for_change()
+        if transaction is None:
+            await self.client.files.make_directory(path, exist_ok=exist_ok)
+        elif not await self._exists(path):
+            transaction.make_directory(path)
+        elif not exist_ok or not await self._isdir(path):
+            raise PathExists(f"/{path} already exists")
 
     async def _rmdir(self, path: str) -> None:
+        self.transactions.refuse("rmdir")
         path = self._strip_protocol(path)
         if (await self.client.files.info(path)).kind is PathKind.FILE:
             raise PathNotDirectory(f"/{path} is a file, not a directory")
@@ -314,6 +385,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         await save(reader, Path(lpath), callback.relative_update)
 
     async def _cp_file(self, path1: str, path2: str, **options: Any) -> None:
+        self.transactions.refuse("cp")
         files = self.client.files
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         if PLANNED in options:
@@ -329,6 +401,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
             await files.make_directory(target)
 
     async def _mv_file(self, path1: str, path2: str, **_: Any) -> None:
+        self.transactions.refuse("mv")
         await self.client.files.rename(self._strip_protocol(path1), self._strip_protocol(path2))
 
     async def _mv(
@@ -343,6 +416,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
 
         Raises InvalidRequest, before it moves any, if one of them would replace another.
         """
+        self.transactions.refuse("mv")
         path1, path2 = stringify_path(path1), stringify_path(path2)
         if isinstance(path2, list):
             if not isinstance(path1, list) or len(path1) != len(path2):
@@ -409,6 +483,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
     mv = sync_wrapper(_mv)
 
     async def _rm_file(self, path: str, **_: Any) -> None:
+        self.transactions.refuse("rm")
         path = self._strip_protocol(path)
         if (await self.client.files.info(path)).kind is PathKind.DIRECTORY:
             raise PathIsDirectory(f"/{path} is a directory: remove it with recursive=True")
@@ -423,6 +498,7 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         **_: Any,
     ) -> None:
         """Remove files. With `recursive`, a directory goes in one step with all that is in it."""
+        self.transactions.refuse("rm")
         if maxdepth is not None:
             await self._rm_upper(path, maxdepth, recursive=recursive)
             return
@@ -451,10 +527,10 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         self, path: str, *, new: bool
     ) -> tuple[FileWriter, Callable[[], Coroutine[Any, Any, None]]]:
         """Return a writer, and what to call when all is written."""
+        transaction = self.transactions.for_change()
         path = await check_target(self.client.files, self._strip_protocol(path), new=new)
-        if self._intrans:
-            writer = (await self.transaction.together()).writer(path, new=new)
-            return writer, writer.finish
+        if transaction is not None:
+            return transaction.writer(path, new=new)
         writer = self.client.files.writer(path, new=new)
         return writer, writer.publish
 
@@ -483,22 +559,29 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
                 cache_options=cache_options,
             )
         _check_mode(mode, CHANGES)
-        if autocommit is self._intrans:
+        transaction = self.transactions.for_change()
+        if not autocommit and transaction is None:
             raise InvalidRequest("use `with fs.transaction` to publish files later, and together")
         if mode in CHANGES:
-            if self._intrans:
+            if transaction is not None:
                 raise InvalidRequest(
                     "files in a transaction must be written whole, with mode wb or xb"
                 )
             return buffered_editor(caller, caller.call(lambda: self._editor(path, mode)), mode)
         writer, finish = caller.call(lambda: self._writer(path, new=mode == "xb"))
-        return buffered_writer(caller, writer, finish)
+        file = buffered_writer(caller, writer, finish)
+        if transaction is not None:
+            transaction.files.append(file)
+        return file
 
     def open(
         self, path: Any, mode: str = "rb", *arguments: Any, compression: Any = None, **options: Any
     ) -> Any:
         """Open a file. One that is written appears when it is closed, and not after an error."""
         mode = _usual(mode)
+        if options.get("autocommit") and mode[0] != "r":
+            self.transactions.note_caller()
+            self.transactions.refuse("autocommit")
         compression = get_compression(self._strip_protocol(path), compression)
         if compression is None or "b" not in mode or "r" in mode:
             return super().open(path, mode, *arguments, compression=compression, **options)

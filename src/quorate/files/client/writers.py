@@ -7,14 +7,14 @@ it is gone, the nodes know that chunks without a name will never get one.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeAlias
 
 from quorate.errors import LeaseNotFound, QuorateError, Unavailable
 from quorate.files.client.tree import Path, Publish, Stage, Tree
 from quorate.files.client.upload import Permit, Upload
-from quorate.files.entries import Entry, Extent, Kind, parse_path, permit_key, top_in
+from quorate.files.entries import MADE, Entry, Extent, Kind, parse_path, permit_key, top_in
 from quorate.recipes.leases import LeaseKeeper, SharedLease
 from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.concurrency.tasks import TaskScope
@@ -207,6 +207,7 @@ class FileTransaction:
         self._begin = begin
         self._writers: list[FileWriter] = []
         self._operations: list[Operation] = []
+        self._directories: list[Path] = []
 
     async def write(
         self,
@@ -234,6 +235,10 @@ class FileTransaction:
         self._writers.append(FileWriter(self._tree, self._begin, wanted))
         return self._writers[-1]
 
+    def make_directory(self, path: str) -> None:
+        """Create a directory and its missing parents, atomically with the files."""
+        self._directories.append(parse_path(path))
+
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the files."""
         self._operations.append(Put(_as_bytes(key), _as_bytes(value)))
@@ -248,7 +253,11 @@ class FileTransaction:
         `publish` makes them part of a larger commit.
         """
         wanted = [writer for writer in self._writers if not writer.given_up]
-        await _publish(self._tree, wanted, self._operations, publish)
+        # Those with files in them need no step of their own, which keeps large commits small.
+        paths = [writer.wanted.path for writer in wanted]
+        implied = {path[:length] for path in paths for length in range(len(path))}
+        empty = [path for path in self._directories if path not in implied]
+        await _publish(self._tree, wanted, self._operations, publish, empty)
 
     async def give_up(self) -> None:
         """Abort and discard what was written."""
@@ -260,6 +269,7 @@ async def _publish(
     writers: list[FileWriter],
     operations: list[Operation],
     publish: Publish | None = None,
+    directories: Sequence[Path] = (),
 ) -> int:
     """Let files appear together, and return their version."""
 
@@ -267,6 +277,10 @@ async def _publish(
         stage.operations += operations
         for writer in writers:
             await writer.put(stage)
+        for path in directories:
+            await stage.make_directory(
+                path, exist_ok=True, attributes={MADE: b""} if path[1:] else {}
+            )
 
     try:
         finishing = [writer.finish() for writer in writers]
