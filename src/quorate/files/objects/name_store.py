@@ -176,6 +176,10 @@ class _NameWatch(Watch):
     def revision(self) -> int:
         return self._watch.revision
 
+    async def started(self) -> None:
+        if started := getattr(self._watch, "started", None):
+            await started()
+
     def __aiter__(self) -> AsyncIterator[WatchBatch]:
         return self
 
