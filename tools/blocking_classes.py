@@ -164,6 +164,7 @@ BY_HAND: Final = {
     ("SyncElection", "proclaim"),
     ("SyncDatabase", "run"),
     ("SyncDatabase", "timeout"),
+    ("SyncFiles", "watch"),
     ("SyncTopic", "producer"),
     ("SyncTopic", "consume"),
     ("SyncDistributedTransaction", "enlist"),

@@ -55,17 +55,22 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
             page = list(self._items)
             self._items.clear()
             return page
-        if self._next is None:
-            # A task of its own, which is not cancelled together with this call.
-            self._next = asyncio.create_task(_next_of(self._pages))
-            self._next.add_done_callback(_see_error)
+        task = self.fetch()
         try:
             async with asyncio.timeout(self._timeout):
-                await ended(self._next)
+                await ended(task)
         except TimeoutError:
             return []
-        task, self._next = self._next, None
+        self._next = None
         return task.result()
+
+    def fetch(self) -> asyncio.Task[list[Item]]:
+        """Begin to get the next page. Raises RuntimeError if no event loop runs."""
+        if self._next is None:
+            # A task of its own, which is not cancelled together with a call that waits for it.
+            self._next = asyncio.get_running_loop().create_task(_next_of(self._pages))
+            self._next.add_done_callback(_see_error)
+        return self._next
 
     async def asend(self, value: None) -> Item:
         """Return the next item."""
