@@ -9,6 +9,7 @@ import pytest
 
 import quorate
 from quorate.errors import InvalidRequest, PathExists, PathMissing
+from quorate.files.client import removed
 from quorate.files.client.files import Files
 from quorate.files.entries import ENTRIES, KEPT
 from quorate.files.server import garbage_collector
@@ -127,5 +128,28 @@ def test_the_file_that_was_removed_last_comes_back_although_it_expires_first() -
         await files.set_quota("b", max_files=10)
         await files.restore("b/x")
         assert await files.read("b/x") == b"new"
+
+    with_files(body)
+
+
+@pytest.mark.parametrize("had_quota", [False, True])
+def test_a_quota_counts_the_trash_of_a_top_directory_that_moves_into_it(
+    monkeypatch: pytest.MonkeyPatch, *, had_quota: bool
+) -> None:
+    monkeypatch.setattr(removed, "AT_ONCE", 2)
+
+    async def body(files: Files) -> None:
+        for name in ("1", "2", "deep/3", "deep/er/4"):
+            await files.write(f"a/{name}", bytes(10))
+        await files.keep_removed("a", 3_600)
+        await files.set_quota("a", max_bytes=100 if had_quota else None)
+        for name in ("1", "2", "deep"):
+            await files.remove(f"a/{name}", recursive=True)
+        await files.make_directory("b")
+        await files.set_quota("b", max_bytes=100)
+        await files.rename("a", "b/a")
+        assert await files.quota("b") == (40, 7, 100, None)
+        await files.restore("b/a/deep")
+        assert await files.quota("b") == (40, 7, 100, None)
 
     with_files(body)

@@ -457,11 +457,12 @@ class Stage:
 
     async def take_along(self, removed: Iterable[KeyValue], departure: TopDirectoryRemoval) -> None:
         """Let removed files follow their top directory: they end with it, or get its new path."""
-        target = departure.target
+        target, counted_in = departure.target, b""
         if target is not None:
             there = await self.find(target)
             if there is None or there.entry.id != departure.directory:
                 raise FileChanged(f"{shown(target)} was moved again or removed in the meantime")
+            counted_in = self.counting.top_of(await self._directory(target[:1]) or b"")
         for version in removed:
             self._read[version.key], self._relied[version.key] = version, None
             number = name_in(version.key)
@@ -473,9 +474,14 @@ class Stage:
             # A new key, whose age tells it from those of a directory that had the name before.
             key = key_of(KEPT, f"{number.partition('-')[0]}-{self._chance.bits(64):016x}")
             self._written[version.key] = None
-            self._written[key] = msgspec.structs.replace(
-                entry, attributes={**entry.attributes, REMOVED_FROM: path}, written=revision
-            )
+            noted = {**entry.attributes, REMOVED_FROM: path}
+            before = noted.pop(COUNTED_IN, b"")
+            noted |= {COUNTED_IN: counted_in} if counted_in else {}
+            self._written[key] = msgspec.structs.replace(entry, attributes=noted, written=revision)
+            if before != counted_in and entry.kind is Kind.DIRECTORY:
+                # No path leads into it, so its content stays as it is while its key does.
+                use, _ = await content(entries_at(self._store, 0), [entry.id])
+                self.counting.move(use, before, counted_in)
 
     def _depart(self, path: Path, entry: Entry, target: Path | None) -> None:
         """Note that something leaves its path, if it is a top directory."""
