@@ -121,3 +121,15 @@ def test_a_file_cannot_be_watched(red: Team) -> None:
     red.files.write(f"{red.name}/file", b"")
     with pytest.raises(PathNotDirectory):
         next(red.files.watch(f"{red.name}/file"))
+
+
+def test_a_watch_has_all_changes_from_its_call_to_the_end_of_its_directory(red: Team) -> None:
+    watched = f"{red.name}/in"
+    red.files.make_directory(watched)
+    changes = red.files.watch(watched, timeout=30)
+    red.files.write(f"{watched}/file", b"")
+    red.files.remove(f"{watched}/file")
+    red.files.remove(watched)
+    assert [next(changes).info is None for _ in range(2)] == [False, True]
+    with pytest.raises(PathMissing, match="removed or moved"):
+        next(changes)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import io
+from collections.abc import AsyncGenerator, Iterator
 from functools import partial
 from types import TracebackType
 from typing import IO, Any, Literal, Self, overload
 
 from quorate.client.blocks import guard, guarded
-from quorate.client.portal import Portal
+from quorate.client.portal import Portal, follow
 from quorate.errors import InvalidRequest
 from quorate.files.client.editor import FileEditor
-from quorate.files.client.files import Files
+from quorate.files.client.files import Files, PathChange
 from quorate.files.client.writers import FileWriter
 from quorate.files.file_objects import (
     TextReader,
@@ -62,6 +63,21 @@ class FilesBody:
 
     _portal: Portal
     _wrapped: Files
+
+    def watch(self, path: str = "", *, timeout: float | None = None) -> Iterator[PathChange]:
+        """Iterate over the changes to a directory's direct entries, from this call on.
+
+        A loop ends if nothing changes for `timeout` seconds, and the next loop resumes there. After
+        the last change, it raises PathMissing if the directory is missing, removed or moved, even
+        if another one has taken its path.
+        """
+
+        async def begin() -> AsyncGenerator[PathChange, None]:
+            changes = self._wrapped.watch(path, timeout=timeout)
+            await self._wrapped.tree.watches_begun()
+            return changes
+
+        return follow(self._portal, self._portal.call(begin))
 
     @overload
     def open(self, path: str, mode: Literal["rb"]) -> io.BufferedReader: ...

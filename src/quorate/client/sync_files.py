@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from quorate.client.blocks import contextmanager
 from quorate.client.file_mixins import FilesBody, FileWriterBody
-from quorate.client.portal import Portal, entered, follow, iterate
+from quorate.client.portal import Portal, entered, iterate
 from quorate.files.client.check import CopyReport
 from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import (
@@ -19,7 +19,6 @@ from quorate.files.client.files import (
     Files,
     Listing,
     Names,
-    PathChange,
     PathInfo,
     Places,
     Removals,
@@ -522,15 +521,6 @@ class SyncFiles(FilesBody):
         location, and UnsupportedByEngine unless the files are in an object store.
         """
         self._portal.call(self._wrapped.adopt)
-
-    def watch(self, path: str = "", *, timeout: float | None = None) -> Iterator[PathChange]:
-        """Iterate over changes to a directory's direct entries, starting with the first loop.
-
-        A loop ends if nothing changes for `timeout` seconds, and the next loop resumes there.
-        Raises PathMissing once the directory is removed or moved, even if another one has taken its
-        path.
-        """
-        return follow(self._portal, self._wrapped.watch(path, timeout=timeout))
 
     @contextmanager
     def transaction(self) -> Iterator[SyncFileTransaction]:

@@ -713,21 +713,29 @@ class Files:
     def watch(
         self, path: str = "", *, timeout: float | None = None
     ) -> AsyncGenerator[PathChange, None]:
-        """Iterate over changes to a directory's direct entries, starting with the first loop.
+        """Iterate over the changes to a directory's direct entries, from this call on.
 
-        A loop ends if nothing changes for `timeout` seconds, and the next loop resumes there.
-        Raises PathMissing once the directory is removed or moved, even if another one has taken its
-        path.
+        It begins in the background, before this client's next call on files. A loop ends if nothing
+        changes for `timeout` seconds, and the next loop resumes there. After the last change, it
+        raises PathMissing if the directory is missing, removed or moved, even if another one has
+        taken its path.
         """
-        return Changes(self.change_pages(path), timeout)
+        begun = asyncio.Event()
+        changes = Changes(self._change_pages(path, begun), timeout)
+        with suppress(RuntimeError):  # without an event loop, it begins with the first iteration
+            changes.fetch().add_done_callback(lambda _: begun.set())
+            self._tree.wait_for_watch(begun)
+        return changes
 
-    async def change_pages(self, path: str) -> AsyncGenerator[PathChanges, None]:
-        """Iterate like `watch`, in lists of the changes that were committed together."""
+    def change_pages(self, path: str) -> AsyncGenerator[PathChanges, None]:
+        """Iterate over lists of the changes that were committed together, from the first loop."""
+        return self._change_pages(path, asyncio.Event())
+
+    async def _change_pages(
+        self, path: str, begun: asyncio.Event
+    ) -> AsyncGenerator[PathChanges, None]:
         names = parse_path(path)
-        directory = (await self._found(names)).entry
-        if directory.kind is not Kind.DIRECTORY:
-            raise PathNotDirectory(f"{shown(names)} is a file, not a directory")
-        async with aclosing(watch_directory(self._tree, names, directory.id)) as batches:
+        async with aclosing(watch_directory(self._tree, names, begun)) as batches:
             async for batch in batches:
                 yield [_change(names, event) for event in batch.events]
 

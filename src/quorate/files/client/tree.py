@@ -101,6 +101,7 @@ class Tree:
         self._known = NameCache(Directories(), RecentCache(clock), Counts(chance), FileTime(clock))
         self._has_own_files = False
         self._queues = Queues()
+        self._starting_watches: list[asyncio.Event] = []
 
     @property
     def now_ms(self) -> int:
@@ -111,8 +112,19 @@ class Tree:
         """Let `now_ms` follow the servers. Each change does that first. Raises Unavailable."""
         await self._known.time.refresh(self.store)
 
+    def wait_for_watch(self, begun: asyncio.Event) -> None:
+        """Let later reads and changes wait until a watch has begun, so that it misses nothing."""
+        starting = self._starting_watches
+        starting[:] = [*(each for each in starting if not each.is_set()), begun]
+
+    async def watches_begun(self) -> None:
+        """Wait until all watches that were asked for have begun, or failed."""
+        for begun in [*self._starting_watches]:
+            await begun.wait()
+
     async def find(self, path: Path) -> Found | None:
         """Return what is at a path, or None."""
+        await self.watches_begun()
         stage = self.stage()
         await stage.prepare([path])
         found = await stage.find(path)
@@ -166,6 +178,7 @@ class Tree:
         is read at once. `publish` makes the changes part of a larger commit. Raises the errors of
         both. If new directories make the commit too large, some of them appear before it, empty.
         """
+        await self.watches_begun()
         try:
             return await self._change(make, paths, publish)
         except _TooLargeError as error:
@@ -315,6 +328,7 @@ class Tree:
         async def take(batch: list[KeyValue], departure: TopDirectoryRemoval, stage: Stage) -> None:
             # Others may have restored or deleted some since they were listed.
             now = await asyncio.gather(*(self.store.get(each.key) for each in batch))
+            stage.counting.removes = True  # their directory has moved, so no quota may stop them
             await stage.take_along([each for each in now if each is not None], departure)
 
         for name, departure in done.departures.items():

@@ -13,30 +13,61 @@ from typing import Any, Final
 
 from quorate.errors import PathMissing, PathNotDirectory, PermissionDenied
 from quorate.files.client.tree import HIDDEN, Path, Tree, shown
-from quorate.files.entries import ROOT, content_of, key_of
+from quorate.files.entries import ROOT, Kind, content_of, key_of
 from quorate.recipes.changes import read_key, wait_for_change
 from quorate.runtime.concurrency.tasks import ended
-from quorate.store.types import WatchBatch, WatchRequest
+from quorate.store.port import Watch
+from quorate.store.types import Range, WatchBatch, WatchRequest
 
-DRAIN_SECONDS: Final = 0.1
-"""How long the end waits for earlier changes, which come by another watch."""
+DRAIN_SECONDS: Final = 10.0
+"""How long the end waits for earlier changes, or for the report that there are no more."""
+UNREPORTED_SECONDS: Final = {"memory": 0.1, "zookeeper": 1.0}
+"""The same on the engines that don't report the progress of a watch."""
+START_SECONDS: Final = 10.0
+
+
+async def _open(tree: Tree, path: Path) -> tuple[bytes, Watch]:
+    """Return the id of a directory, and a watch that has all its changes since this call."""
+    store = tree.store
+    # The revision comes first, so that nothing is missed while the path is looked up.
+    top = key_of(ROOT, path[0]) if path else b""
+    query = Range(top, top + b"\0") if path else content_of(ROOT, limit=1)
+    revision = (await store.range(query)).revision
+    found = await tree.stage().find(path)
+    if found is None or not path:
+        await tree.need_own_files()
+    if found is None:
+        raise PathMissing(f"{shown(path)} does not exist")
+    if found.entry.kind is not Kind.DIRECTORY:
+        raise PathNotDirectory(f"{shown(path)} is a file, not a directory")
+    content = content_of(found.entry.id, HIDDEN)
+    first = revision + 1 if store.capabilities.past_revisions else 0
+    return found.entry.id, store.watch(WatchRequest(content.start, content.end, first))
 
 
 async def watch_directory(
-    tree: Tree, path: Path, directory: bytes
+    tree: Tree, path: Path, begun: asyncio.Event
 ) -> AsyncGenerator[WatchBatch, None]:
-    """Iterate over the changes in a directory. Raises PathMissing once it has left `path`."""
-    content = content_of(directory, HIDDEN)
-    watch = tree.store.watch(WatchRequest(content.start, content.end))
+    """Iterate over the changes in a directory. Raises PathMissing once it has left `path`.
+
+    Sets `begun` as soon as no later change can be missed.
+    """
+    directory, watch = await _open(tree, path)
+    able = tree.store.capabilities
     batches = aiter(watch)
     gone = asyncio.create_task(_until_gone(tree, path, directory))
     coming = asyncio.create_task(_next(batches))
     try:
+        if not able.past_revisions and (started := getattr(watch, "started", None)):
+            with suppress(TimeoutError):  # other calls must not wait for ever behind it
+                await asyncio.wait_for(started(), START_SECONDS)
+        begun.set()
+        reached = 0
         while True:
             await _any_ended(coming, gone)
-            if not coming.done():
+            if not coming.done() and (gone.exception() or reached < gone.result()):
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(DRAIN_SECONDS):
+                    async with asyncio.timeout(UNREPORTED_SECONDS.get(able.engine, DRAIN_SECONDS)):
                         await ended(coming)
             if not coming.done():
                 gone.result()  # it may have failed
@@ -45,6 +76,7 @@ async def watch_directory(
                 return
             if gone.done() and batch.revision > gone.result():
                 break
+            reached = batch.revision
             if batch.events:
                 yield batch
             coming = asyncio.create_task(_next(batches))
