@@ -49,37 +49,49 @@ def append(path: Path, data: bytes) -> None:
         file.write(data)
 
 
-def test_bytes_that_an_unlock_drops_fail_the_next_fsync(mounts: Mounts) -> None:
-    path = mounts.hard / "file"
-    with quorate.Client(mounts.cluster.url, timeout=60) as client:
-        client.files.set_quota("top", max_bytes=100_000)
-        with opened(path, APPEND) as writer, opened(path, os.O_RDONLY) as reader:
-            fcntl.flock(reader, fcntl.LOCK_SH)
-            os.write(writer, bytes(200_000))
-            assert error_of(fcntl.flock, reader, fcntl.LOCK_UN) == "EDQUOT"
-            client.files.set_quota("top")
-            assert error_of(os.fsync, writer) == "EDQUOT"
-            os.write(writer, b" new")
-            os.fsync(writer)
-    assert stored(mounts) == b"old new"
-
-
-def test_each_writer_is_told_once_that_bytes_were_dropped(mounts: Mounts) -> None:
+def test_a_refused_unlock_drops_the_bytes_of_its_own_program_and_keeps_those_of_others(
+    mounts: Mounts,
+) -> None:
     path = mounts.hard / "file"
     with quorate.Client(mounts.cluster.url, timeout=60) as client, ExitStack() as stack:
-        client.files.set_quota("top", max_bytes=100_000)
-        first, second = (stack.enter_context(opened(path, APPEND)) for _ in range(2))
-        third = os.open(path, APPEND)
-        fcntl.flock(first, fcntl.LOCK_SH)
-        for writer in (first, second, third):
-            os.write(writer, bytes(50_000))
-        assert error_of(fcntl.flock, first, fcntl.LOCK_UN) == "EDQUOT"
-        assert not works(lambda: os.close(third))
+        client.files.set_quota("top", max_bytes=100)
+        locker, logger = (stack.enter_context(opened(path, APPEND)) for _ in range(2))
+        fcntl.flock(locker, fcntl.LOCK_EX)
+        os.write(locker, bytes(200))
+        assert error_of(fcntl.flock, locker, fcntl.LOCK_UN) == "EDQUOT"
+        assert error_of(os.fsync, locker) == "EDQUOT"
         append(path, b" new")  # this writer has lost nothing
-        for writer in (first, second):
-            assert error_of(os.fsync, writer) == "EDQUOT"
-            os.fsync(writer)
-    assert stored(mounts) == b"old new"
+        assert error_of(os.fsync, logger) == "EDQUOT"
+        for writer in (locker, logger):
+            os.fsync(writer)  # each is told once
+
+        fcntl.flock(locker, fcntl.LOCK_SH)
+        os.write(logger, b"x" * 200)
+        fcntl.flock(locker, fcntl.LOCK_UN)  # a reader's lock has nothing to do with these bytes
+        client.files.set_quota("top")
+        os.fsync(logger)
+    assert stored(mounts) == b"old new" + b"x" * 200
+
+
+def test_a_lock_stays_for_other_mounts_until_the_bytes_that_it_covered_have_appeared(
+    mounts: Mounts,
+) -> None:
+    path = mounts.hard / "file"
+    with quorate.Client(mounts.cluster.url, timeout=60) as client, ExitStack() as stack:
+        client.files.set_quota("top", max_bytes=100)
+        locker, logger = (stack.enter_context(opened(path, APPEND)) for _ in range(2))
+        elsewhere = stack.enter_context(opened(mounts.soft / "file", os.O_RDONLY))
+        fcntl.flock(locker, fcntl.LOCK_EX)
+        os.write(locker, b" locked ")
+        os.write(logger, b"x" * 200)
+        assert error_of(fcntl.flock, locker, fcntl.LOCK_UN) == "EDQUOT"
+        fcntl.flock(logger, fcntl.LOCK_SH)  # a weaker lock does not take its place
+        assert error_of(fcntl.flock, elsewhere, fcntl.LOCK_SH | fcntl.LOCK_NB) == "EAGAIN"
+        client.files.set_quota("top")
+        fcntl.flock(logger, fcntl.LOCK_UN)
+        fcntl.flock(elsewhere, fcntl.LOCK_SH)
+        assert os.pread(elsewhere, 300, 0) == b"old locked " + b"x" * 200
+        os.fsync(logger)
 
 
 def test_a_chunk_whose_only_copy_is_gone_is_reported_as_damage(mounts: Mounts) -> None:
@@ -132,7 +144,7 @@ def test_an_idle_reader_does_not_keep_expired_bytes(mounts: Mounts) -> None:
         async with quorate.AsyncClient(mounts.cluster.url, timeout=60) as client:
             await client.store.delete_range(WRITERS, prefix_end(WRITERS))
 
-    path = mounts.hard / "file"
+    path = mounts.soft / "file"
     with opened(path, os.O_RDONLY) as reader:
         writer = os.open(path, APPEND)
         os.write(writer, bytes(2 * HELD_BYTES))

@@ -1,7 +1,9 @@
 """The locks of `flock` and `fcntl`, which hold across mounts.
 
 Invariants: a program that gets a lock sees the newest bytes. What it has written appears before it
-gives up a lock, or never: after the loss of the lease, its open file only returns errors.
+gives up a lock, or never: after the loss of the lease, its open file only returns errors. If its
+bytes are refused, but mixed with those of other programs, other mounts see the lock until all
+have appeared.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import errno
 import itertools
 import logging
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -28,6 +30,7 @@ from quorate.drivers.mount.open_files import (
 )
 from quorate.drivers.mount.outages import persist
 from quorate.errors import (
+    FileChanged,
     LeaseNotFound,
     OutcomeUnknown,
     PermissionDenied,
@@ -90,6 +93,9 @@ class FileLocks:
         self.held: list[RangeLock] = []
         self.stored: list[RangeLock] | None = []
         """What the store has of them; None if a commit has failed."""
+        self.releasing: dict[RangeLock, int] = {}
+        """What was unlocked, by which handle. It stays stored until the bytes are published."""
+        self.is_retrying = False
         self.tenure: LockLease | None = None
         """The lease of what is stored. The file depends on it only once a program has a lock."""
         self.takers: dict[tuple[int, int], tuple[int, int]] = {}
@@ -203,7 +209,8 @@ class Locks:
                 raise error(errno.ENOLCK)
             own = [each for each in before if each.owner == wanted.owner]
             if not wanted.exclusive and conflict(wanted, own) and not locks.is_wal_index:
-                await self._publish(file, is_mapped=True)  # this lets readers in
+                # This lets readers in.
+                await self._publish(file, dict.fromkeys(own, taker[0]), is_mapped=True)
             if (blocker := await self._claim(locks, wanted, after)) is not None:
                 return blocker
             locks.takers[wanted.family, wanted.owner] = taker
@@ -227,7 +234,7 @@ class Locks:
         try:
             while True:
                 if (blocker := locks.blocker(wanted)) is None:
-                    if await self._write(locks, after):
+                    if await self._write(locks, [*after, *locks.releasing]):
                         locks.held = after
                         return None
                 elif is_fresh:
@@ -240,7 +247,7 @@ class Locks:
                 "%s can't be locked; that needs write permission and upgraded nodes: %s",
                 *(shown(file.editor.path), trouble),
             )
-            locks.stored = locks.claim(locks.held)
+            locks.stored = locks.claim([*locks.held, *locks.releasing])
             raise error(errno.ENOLCK) from trouble
         finally:
             if locks.stored is None:
@@ -328,6 +335,8 @@ class Locks:
             if after == locks.held:
                 return
             was_exclusive = any(each.exclusive for each in locks.held if each.overlaps(released))
+            for each in set(locks.held).difference(after):
+                locks.releasing[each] = locks.takers[each.family, each.owner][0]
             locks.held = after
             owners = {(each.family, each.owner) for each in after}
             locks.takers = {key: each for key, each in locks.takers.items() if key in owners}
@@ -335,7 +344,9 @@ class Locks:
                 is_mapped &= was_exclusive
                 await persist(partial(self._store_held, locks, is_mapped=is_mapped))
             except BaseException:
-                self._scope.clean_up(self._store_later(locks), "mount-unlock")
+                if not locks.is_retrying:
+                    locks.is_retrying = True
+                    self._scope.clean_up(self._store_later(locks), "mount-unlock")
                 raise
 
     async def _store_held(self, locks: FileLocks, *, is_mapped: bool) -> None:
@@ -343,11 +354,13 @@ class Locks:
         file = locks.file
         self._files.check(file)
         if locks.claim(locks.held) == locks.stored:
+            locks.releasing.clear()
             return
         if file.tree.tenure is not None:  # else nothing was written under a lock
-            await self._publish(file, is_mapped=is_mapped)
+            await self._publish(file, locks.releasing, is_mapped=is_mapped)
         while locks.companions and not locks.held:
             await self._unlock_companion(locks)
+        locks.releasing.clear()
         try:
             while not await self._write(locks, locks.held):
                 await locks.table.read(locks.tenure)
@@ -361,19 +374,29 @@ class Locks:
             try:
                 async with locks.changing:
                     await self._store_held(locks, is_mapped=False)
+                    locks.is_retrying = False
             except (QuorateError, OSError):
                 await asyncio.sleep(RETRY_SECONDS)
             else:
                 return
 
-    async def _publish(self, file: OpenFile, *, is_mapped: bool) -> None:
+    async def _publish(
+        self, file: OpenFile, released: Mapping[RangeLock, int], *, is_mapped: bool
+    ) -> None:
+        """Publish a file before some handles release their locks. After an error, these stay."""
         if is_mapped:
             await self._files.drop_pages(file)
         try:
             await self._files.publish(file)
         except (Refused, *LOSSES) as trouble:
-            await self._files.give_up(file, trouble)  # it must not appear after the lock has gone
-            raise
+            lockers = set(released.values())
+            may_pass = not isinstance(trouble, (FileChanged, PermissionDenied, *LOSSES))
+            if not (may_pass and (file.authors & file.handles) - lockers):
+                await self._files.give_up(file, trouble)  # it must not appear after the lock's end
+                raise
+            if file.authors & lockers or any(each.exclusive for each in released):
+                raise
+            # Only others have written, and not under these locks. The error is theirs.
 
     async def close(self, file: OpenFile, handle: int) -> None:
         """Give up the locks that belong to an open file, and not to a process."""
