@@ -209,21 +209,26 @@ def test_a_holder_whose_lock_has_expired_meanwhile_is_told_so(mounts: Mounts) ->
     assert (mounts.hard / "file").read_bytes() == b"old"
 
 
-def test_bytes_whose_permit_has_expired_are_reported_and_not_waited_for(mounts: Mounts) -> None:
+def test_bytes_whose_permit_has_expired_are_sent_again_or_else_reported(mounts: Mounts) -> None:
     async def expire_permits() -> None:
         async with quorate.AsyncClient(mounts.cluster.url, timeout=60) as client:
             await client.store.delete_range(WRITERS, prefix_end(WRITERS))
 
-    descriptor = os.open(mounts.hard / "file", os.O_RDWR)
-    os.write(descriptor, bytes(2 * HELD_BYTES))
-    asyncio.run(expire_permits())
+    data = Random(1).randbytes(HELD_BYTES + 100_000)
+    with (mounts.hard / "kept").open("wb", 0) as kept:
+        kept.write(data)
+        descriptor = os.open(mounts.soft / "file", os.O_RDWR)
+        os.write(descriptor, bytes(2 * HELD_BYTES))
+        asyncio.run(expire_permits())
+    is_same = (mounts.soft / "kept").read_bytes() == data
+    assert is_same
     assert error_of(os.fsync, descriptor) == "EIO"
     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
     assert error_of(os.pread, descriptor, 1, 0) == "EIO"
     assert error_of(os.close, descriptor) == "EIO"
-    until(lambda: (mounts.hard / "file").stat().st_size == len(b"old"))
-    (mounts.hard / "file").write_bytes(b"again")
-    assert (mounts.soft / "file").read_bytes() == b"again"
+    until(lambda: (mounts.soft / "file").stat().st_size == len(b"old"))
+    (mounts.soft / "file").write_bytes(b"again")
+    assert (mounts.hard / "file").read_bytes() == b"again"
 
 
 def test_a_long_read_goes_on_after_an_outage(mounts: Mounts) -> None:

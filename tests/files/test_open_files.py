@@ -93,6 +93,30 @@ def test_an_editor_goes_on_after_an_outage_of_minutes() -> None:
     with_two_clients(body)
 
 
+def test_editors_with_local_copies_outlive_their_permit() -> None:
+    data = random.Random(1).randbytes(MIB + 100)
+
+    async def body(_: Cluster, files: Files, other: Files) -> None:
+        files.access = files.access._replace(keeps_copies=True)
+        editors = [await files.editor(f"a/{name}", create=True) for name in "123"]
+        for editor in editors:
+            await editor.write(b"stored")
+            await editor.finish()
+            await editor.write(data)
+            await editor.send()  # this upload stays unfinished
+        permit = await files.access.permit(("a", "1"))
+        await other.tree.store.revoke(permit.lease)
+        await asyncio.sleep(130)  # the nodes delete what they have
+        assert await editors[0].read(0, 10) == b"stored" + data[:4]
+        await editors[1].write(b"S", 0)
+        for editor in editors:
+            await editor.publish()
+        found = [await other.read(f"a/{name}") for name in "123"]
+        assert [(each[:6].lower(), each[6:] == data) for each in found] == 3 * [(b"stored", True)]
+
+    with_two_clients(body)
+
+
 def test_without_a_temporary_file_only_restarts_break_an_upload(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

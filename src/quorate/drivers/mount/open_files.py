@@ -53,6 +53,8 @@ QUEUED_SECONDS: Final = 0.25
 on one fsync of a file at a time, and each would wait for the whole timeout."""
 HELD_BYTES: Final = 256 * 1024 * 1024
 """How much of all files together may wait in memory for the nodes."""
+COPIED_BYTES: Final = 256 * 1024 * 1024
+"""A hard mount publishes a file after so many bytes, since it keeps them in `TMPDIR` until then."""
 DIRTY_CHECK_BYTES: Final = 32 * 1024 * 1024
 """Check the amount of dirty data after this many written bytes."""
 UNASKED_BYTES: Final = 8 * 1024 * 1024
@@ -313,7 +315,8 @@ class OpenFiles:
         Raises the error that keeps earlier ones from appearing, unless these are of mapped memory.
         """
         file = self._handles[handle].file
-        if file.is_overdue and not is_mapped:
+        is_copy_full = self._access.keeps_copies and file.written_bytes >= COPIED_BYTES
+        if (file.is_overdue or is_copy_full) and not is_mapped:
             await self.publish(file)
         async with file.committing:
             if not is_mapped:

@@ -283,7 +283,8 @@ def serve(  # noqa: PLR0913  the arguments of the command
         if patient is not None:
             names = copy.copy(names)  # both share what is known of names
             names.store = patient.tree.store
-        operations = Operations(files.access, names, root, channel, publish_delay)
+        access = files.access._replace(keeps_copies=patient is not None)
+        operations = Operations(access, names, root, channel, publish_delay)
         operations.system.is_shared = allow_other
         return await Session(channel, operations, timeout if patient is None else None, ready).run()
 

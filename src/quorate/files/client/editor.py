@@ -41,8 +41,9 @@ from quorate.files.client.in_doubt import InDoubtCommit, content_in
 from quorate.files.client.indexes import Sources, sources_of
 from quorate.files.client.layout import Layout
 from quorate.files.client.locating import locate, moved_extents
+from quorate.files.client.replay_buffer import LocalCopy
 from quorate.files.client.tree import Found, Path, Stage, Tree, shown
-from quorate.files.client.upload import Permit, Upload
+from quorate.files.client.upload import Permit, PermitEnded, Upload
 from quorate.files.client.writers import BeginUpload
 from quorate.files.entries import (
     BLOCK_BYTES,
@@ -85,6 +86,8 @@ class Access(NamedTuple):
     begin_upload: BeginUpload
     permit: Callable[[Path], Awaitable[Permit]]
     holds: Holds
+    keeps_copies: bool = False
+    """Whether editors keep what they send until it is published, and so outlive their permits."""
 
 
 class _StaleError(Exception):
@@ -207,7 +210,37 @@ class FileEditor:
     @property
     def is_expired(self) -> bool:
         """Whether uploaded data has expired, so that it can no longer be published."""
-        return any(each.permit.ended for each in self._unpublished)
+        return any(each.permit.ended and not _has_copy(each) for each in self._unpublished)
+
+    def _to_renew(self) -> list[Upload]:
+        """Return the uploads that have expired, if all of them can be sent again."""
+        return [] if self.is_expired else [each for each in self._unpublished if each.permit.ended]
+
+    async def _begin_upload(self) -> Upload:
+        upload = await self._access.begin_upload(self.path)
+        upload.copy = LocalCopy() if self._access.keeps_copies else None
+        return upload
+
+    async def _renew(self) -> None:
+        """Send expired extents again. They keep their numbers, so no slice or index changes."""
+        for old in self._to_renew():
+            numbers = [n for n, extent in self._extents.items() if extent.id == old.file]
+            if old is self._upload:
+                numbers = [self._uploading]
+            new = await self._begin_upload()
+            try:
+                for piece in old.copy or ():
+                    await new.write(piece)
+                for extent in await new.finish():
+                    self._extents.update(dict.fromkeys(numbers, extent))
+            except BaseException:
+                await new.give_up()
+                raise
+            if old is self._upload:
+                self._upload, self._uploading = None, HOLE
+            self._unpublished[self._unpublished.index(old)] = new
+            if self._doubt is None:  # else a commit may have published it
+                await old.give_up()
 
     def shown(self) -> Entry:
         """Return the entry as it is with all changes, but for the extents."""
@@ -218,6 +251,9 @@ class FileEditor:
 
     async def read(self, start: int = 0, end: int | None = None) -> bytes:
         """Return the bytes from `start` to `end`, including unpublished changes."""
+        if self._to_renew():
+            async with self._lock:
+                await self._renew()
         until = asyncio.get_running_loop().time() + self._access.router.timeout
         try:
             return await self._read(start, end)
@@ -374,8 +410,18 @@ class FileEditor:
         """End a commit whose outcome is unknown, so that later changes are apart from its own."""
         if self._doubt is not None:
             await self._publish(lambda entry: entry)
+        await self._renew()
 
     async def _publish(self, adjust: Callable[[Entry], Entry]) -> int:
+        while True:
+            await self._renew()
+            try:
+                return await self._try_publish(adjust)
+            except PermitEnded:
+                if not self._to_renew():
+                    raise
+
+    async def _try_publish(self, adjust: Callable[[Entry], Entry]) -> int:
         await self._finish()
         is_first = True
         while True:
@@ -411,7 +457,7 @@ class FileEditor:
         return fetch(self._access.router, (self._place(self._sources, part) for part in parts))
 
     async def _store(self, pieces: AsyncGenerator[bytes | memoryview, None]) -> int:
-        upload, small = await self._access.begin_upload(self.path), bytearray()
+        upload, small = await self._begin_upload(), bytearray()
         try:
             async with aclosing(pieces):
                 async for piece in pieces:
@@ -517,6 +563,7 @@ class FileEditor:
     async def send(self) -> None:
         """Send the buffered bytes to the nodes, without publishing them."""
         async with self._lock:
+            await self._renew()
             if self._held:
                 await self._send()
 
@@ -554,7 +601,7 @@ class FileEditor:
             await self._end_upload()
         upload, number = self._upload, self._uploading
         if upload is None:
-            upload, number = await self._access.begin_upload(self.path), next(self._numbers)
+            upload, number = await self._begin_upload(), next(self._numbers)
         sent: list[tuple[int, Slice]] = []
         held = [each for each in self._layout if each[1].extent == HELD]
         try:
@@ -749,6 +796,10 @@ class FileEditor:
             await (self.publish() if error is None else self.give_up())
         finally:
             self.release()
+
+
+def _has_copy(upload: Upload) -> bool:
+    return upload.copy is not None and upload.copy.pieces.is_whole
 
 
 def _check_place(place: int) -> None:

@@ -17,6 +17,8 @@ from quorate.files.requests import PIECE_BYTES
 from quorate.platforms.files import read_at, write_at
 
 MEMORY_PIECES: Final = 4
+COPY_BYTES_MAX: Final = 512 * 1024 * 1024
+"""A larger upload gives up its local copy, rather than fill the disk of `TMPDIR`."""
 
 
 class ReplayBuffer:
@@ -69,3 +71,25 @@ class ReplayBuffer:
         self.is_whole, self._pieces = False, []
         if self._close is not None:
             self._close()
+
+
+class LocalCopy:
+    """All bytes of an upload, so that they can be sent again after the nodes have deleted them."""
+
+    def __init__(self) -> None:
+        self.pieces = ReplayBuffer()
+        self._rest = bytearray()
+
+    def add(self, data: memoryview) -> None:
+        """Keep more bytes, if possible."""
+        self._rest += data
+        while len(self._rest) >= PIECE_BYTES:
+            self.pieces.add(bytes(self._rest[:PIECE_BYTES]))
+            del self._rest[:PIECE_BYTES]
+        if self.pieces.size > COPY_BYTES_MAX:
+            self.pieces.clear()
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the bytes. Raises Unavailable if they can't be read."""
+        yield from (piece for _, piece in self.pieces)
+        yield bytes(self._rest)

@@ -16,7 +16,7 @@ from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import Place, fetch
 from quorate.files.client.late_nodes import Grace
-from quorate.files.client.replay_buffer import ReplayBuffer
+from quorate.files.client.replay_buffer import LocalCopy, ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
 from quorate.runtime.concurrency.tasks import TaskScope, shielded
@@ -102,6 +102,8 @@ class Upload:
         """How many bytes it has taken."""
         self.replays = True
         """Whether to keep unfinished chunks. A caller that retries by itself saves that."""
+        self.copy: LocalCopy | None = None
+        """Set it before the first write to keep all bytes here too."""
         self.is_closed = False
         """Whether `finish` was called: it takes no more bytes."""
         self._router = router
@@ -130,6 +132,8 @@ class Upload:
             else:
                 self._held.append(bytes(part))  # the caller may use its buffer again
             self.size += len(part)
+            if self.copy is not None:
+                self.copy.add(part)
 
     async def finish(self) -> tuple[Extent, ...]:
         """Wait until all is on the disks, and return what the file consists of."""
