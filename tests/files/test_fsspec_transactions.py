@@ -74,6 +74,21 @@ def test_a_thread_that_may_or_may_not_work_for_a_transaction_is_refused(fs: Any)
     assert fs.find("t") == ["t/later"]
 
 
+def test_a_pooled_thread_that_has_left_the_context_of_its_transaction_is_refused(fs: Any) -> None:
+    with fs.transaction, pytest.raises(InvalidRequest, match="another thread"):
+        contextvars.Context().run(fs.pipe, "t/unclear", b"1")
+
+
+def test_threads_share_connections_only_with_the_same_configuration(
+    fs: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fs.pipe("t/file", b"1")
+    monkeypatch.setitem(fsspec.config.conf, "quorate", {"timeout": 7})
+    other = fsspec.filesystem("quorate")
+    assert not other.exists("t")  # each client of memory: has its own store
+    other.close()
+
+
 def test_a_worker_with_the_context_of_a_transaction_writes_in_it(fs: Any) -> None:
     with fs.transaction:
         in_thread(contextvars.copy_context().run, fs.pipe, "t/1", b"1")

@@ -109,7 +109,8 @@ class _ByLogin(type(AsyncFileSystem)):  # type: ignore[misc]  # fsspec has no ty
                 options[name] = {each: fields[each] for each in sorted(fields) if fields[each]}
         system = super().__call__(*arguments, **options)
         if not options.get("skip_instance_cache") and not system.asynchronous:
-            key = tokenize(cls, os.getpid(), cls.environment, **dict(sorted(options.items())))
+            given = sorted(system.storage_options.items())  # also those of fsspec's configuration
+            key = tokenize(cls, os.getpid(), cls.environment, given)
             system.transactions.peers = _shared.setdefault(key, system.transactions.peers)
         return system
 
@@ -164,6 +165,12 @@ class QuorateFileSystem(AsyncFileSystem, metaclass=_ByLogin):
         self._timeout = timeout
         self._files_url = os.environ.get("QUORATE_FILES", "") if files is None else files
         self.transactions = Transactions(_Connections())
+
+    @classmethod
+    def clear_instance_cache(cls) -> None:
+        """Let the next file system be a new object, with new connections."""
+        super().clear_instance_cache()
+        _shared.clear()
 
     @property
     def _clients(self) -> dict[asyncio.AbstractEventLoop, AsyncClient]:

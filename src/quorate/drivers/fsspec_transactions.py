@@ -60,7 +60,7 @@ class Transactions:
     def for_change(self) -> FsspecTransaction | None:
         """Return the transaction of a change. Raises InvalidRequest if that is unclear."""
         found, origin = self.current(), _origin.get() or _Origin(threading.get_ident())
-        if found is None and any(each.thread != origin.thread for each in [*self.open]):
+        if found is None and not all(each.is_other_task(origin.thread) for each in [*self.open]):
             raise InvalidRequest(
                 "another thread has a transaction on this file system object. To work in it, run "
                 "this thread's function with contextvars.copy_context().run. To work outside of "
@@ -99,6 +99,10 @@ class FsspecTransaction(Transaction):
     def is_running(self) -> bool:
         """Whether its thread is not busy with another task."""
         return self._task is None or asyncio.current_task(self._task.get_loop()) is self._task
+
+    def is_other_task(self, thread: int) -> bool:
+        """Return whether it is a live task's in this thread, and so no concern of the others."""
+        return thread == self.thread and self._task is not None and not self._task.done()
 
     def start(self) -> None:
         """Begin it for the calling thread or task. Raises InvalidRequest."""
