@@ -60,7 +60,8 @@ async def watch_directory(
     try:
         if not able.past_revisions and (started := getattr(watch, "started", None)):
             with suppress(TimeoutError):  # other calls must not wait for ever behind it
-                await asyncio.wait_for(started(), START_SECONDS)
+                async with asyncio.timeout(START_SECONDS):
+                    await started()
         begun.set()
         reached = 0
         while True:
