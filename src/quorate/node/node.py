@@ -111,6 +111,7 @@ from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext
 from quorate.runtime.wal import RecoveredGroup, Wal
 from quorate.store.health import DISK_FULL, DISK_HANGS, FULL, STORE
+from quorate.store.ownership import OWNERSHIP
 from quorate.store.port import Limits
 
 VERSION: Final = importlib.metadata.version("quorate")
@@ -553,6 +554,7 @@ class Node:
     def _open_services(self, logs: dict[int, RecoveredGroup], entries: Sequence[Entry]) -> None:
         node, group = self._identity.node_id, self._group
         replay = Replay(group, self._machine, entries)
+        self._requests.knows_seal = replay.follow_key(OWNERSHIP)
         peers = Peers(node, VERSIONS)
         peers.is_linked = lambda peer: self._links.is_up(peer)  # noqa: PLW0108  the links come later
         peers.is_suspected = self._is_suspected

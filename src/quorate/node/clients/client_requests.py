@@ -88,6 +88,7 @@ FULL: Final = Refusal(
     "too many nodes have full disks, so no data can be added: delete data, or free some space on "
     "them",
 )
+REPLAYING: Final = Refusal(RefusalCode.UNAVAILABLE, "the node is still starting: try again")
 
 Answer: TypeAlias = (
     ReadDone
@@ -142,6 +143,10 @@ class ClientRequests:
         self._backups = BackupStreams()
         self._scans = ScanQueue()
         self._seal = Seal(hub.machine)
+        self.knows_seal: Callable[[], bool] = lambda: True
+        """Whether a node that starts has replayed the last change of the store's ownership."""
+        self._early_writes: list[Callable[[], None]] = []
+        """Those that came before this leader had applied the entries of earlier ones."""
         self._handlers: dict[type, Callable[[Connection, Any], None]] = {
             Write: self._write,
             ReadAll: self._read,
@@ -176,6 +181,8 @@ class ClientRequests:
         self, service: Service, connection: Connection, request: Any, *, is_current: bool = False
     ) -> None:
         rights = self._authenticator.rights(connection)
+        if not self.knows_seal():
+            raise CommandRefusedError(REPLAYING)
         self._seal.check()
         try:
             if rights is not None and not rights.root:
@@ -251,8 +258,10 @@ class ClientRequests:
         return True
 
     def deliver_events(self) -> None:
-        """Send new watch events to all clients that keep up."""
+        """Send new watch events to all clients that keep up. Call it after applying entries."""
         self._watch_streams.deliver()
+        if self._early_writes and self._group.is_current_leader:
+            asyncio.get_running_loop().call_soon(self._propose_early_writes)
         if (refusal := self._seal.refusal()) is not None:
             for connection in self._watch_streams:
                 subscriber = self._watch_streams.number(connection)
@@ -262,6 +271,7 @@ class ClientRequests:
 
     def stepped_down(self) -> None:
         """Notify all clients that this node no longer leads, so that they find the new leader."""
+        asyncio.get_running_loop().call_soon(self._propose_early_writes)  # which are refused now
         for connection in self._watch_streams:
             self._fail(connection, 0, RefusalCode.NOT_LEADER, "this node is no longer the leader")
 
@@ -273,6 +283,7 @@ class ClientRequests:
     def close(self) -> None:
         """Stop the timer, and drop the requests that wait."""
         self._scans.close()
+        self._early_writes.clear()
         self._watch_streams.close()
 
     def writable_again(self, connection: Connection) -> None:
@@ -446,6 +457,12 @@ class ClientRequests:
     def _propose(
         self, connection: Connection, request: Write, envelope: Envelope, visits: int
     ) -> None:
+        if self._group.raft.role is Role.LEADER and not self._group.is_current_leader:
+            # A seal, or its end, may be among the entries that are still to be applied.
+            self._early_writes.append(partial(self._propose, connection, request, envelope, visits))
+            return
+        if self._early_writes:
+            self._propose_early_writes()
         if (refusal := self._seal.refusal_of_write(request)) is not None:
             self._refuse(connection, request.id, refusal)
             return
@@ -454,6 +471,11 @@ class ClientRequests:
         if visits > FREE_VISITS:
             answered = partial(_both, answered, self._scans.begin(visits))
         self._group.propose(envelope, partial(self._answer_write, connection, request, answered))
+
+    def _propose_early_writes(self) -> None:
+        writes, self._early_writes = self._early_writes, []
+        for propose in writes:
+            propose()
 
     def _enqueue(self, queue: Hashable, job: Job, connection: Connection, request: int) -> None:
         if not self._scans.add(queue, job):
