@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from unittest.mock import patch
 
 import pytest
 from tests.conformance.cluster import ROOT, Cluster
 
 from quorate import Credentials, StoreSealed, handover
-from quorate.kv.machine import KeyValueMachine
-from quorate.runtime.host import raft_group
 from quorate.store.ownership import current_ownership
 
 pytestmark = pytest.mark.slow
@@ -37,35 +35,31 @@ def test_a_write_whose_answer_was_lost_before_the_seal_is_not_refused() -> None:
 
 
 @pytest.mark.parametrize("is_lifted", [False, True])
-def test_a_node_that_replays_its_log_goes_by_the_last_seal(
-    monkeypatch: pytest.MonkeyPatch, *, is_lifted: bool
-) -> None:
+def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> None:
     async def test(cluster: Cluster) -> None:
-        async with cluster.client() as client:
-            calls = lambda: client.kv.put("a", ""), lambda: client.database("d").execute("VACUUM")
-            for _ in range(100):
-                await client.kv.put("before", "")
-            await calls[1]()
-            await handover.seal(client.store, NEW, "id")
-            for _ in range(100):
-                await handover.seal(client.store, NEW, "id")
+        async with cluster.client(timeout=30) as client:
+            await client.kv.put("a", "")
             if is_lifted:
-                await handover.take(client.store, cluster.process.ports.randomness)
-            for call in calls:
-                (node,) = cluster.nodes
-                node.kill()
-                node.start()
-                with nullcontext() if is_lifted else pytest.raises(StoreSealed):
-                    await call()
+                await handover.seal(client.store, NEW, "id")
+            await asyncio.sleep(1)
+            leader = await cluster.leader_of("store")
+            others = [node for node in cluster.nodes if node is not leader]
+            with ExitStack() as behind:
+                for node in others:
+                    behind.enter_context(patch.object(node.node._group, "_apply"))
+                if is_lifted:
+                    await handover.take(client.store, cluster.process.ports.randomness)
+                else:
+                    await handover.seal(client.store, NEW, "id")
+                leader.kill()
+                writing = asyncio.ensure_future(client.kv.put("b", ""))
+                await asyncio.sleep(3)
+            for node in others:
+                node.process.loop.call_soon(node.node._group._apply)
+            with nullcontext() if is_lifted else pytest.raises(StoreSealed):
+                await writing
 
-    def slowly(*arguments):
-        asyncio.get_running_loop().pause(5_000_000)
-        return apply(*arguments)
-
-    apply = KeyValueMachine.apply
-    monkeypatch.setattr(KeyValueMachine, "apply", slowly)
-    monkeypatch.setattr(raft_group, "APPLY_SLICE_NS", -1)
-    Cluster(1).run(test)
+    Cluster().run(test)
 
 
 def test_a_seal_outlasts_restarts_and_shows_to_every_user() -> None:
