@@ -20,7 +20,6 @@ from typing import Final, NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
 
-from quorate import handover
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.errors import (
     AccountFault,
@@ -32,6 +31,10 @@ from quorate.errors import (
     QuorateError,
     UnsupportedByEngine,
 )
+from quorate.handover.copies import begin_copy, finish_copy
+from quorate.handover.revisions import can_reach, reach
+from quorate.handover.sealing import Successor, allow_writes, seal, stop_writes
+from quorate.handover.takeover import become_owner
 from quorate.recipes.changes import read_range
 from quorate.runtime.real.ports import RealRandomness
 from quorate.store import backup_keys
@@ -63,8 +66,6 @@ FILES_PROGRESS: Final = PROGRESS + b"-files"
 """Written with each file that is copied, so that later files are known to be a program's."""
 NOT_COPIED: Final = (PROGRESS, OWNERSHIP, backup_keys.ROOT)
 """How the keys begin that are about one store. The target lacks most of what backups have."""
-RAISED_BY_WRITES_MAX: Final = 100_000
-"""etcd and ZooKeeper raise their revisions only by writes. So many take about a minute."""
 OPERATIONS: Final = 100
 COMMIT_BYTES: Final = 1024 * 1024
 """The limits of one commit. etcd allows 128 operations and 1.5 MiB."""
@@ -93,14 +94,6 @@ class Place(LeaseStore, HasAccounts, Protocol):
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Watch a range."""
-
-
-@runtime_checkable
-class CanRaise(Protocol):
-    """A store whose revision can be raised."""
-
-    async def raise_revision(self, revision: int) -> int:
-        """Set the revision to at least `revision`, and return it."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -148,6 +141,8 @@ class MigrationOptions(NamedTuple):
     own_places: tuple[bytes, ...] = ()
     """The records of the files and maps that the target gets copies of, instead of sharing them."""
     may_reset_tokens: bool = True
+    is_recorded: bool = False
+    """Whether the target gets a record of its ownership even if it shares nothing."""
 
 
 class Migration:
@@ -175,8 +170,7 @@ class Migration:
         self._name = name
         self._left_out = (*left_out, *NOT_COPIED)
         self._options = options or MigrationOptions()
-        self._id = ""
-        """That of the target."""
+        self._successor = Successor(self._options.successor_url, "")
         self._is_sealing = False
         self._rest = rest
         self._told = told
@@ -200,14 +194,14 @@ class Migration:
         try:
             report = await self._run(cut_over)
             if self._is_sealing and not (await read_ownership(self._target))[0].is_unfinished:
-                await handover.seal(self._source, self._options.successor_url, self._id)
-                await handover.take(self._target, RealRandomness())
+                await seal(self._source, self._successor)
+                await become_owner(self._target)
                 self._is_sealing = False
             return report
         finally:
             with suppress(QuorateError):
                 if self._is_sealing and (await read_ownership(self._target))[0].is_unfinished:
-                    await handover.allow_writes(self._source, self._id)
+                    await allow_writes(self._source, self._successor)
 
     async def _run(self, cut_over: asyncio.Event) -> Report:
         source, target = self._source, self._target
@@ -218,8 +212,8 @@ class Migration:
                 "writers, and use --once"
             )
         progress = await self._begin()
-        self._id = await handover.begin_copy(target, RealRandomness())
-        await self._raise(progress.revision)
+        self._successor = self._successor._replace(id=await begin_copy(target, RealRandomness()))
+        await reach(target, progress.revision)
         needed: tuple[str, ...] = ()
         if isinstance(source, HasAccounts) and isinstance(target, HasAccounts):
             needed = await move_accounts(source.accounts, target.accounts)
@@ -252,7 +246,7 @@ class Migration:
     async def _stop_writers(self) -> None:
         if self._options.successor_url and not self._is_sealing:
             self._is_sealing = True
-            await handover.stop_writes(self._source, self._options.successor_url, self._id)
+            await stop_writes(self._source, self._successor)
 
     async def _begin_again(self) -> Progress:
         self._copied = self._total = 0
@@ -277,8 +271,7 @@ class Migration:
         if (await read_page(self._target, FIRST)).items:
             raise InvalidRequest("the target already has keys: use an empty store")
         progress = Progress(self._name, await self._source_revision())
-        is_too_far = await self._gap(progress.revision) > RAISED_BY_WRITES_MAX
-        if is_too_far and not self._options.may_reset_tokens:
+        if not (self._options.may_reset_tokens or await can_reach(self._target, progress.revision)):
             raise InvalidRequest(
                 "the target can't continue the source's revisions, so fencing tokens would go "
                 "back. Empty your queues, reset the resources that remember tokens, and pass "
@@ -293,24 +286,6 @@ class Migration:
         for item in (await read_range(self._target, query))[0]:
             if not item.lease and not item.key.startswith((*self._left_out, TRANSACTIONS)):
                 raise changed_target(f"the key {item.key[:80]!r}")
-
-    async def _raise(self, revision: int) -> bool:
-        """Raise the target's revision, and so its fencing tokens, above those of the source."""
-        if isinstance(self._target, CanRaise):
-            await self._target.raise_revision(revision)
-            return True
-        keys = [PROGRESS + b"-%d" % number for number in range(OPERATIONS)]
-        while 0 < (gap := await self._gap(revision)) <= RAISED_BY_WRITES_MAX:
-            await asyncio.gather(*(self._target.put(key, b"") for key in keys[:gap]))
-        await self._target.commit(then=[Delete(key) for key in keys])
-        return gap <= 0
-
-    async def _gap(self, revision: int) -> int:
-        """Return how many writes the target needs to reach a revision."""
-        if isinstance(self._target, CanRaise):
-            return 0
-        query = Range(PROGRESS, PROGRESS + b"\0", content=Content.KEYS)
-        return revision - (await self._target.range(query)).revision
 
     async def _copy_page(self, progress: Progress) -> Progress:
         """Copy the next keys after the cursor, with their current values."""
@@ -421,7 +396,7 @@ class Migration:
         await self._restore_order_of_messages()
         if self._leases is not None:
             await self._leases.renew(float("inf"))
-        rises = await self._raise(progress.revision)
+        rises = await reach(self._target, progress.revision)
         source, keys, left_out = await _digest(
             self._source, PROGRESS, self._left_out, with_leases=self._leases is not None
         )
@@ -442,13 +417,13 @@ class Migration:
 
     async def _finish(self, progress: Progress) -> None:
         await self._commit([], msgspec.structs.replace(progress, is_equal=True))
-        await handover.finish_copy(
+        await finish_copy(
             self._target,
             (await read_ownership(self._source))[0],
             [self._options.source_url or self._name],
             own=self._options.own_places,
             last=[Delete(PROGRESS), Delete(FILES_PROGRESS)],
-            has_backups=False,
+            is_recorded=self._options.is_recorded,
         )
 
     async def _restore_order_of_messages(self) -> None:

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 from tests.ownership.shop import Operator
 
-from quorate import handover
 from quorate.engines import seal_check
+from quorate.handover import sealing
 
 
 @pytest.fixture
@@ -12,6 +12,6 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> 
     """An operator whose handovers wait less. All clients are in this process, and follow suit."""
     monkeypatch.setattr(seal_check, "FRESH_SECONDS", 0.1)
     monkeypatch.setattr(seal_check, "WATCHED_SECONDS", 0.2)
-    for module in (seal_check, handover):
+    for module in (seal_check, sealing):
         monkeypatch.setattr(module, "VALID_SECONDS", 0.3)
     return Operator(capsys)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -21,9 +22,11 @@ from tests.shared_servers import SharedServers
 from tests.transactions.working import all_ended, eventually, left_by_the_dead, worker
 from tests.waiting import until
 
-from quorate import AsyncClient, Client, ConfigurationError, OutcomeUnknown, StoreSealed
+from quorate import AsyncClient, Client, ConfigurationError, OutcomeUnknown, StoreSealed, migration
 from quorate.files.client.migration import FileMigration
-from quorate.ledger.records import Part, PartKind
+from quorate.handover.sealing import stop_writes
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind, Transaction
 from quorate.migration import Migration
 from quorate.protocol.commit import PartState, Phase
 from quorate.transactions.enlisting import branches
@@ -138,9 +141,57 @@ def test_a_handover_that_fails_unseals_its_source(
     assert run("kv", "get", "a", "--url", new).out.strip() == "2"
 
 
+@pytest.mark.parametrize("step", ["seal", "become_owner"])
+def test_a_handover_that_was_interrupted_at_its_end_can_be_run_again_and_reversed(
+    run: Operator, old: str, new: str, step: str
+) -> None:
+    run("kv", "put", "a", "1", "--url", old)
+    with patch.object(migration, step, side_effect=ConfigurationError("killed")):
+        run.refusal("migrate", "--once", "--handover", old, new)
+    run("migrate", "--once", "--handover", old, new)
+    assert new in run.refusal("kv", "get", "a", "--url", old)
+    run("owner", "take", "--url", old, "--from", new)
+    assert old in run.refusal("kv", "get", "a", "--url", new)
+
+
+@pytest.mark.parametrize("options", [(), ("--copy",)])
+def test_a_copy_of_plain_keys_seals_its_source_when_it_takes_over(
+    run: Operator, old: str, new: str, options: tuple[str, ...]
+) -> None:
+    run("kv", "put", "a", "1", "--url", old)
+    run("migrate", "--once", *options, old, new)
+    with Client(old) as client:
+        token = max(client.kv.put("a", "2") for _ in range(50))
+    run("owner", "take", "--url", new, "--from", old)
+    assert new in run.refusal("kv", "get", "a", "--url", old)
+    with Client(new) as client:
+        assert client.kv.put("a", "3") > token
+
+
+def test_a_commit_without_an_answer_is_not_undone_because_of_a_seal() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            ledger = Ledger(client.store, "0" * 26, Transaction(Phase.OPEN))
+            errors = [OutcomeUnknown("no answer"), StoreSealed("handed over")]
+            with (
+                patch.object(client.store, "commit", side_effect=errors),
+                pytest.raises(OutcomeUnknown),
+            ):
+                await ledger.write(Transaction(Phase.COMMITTING))
+
+    asyncio.run(main())
+
+
 def test_a_handover_strands_no_data_in_the_sealed_source(run: Operator, old: str, new: str) -> None:
-    run("sql", "shop", "CREATE TABLE t(a)", "--url", old)
-    assert "'shop'" in run.refusal("migrate", "--once", "--handover", old, new)
+    async def create_first(store: object, successor: object) -> None:
+        async with AsyncClient(old) as client:
+            await client.database("shop").execute("CREATE TABLE t(a)")
+        await stop_writes(store, successor)
+
+    run("kv", "put", "a", "1", "--url", old)
+    with patch.object(migration, "stop_writes", create_first):
+        assert "'shop'" in run.refusal("migrate", "--once", "--handover", old, new)
+    assert "'shop'" in run.refusal("migrate", "--once", "--handover", old, f"{new}2")
     run("sql", "shop", "INSERT INTO t VALUES (1)", "--url", old)
 
 

@@ -6,13 +6,15 @@ import asyncio
 import json
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from tests.conformance.cluster import Cluster
 from tests.ownership.shop import CHARGES, Operator, queue_order, work_off
 
-from quorate import Client, StoreSealed
+from quorate import Client, StoreSealed, Unavailable
 from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate.handover import takeover
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -110,9 +112,67 @@ def test_going_back_from_a_handover_seals_the_successor(stores: Stores, run: Ope
     stores.restore("--handover")
     assert "still answers" in run.refusal("owner", "take", "--url", stores.old)
     assert "itself" in run.refusal("owner", "take", "--url", stores.old, "--from", stores.old)
+    with Client(stores.new) as client:
+        token = client.kv.put("token", "")
     run("owner", "take", "--url", stores.old, "--from", stores.new)
+    with Client(stores.old) as client:
+        assert client.kv.put("token", "") > token
     assert (stores.state(stores.old), stores.state(stores.new)) == ("owner", "sealed")
     run("kv", "put", "name", "back", "--url", stores.old)
+
+
+@pytest.mark.parametrize("way", ["forward", "back"])
+def test_a_transaction_that_the_other_store_has_finished_is_parked(
+    stores: Stores, run: Operator, way: str
+) -> None:
+    order = queue_order(stores.old)
+    stores.save(stores.old)
+    if way == "forward":
+        work_off(stores.old)
+        assert "1 open transactions are parked" in stores.restore("--handover")
+    else:
+        stores.restore("--handover")
+        work_off(stores.new)
+        assert "parked" in run("owner", "take", "--url", stores.old, "--from", stores.new).out
+    work_off(stores.new if way == "forward" else stores.old)
+    assert CHARGES[order] == 1
+
+
+def test_a_copy_of_a_rehearsal_seals_nothing_while_production_answers(
+    stores: Stores, run: Operator
+) -> None:
+    stores.save(stores.old)
+    stores.restore()
+    second, unrelated = f"{stores.new}2", f"{stores.new}3"
+    restore = "backup", "restore", stores.place, "--backup", stores.save(stores.new)
+    assert "only as a copy" in run.refusal(*restore, "--handover", "--url", second)
+    run("kv", "put", "a", "", "--url", unrelated)
+    for other in (stores.new, unrelated):
+        assert "still answers" in run.refusal("owner", "take", "--url", second, "--from", other)
+    states = map(stores.state, (stores.old, stores.new, second, unrelated))
+    assert [*states] == ["owner", "copy", "copy", "owner"]
+
+
+def test_an_original_that_comes_back_can_be_sealed_later(stores: Stores, run: Operator) -> None:
+    stores.save(stores.old)
+    (directory := Path(stores.old.removeprefix("file:"))).rename(
+        away := directory.with_name("away")
+    )
+    assert "does not answer" in stores.restore("--handover")
+    away.rename(directory)
+    run("owner", "take", "--url", stores.new, "--from", stores.old)
+    assert stores.state(stores.old) == "sealed"
+
+
+@pytest.mark.parametrize("step", ["seal", "become_owner"])
+def test_a_handover_that_was_interrupted_can_be_run_again(
+    stores: Stores, run: Operator, step: str
+) -> None:
+    stores.save(stores.old)
+    with patch.object(takeover, step, side_effect=Unavailable("killed")):
+        run.refusal("backup", "restore", stores.place, "--handover", "--url", stores.new)
+    stores.restore("--handover")
+    assert (stores.state(stores.old), stores.state(stores.new)) == ("sealed", "owner")
 
 
 def test_a_second_handover_of_one_backup_seals_the_first_successor(

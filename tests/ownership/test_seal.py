@@ -9,7 +9,9 @@ from unittest.mock import patch
 import pytest
 from tests.conformance.cluster import ROOT, Cluster
 
-from quorate import Credentials, StoreSealed, handover
+from quorate import Credentials, StoreSealed
+from quorate.handover.copies import disown
+from quorate.handover.sealing import Successor, seal, stop_writes
 from quorate.store.ownership import current_ownership
 
 pytestmark = pytest.mark.slow
@@ -24,7 +26,7 @@ def test_a_write_whose_answer_was_lost_before_the_seal_is_not_refused() -> None:
             with patch.object(leader.node._requests, "_answer_write"):
                 writing = asyncio.ensure_future(client.kv.put("b", ""))
                 await asyncio.sleep(0.05)
-            await handover.stop_writes(operator.store, NEW, "id")
+            await stop_writes(operator.store, Successor(NEW, "id"))
             assert not writing.done()
             leader.kill()
             assert await writing == (await operator.kv.get("b")).mod_revision
@@ -40,7 +42,7 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
         async with cluster.client(timeout=30) as client:
             await client.kv.put("a", "")
             if is_lifted:
-                await handover.seal(client.store, NEW, "id")
+                await seal(client.store, Successor(NEW, "id"))
             await asyncio.sleep(1)
             leader = await cluster.leader_of("store")
             others = [node for node in cluster.nodes if node is not leader]
@@ -48,9 +50,9 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
                 for node in others:
                     behind.enter_context(patch.object(node.node._group, "_apply"))
                 if is_lifted:
-                    await handover.take(client.store, cluster.process.ports.randomness)
+                    await disown(client.store, "a" * 12)
                 else:
-                    await handover.seal(client.store, NEW, "id")
+                    await seal(client.store, Successor(NEW, "id"))
                 leader.kill()
                 writing = asyncio.ensure_future(client.kv.put("b", ""))
                 await asyncio.sleep(3)
@@ -70,7 +72,7 @@ def test_a_seal_outlasts_restarts_and_shows_to_every_user() -> None:
             await client.accounts.add_user(ann.user, ann.password)
             lock = client.lock("held", ttl=5)
             held = await lock.acquire()
-            await handover.seal(client.store, NEW, "id")
+            await seal(client.store, Successor(NEW, "id"))
             await held.wait_lost()
             with suppress(StoreSealed):
                 await held.release()

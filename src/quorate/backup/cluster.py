@@ -13,7 +13,7 @@ from quorate.backup.manifest import BackupInfo
 from quorate.backup.part import Part
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import PermissionDenied
-from quorate.handover import OpenOther
+from quorate.handover.takeover import OpenOther
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
 from quorate.store import backup_keys

@@ -17,7 +17,7 @@ from quorate.backup.part import Part, Restoring, Saving, Selection, repeating, r
 from quorate.backup.records import RecordWriter
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import InvalidRequest, LeaseExists, LeaseNotFound, LimitExceeded, QuotaExceeded
-from quorate.handover import PLACES
+from quorate.handover.copies import PLACES
 from quorate.kv.change_log import VERSION_BYTES, counted_bytes
 from quorate.store import backup_keys
 from quorate.store.compare import lease

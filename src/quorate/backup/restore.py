@@ -18,7 +18,8 @@ from quorate.backup.manifest import BackupInfo, Catalogue
 from quorate.backup.part import Part, Restoring, Selection, repeating
 from quorate.backup.repository import OnProgress, Repository
 from quorate.errors import InvalidRequest, QuotaExceeded, SnapshotDamaged, StorageError
-from quorate.handover import PLACES, begin_copy, finish_copy, take_from
+from quorate.handover.copies import PLACES, begin_copy, finish_copy
+from quorate.handover.takeover import Takeover
 from quorate.store import backup_keys
 from quorate.store.ownership import TAKE, Ownership, read_ownership
 from quorate.store.port import Store
@@ -133,16 +134,17 @@ class Restore:
     async def _take_over(self, info: BackupInfo) -> InvalidRequest | None:
         """Seal the original and take its place. Return why that is not possible, or None."""
 
-        async def is_of_series(other: Store) -> bool:
+        async def may_seal(_: str, other: Store, its: Ownership) -> bool:
             found = await other.get(backup_keys.SERIES)
-            return found is not None and found.value == info.series.encode()
+            is_of_series = found is not None and found.value == info.series.encode()
+            # A copy can't hand over what it has only borrowed.
+            return is_of_series and (its.id == info.owner or not info.is_copy)
 
         cluster = self._cluster
         url, chance = await cluster.members_url(), cluster.ports.randomness
+        takeover = Takeover(self._store, url, chance, cluster.open_other, may_seal)
         try:
-            self._warnings += await take_from(
-                self._store, url, cluster.open_other, chance, may_seal=is_of_series
-            )
+            self._warnings += await takeover.run()
         except InvalidRequest as refusal:
             return refusal
         return None

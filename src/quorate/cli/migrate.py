@@ -3,7 +3,7 @@
 Copies keys, leases, users and roles into an empty store, and then follows changes. To finish, stop
 your writers and press Ctrl-C (or send SIGTERM): the command copies the rest and compares both
 stores. Then start your programs with the new URL. If the command was killed, run it again to
-resume.
+resume. It does not move databases, topics and znodes of a cluster: `quorate backup` does.
 
 For a trial, pass --copy: the source stays in use, and the target leaves the source's open
 transactions, objects and external maps alone. For the real move, pass --handover: at the end the
@@ -59,7 +59,9 @@ from quorate.engines.objects.address import parse_files_address
 from quorate.errors import InvalidRequest, QuorateError, UnsupportedByEngine
 from quorate.files.client.migration import FILE_KEYS, FileMigration, FilesReport
 from quorate.files.entries import BINDING, ENTRIES
-from quorate.handover import is_dump
+from quorate.handover.copies import is_dump
+from quorate.handover.sealing import Successor, seal
+from quorate.handover.takeover import become_owner
 from quorate.migration import Migration, MigrationOptions, Report
 from quorate.platforms import loops, signals
 from quorate.store.credentials import without_password
@@ -207,6 +209,9 @@ def run(arguments: list[str]) -> int:
     need_store(parsed.source)
     if parsed.target is None:
         return _print_all(None, None, run_until_signal(partial(_move_only_maps, parsed)), parsed)
+    if parsed.handover and run_until_signal(partial(_end_handover, parsed)):
+        print(json.dumps({"equal": True}) if parsed.json else "an earlier run has moved everything")
+        return 0
     return _print_all(*run_until_signal(partial(_move, parsed)), parsed)
 
 
@@ -250,7 +255,7 @@ def _print_all(
         if maps and (is_equal or maps.different):
             migrate_maps.print_report(maps, parsed)
         if report and not (maps and maps.different):
-            _print_report(report, parsed.target)
+            _print_report(report, parsed.target, is_trial=parsed.copy)
     return 0 if is_equal else 1
 
 
@@ -309,6 +314,10 @@ async def _check_purpose(
     if arguments.handover and (ownership.is_copy or await is_dump(source.store, ownership)):
         reason = ownership.as_copy if ownership.is_copy else DUMP
         raise InvalidRequest(f"only the owner can hand over, but {reason}")
+    await _check_left_behind(source, arguments)
+
+
+async def _check_left_behind(source: AsyncClient, arguments: argparse.Namespace) -> None:
     async for left in _left_behind(source, arguments):
         if arguments.handover:
             raise InvalidRequest(
@@ -363,6 +372,22 @@ async def _change_record(arguments: argparse.Namespace) -> None:
             )
 
 
+async def _end_handover(arguments: argparse.Namespace) -> bool:
+    """Do the last steps of a handover that has copied everything. Return False if there is none."""
+    async with _client(arguments.source, arguments, "source-") as source:
+        sealed, _ = await read_ownership(source.store)
+        if not sealed.successor:
+            return False
+        async with _client(arguments.target, arguments, "target-") as target:
+            record, _ = await read_ownership(target.store)
+            if record.is_unfinished or record.id != sealed.successor_id:
+                return False
+            await seal(source.store, Successor(sealed.successor, record.id))
+            await become_owner(target.store)
+            await _say_who_owns(source, target, arguments)
+    return True
+
+
 async def _move_only_maps(arguments: argparse.Namespace) -> MapsReport:
     async with _client(arguments.source, arguments, "source-") as client:
         with _shown(arguments) as progress:
@@ -408,6 +433,7 @@ async def _move(
                     shareable_url(target.url) if arguments.handover else "",
                     rest.own_places,
                     arguments.reset_tokens,
+                    is_recorded=arguments.copy or arguments.handover,
                 )
                 report = await Migration(
                     *(source.store, target.store, source.url, _show_keys(progress)),
@@ -470,6 +496,7 @@ class _Rest:
     ) -> None:
         self._source = source
         self._target = target
+        self._arguments = arguments
         self._maps = maps
         self._progress = progress
         self._has_files = arguments.target_files is not None and not _stay(arguments)
@@ -481,6 +508,8 @@ class _Rest:
 
     async def move(self) -> bool:
         """Copy and compare them; return whether all are equal."""
+        if self._arguments.handover:  # again, since the source could get such data until its seal
+            await _check_left_behind(self._source, self._arguments)
         if self._has_files:
             progress = self._progress
             bar = progress.add_task("copying", missing="", unit="MiB of files")
@@ -510,7 +539,7 @@ def _shown(arguments: argparse.Namespace) -> Progress:
     )
 
 
-def _print_report(report: Report, target: str) -> None:
+def _print_report(report: Report, target: str, *, is_trial: bool) -> None:
     if not report.equal:
         print("the stores differ, because one of them was written to: run the command again")
         print("if it was the target, save its new data, empty it, and start over")
@@ -525,4 +554,5 @@ def _print_report(report: Report, target: str) -> None:
     if report.passwords_needed:
         names = ", ".join(report.passwords_needed)
         print(f"passwords can't be moved: set new ones for {names}, then enable accounts")
-    print(f"start your programs with the URL {without_password(target)}")
+    use = "try the copy" if is_trial else "start your programs"
+    print(f"{use} with the URL {without_password(target)}")

@@ -10,25 +10,28 @@ from __future__ import annotations
 
 import argparse
 import json
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Final
 
-from quorate import handover
 from quorate.cli.connection import credentials_of, with_client
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
-from quorate.client.engine_table import need_store, other_store, shareable_url
+from quorate.client.engine_table import addresses_of, need_store, other_store, shareable_url
 from quorate.engines.options import EngineOptions
+from quorate.handover.copies import disown, is_dump, new_id
+from quorate.handover.takeover import Takeover
 from quorate.runtime.real.ports import real_ports
 from quorate.store.credentials import Credentials
-from quorate.store.ownership import DUMP, read_ownership
+from quorate.store.ownership import DUMP, current_ownership, read_ownership
+from quorate.store.port import Store
 
 TAKE_ABOUT: Final = """\
 Run this only on the store that is to be production from now on: it finishes the original's
 open transactions, and deletes the original's backups and objects when it no longer needs them.
 It is refused while the original answers, unless you pass --from. Nothing is copied, so what the
-original got after the copy was made stays behind.
+original got after the copy was made stays behind, and transactions that it went on with are
+parked.
 
 On a sealed store, it lifts the seal, to go back from a handover."""
 DISOWN_ABOUT: Final = """\
@@ -53,26 +56,25 @@ def build_parser() -> argparse.ArgumentParser:
         about=TAKE_ABOUT,
         example="quorate owner take\nquorate owner take --from quorate://10.0.0.1:7400",
     )
-    other = take.add_mutually_exclusive_group()
-    other.add_argument(
+    take.add_argument(
         "--from",
         dest="original",
         metavar="URL",
         help="first seal the store that this one replaces, so that all its programs stop",
     )
-    other.add_argument(
+    take.add_argument(
         "--force",
         action="store_true",
         help="don't check the original; only for when its address has an unrelated store by now",
     )
-    disown = add_command(
+    mark = add_command(
         commands,
         "disown",
         "record that a store is a copy",
         about=DISOWN_ABOUT,
         example="quorate owner disown --url postgresql://app@staging/app",
     )
-    for command in (show, take, disown):
+    for command in (show, take, mark):
         add_connection(command)
     return parser
 
@@ -87,15 +89,14 @@ def run(arguments: list[str]) -> int:
 async def _run(client: AsyncClient, arguments: argparse.Namespace) -> int:
     notes: list[str] = []
     if arguments.command == "disown":
-        await handover.disown(client.store, real_ports().randomness)
-    elif arguments.command == "take" and arguments.force:
-        await handover.take(client.store, real_ports().randomness)
+        await current_ownership(client.store)  # only `take` lifts a seal
+        await disown(client.store, new_id(real_ports().randomness))
     elif arguments.command == "take":
         notes = await _take(client, arguments)
     record, _ = await read_ownership(client.store)
     if sealed := record.refusal(writes=True):
         state, text = "sealed", str(sealed)
-    elif await handover.is_dump(client.store, record):
+    elif await is_dump(client.store, record):
         state, text = "copy", DUMP
     elif record.is_copy:
         state, text = "copy", record.as_copy
@@ -112,10 +113,18 @@ async def _run(client: AsyncClient, arguments: argparse.Namespace) -> int:
 async def _take(client: AsyncClient, arguments: argparse.Namespace) -> list[str]:
     ports, login = real_ports(), credentials_of(arguments) or Credentials.of_environment()
     options = EngineOptions(tls_of(arguments), login, arguments.timeout, ports)
-    open_other, url = partial(other_store, options=options), shareable_url(client.url)
-    async with AsyncExitStack() as stack:
-        named = arguments.original
-        original = await stack.enter_async_context(open_other(named)) if named else None
-        return await handover.take_from(
-            client.store, url, open_other, ports.randomness, original=original
-        )
+    named = arguments.original
+
+    def open_other(url: str) -> AbstractAsyncContextManager[Store]:
+        return other_store(named if is_named(url) else url, options)  # with its password
+
+    def is_named(url: str) -> bool:
+        return bool(named) and not {*addresses_of(url)}.isdisjoint(addresses_of(named))
+
+    async def may_seal(url: str, *_: object) -> bool:
+        return is_named(url)
+
+    url = shareable_url(client.url)
+    takeover = Takeover(client.store, url, ports.randomness, open_other, may_seal)
+    notes = await takeover.run([shareable_url(named)] if named else [], force=arguments.force)
+    return [*dict.fromkeys(notes)]

@@ -23,7 +23,7 @@ from quorate.client.async_client import AsyncClient
 from quorate.dht.home import HOME, home_in
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import members_at, probe
-from quorate.errors import QuorateError, StoreSealed, Unavailable
+from quorate.errors import QuorateError, StoreSealed, Unavailable, UnsupportedByEngine
 from quorate.kv.requests import Members, MemberStatus
 from quorate.store.health import ClusterHealth
 from quorate.store.ownership import current_ownership
@@ -48,6 +48,10 @@ def run(arguments: list[str]) -> int:
 async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
     store = cluster_store(client, "a status")
     until = asyncio.get_running_loop().time() + arguments.timeout
+    if store.capabilities.engine == "file":
+        raise UnsupportedByEngine(
+            f"{client.url} has no nodes to show: only quorate:// has a status"
+        )
     members = await _members(store, arguments, until)
     asked = (_node(member, members.cluster_id, arguments) for member in members.members)
     nodes, (data, unknown) = await asyncio.gather(asyncio.gather(*asked), _data(store, until))

@@ -17,7 +17,7 @@ from quorate.files.client.backup_part import FileTree
 from quorate.files.client.files import Files
 from quorate.files.objects.backup_part import ObjectFileTree
 from quorate.files.objects.files import ObjectFiles
-from quorate.handover import OpenOther
+from quorate.handover.takeover import OpenOther
 from quorate.recipes.leases import LeaseKeeper
 from quorate.runtime.ports import Ports
 from quorate.sql.client.backup_part import Databases

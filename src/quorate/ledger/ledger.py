@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.errors import LimitExceeded, OutcomeUnknown, TransactionLost, Unavailable
+from quorate.errors import LimitExceeded, OutcomeUnknown, StoreSealed, TransactionLost, Unavailable
 from quorate.ledger.action import Action
 from quorate.ledger.branches import is_held
 from quorate.ledger.owner import Presence
@@ -322,7 +322,7 @@ class Ledger:
                 attempts.add(written)
                 transaction = self._unsettled[written]
                 operations = (Put(key, written), *then)
-            result = await self._attempt(conditions, operations)
+            result = await self._attempt(conditions, operations, unknown)
             if isinstance(result, OutcomeUnknown):
                 unknown, self.had_no_answer = result, True
             elif result.succeeded:
@@ -381,7 +381,7 @@ class Ledger:
             )
 
     async def _attempt(
-        self, when: Sequence[Compare], then: Sequence[Operation]
+        self, when: Sequence[Compare], then: Sequence[Operation], unknown: OutcomeUnknown | None
     ) -> CommitResult | OutcomeUnknown:
         try:
             if self._is_held and self._store.capabilities.engine in WITH_BACKUPS:
@@ -389,6 +389,8 @@ class Ledger:
             return await self._store.commit(when=when, then=then)
         except OutcomeUnknown as error:
             return error
+        except StoreSealed as error:
+            raise unknown or error from None  # the successor may have the earlier attempt
 
     async def _commit_after_hold(
         self, when: Sequence[Compare], then: Sequence[Operation]
@@ -414,7 +416,7 @@ class Ledger:
         """Return a key, and the store's revision."""
         try:
             page = await self._store.range(Range(key, key + b"\0", 1))
-        except Unavailable as error:
+        except (Unavailable, StoreSealed) as error:
             raise unknown or error from None
         return (page.items[0] if page.items else None), page.revision
 

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import msgspec
 
-from quorate import handover
 from quorate.errors import ConfigurationError, LogDamaged, StorageError
+from quorate.handover import copies
 from quorate.hosting import recovery
 from quorate.hosting.groups.logs import read_log
 from quorate.hosting.host import STORE_GROUP
@@ -234,9 +234,9 @@ def _changes_for_copy(
     """Return what makes a restored store a copy. It is the same for all members."""
     keys, members = machine.history.live, decode_configuration(meta.configuration).members
     original = "quorate://" + ",".join(each.address for each in members)
-    identifier = f"{cluster_id % 2**handover.ID_BITS:012x}"
+    identifier = f"{cluster_id % 2**copies.ID_BITS:012x}"
     parent = ownership_in(keys.get(OWNERSHIP))
-    return handover.changes_for_copy(keys, parent, identifier, [original], has_backups=False)
+    return copies.changes_for_copy(keys, parent, identifier, [original], is_recorded=False)
 
 
 def _skipped_revisions(machine: KeyValueMachine) -> tuple[int, int]:

@@ -44,7 +44,7 @@ from quorate.files.entries import (
     decode_entry,
     extent_of,
 )
-from quorate.handover import place_in
+from quorate.handover.copies import place_in
 from quorate.runtime.ports import Randomness
 
 AT_ONCE: Final = 16

@@ -30,7 +30,7 @@ from quorate.files.entries import (
 )
 from quorate.files.objects.keys import RELEASED, count_key, permit_of, place_key, unused_key
 from quorate.files.objects.name_store import NameStore, touched_key
-from quorate.runtime.ports import Clock, Randomness
+from quorate.runtime.ports import Randomness
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import Compare, Delete, KeyValue, Operation, Put
@@ -48,8 +48,8 @@ class ObjectStage(Stage):
 
     _store: NameStore
 
-    def __init__(self, store: Store, known: NameCache, clock: Clock, chance: Randomness) -> None:
-        super().__init__(store, known, clock, chance)
+    def __init__(self, store: Store, known: NameCache, chance: Randomness) -> None:
+        super().__init__(store, known, chance)
         self.imported: dict[bytes, Entry] = {}
         """The new entries among the `operations`."""
         self.counted_ahead: Counter[tuple[bytes, int]] = Counter()

@@ -183,7 +183,8 @@ class ClientRequests:
         rights = self._authenticator.rights(connection)
         if not self.knows_seal():
             raise CommandRefusedError(REPLAYING)
-        self._seal.check()
+        if self._seal.refusal(writes=True) is not None:
+            self._seal.check(writes=service.adds_data(request))
         try:
             if rights is not None and not rights.root:
                 service.authorize(request, rights)

@@ -40,9 +40,9 @@ class Seal:
             self._of_reads, self._of_writes = (refusal_of(x) if x else None for x in errors)
         return self._of_writes if writes else self._of_reads
 
-    def check(self) -> None:
-        """Raise CommandRefusedError if the store was left."""
-        if (refusal := self.refusal()) is not None:
+    def check(self, *, writes: bool = False) -> None:
+        """Raise CommandRefusedError if the seal forbids a request."""
+        if (refusal := self.refusal(writes=writes)) is not None:
             raise CommandRefusedError(refusal)
 
     def refusal_of_write(self, request: Write) -> Refusal | None:

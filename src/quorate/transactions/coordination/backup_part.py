@@ -142,7 +142,7 @@ class Transactions(Part):
                 await put_all(restoring.fence, [Put(*record) for record in _decode(block)])
             if item.count:
                 restoring.warnings.append(
-                    f"{item.count} transactions were open: run transactions.work() to finish them"
+                    f"{item.count} transactions were open: workers finish them after a handover"
                 )
 
     async def _hold(self) -> int:

@@ -23,6 +23,7 @@ from quorate.errors import (
     QuorateError,
     QuotaExceeded,
     RowChanged,
+    StoreSealed,
     TransactionConflict,
     TransactionLost,
 )
@@ -325,6 +326,9 @@ class Coordinator:
                 await self._end_all(ledger, messages=messages)
             except TransactionLost as error:
                 logger.warning("%s", error)
+            except StoreSealed as error:
+                ledger.leave()
+                logger.warning("transaction %s is left to the successor: %s", ledger.shown, error)
             finally:
                 self._unfinished.pop(ledger, None)
         if ledger.was_lost_open:

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from quorate.errors import InvalidRequest, PermissionDenied
-from quorate.handover import new_id
+from quorate.handover.copies import new_id
 from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
 from quorate.ledger.history import read_outcome
 from quorate.ledger.records import (
