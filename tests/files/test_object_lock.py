@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 from tests.conformance.cluster import Cluster
@@ -10,9 +12,14 @@ from tests.files.clusters import becomes, holders
 
 from quorate import AsyncClient, PermissionDenied
 from quorate.files.client.migration import FileMigration
-from quorate.files.entries import encode_entry, key_of
+from quorate.files.client.versions import etag_in
+from quorate.files.entries import RULES, encode_entry, key_of
 from quorate.files.retention import DAY_MS
-from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONING, retention_in
+from quorate.gateways.s3 import schedule
+from quorate.gateways.s3.history import versions_in_pages
+from quorate.handover.copies import begin_copy, finish_copy
+from quorate.kv.retention import LEGAL_HOLD, OBJECT_LOCK, VERSIONED, VERSIONING, retention_in
+from quorate.store.ownership import NO_RECORD
 from quorate.store.types import Delete, Put
 
 pytestmark = pytest.mark.slow
@@ -98,5 +105,59 @@ def test_a_migration_can_correct_its_copies_and_then_locks_them() -> None:
             assert await second.run() == (3, 13, [])
             with pytest.raises(PermissionDenied, match="object lock"):
                 await target.store.commit(then=[Delete(key)])
+
+    Cluster(1).run(test)
+
+
+def test_a_migration_keeps_the_ids_of_all_versions() -> None:
+    async def versions(client: AsyncClient) -> list[tuple[str, str]]:
+        listed = versions_in_pages(client.files.tree.store, "vault", "", 10)
+        return [(each.version.id, etag_in(*each.version.found)) async for each in listed]
+
+    async def main() -> None:
+        async with AsyncClient("memory:") as source, AsyncClient("memory:") as target:
+            await make_vault(source)
+            await source.files.write("vault/file", b"newer")
+            for _ in range(20):  # so that the revisions of the two stores differ
+                await target.kv.put("other", b"")
+            assert not (
+                await FileMigration(source.files, target.files, lambda *_: None).run()
+            ).different
+            assert await versions(target) == await versions(source)
+
+    asyncio.run(main())
+
+
+def test_a_directory_that_is_restored_into_a_bucket_gets_its_retention(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await make_vault(client)
+            await client.files.write("inbox/d/file", b"new")
+            await client.backups(tmp_path).save()
+            await client.backups(tmp_path).restore_path("inbox/d", to="vault/d")
+            notes = (await client.files.info("vault/d/file")).attributes
+            assert VERSIONED in notes
+            assert retention_in(notes) is not None
+
+    Cluster(1).run(test)
+
+
+def test_lifecycle_rules_wait_until_a_restore_or_a_migration_has_ended() -> None:
+    async def test(cluster: Cluster) -> None:
+        (node,) = cluster.nodes
+        async with cluster.client() as client:
+            rules = {RULES: b"<LifecycleConfiguration/>"}
+            await begin_copy(client.store, cluster.process.ports.randomness)
+            await client.files.tree.change(
+                lambda x: x.make_directory(("logs",), exist_ok=False, attributes=rules)
+            )
+            with patch.object(schedule, "_expire", return_value=True) as expire:
+                running = asyncio.ensure_future(schedule.run(Mock(node=node.node)))
+                await asyncio.sleep(3 * schedule.POLL_SECONDS)
+                assert not expire.called
+                await finish_copy(client.store, NO_RECORD, ())
+                await asyncio.sleep(2 * schedule.POLL_SECONDS)
+                assert expire.called
+                running.cancel()
 
     Cluster(1).run(test)

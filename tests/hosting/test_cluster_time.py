@@ -88,6 +88,22 @@ def test_data_expires_only_when_a_majority_of_the_voters_says_so(
     assert time.stamp_ms == NOW_MS + stamp
 
 
+@pytest.mark.parametrize("silent_ms", [0, 60_000], ids=["just corrected", "stopped"])
+def test_a_clock_that_is_no_longer_wrong_does_not_back_up_another(silent_ms: int) -> None:
+    members = bootstrap(Member(node, f"n{node}", f"n{node}:1") for node in (1, 2, 3))
+    time = ClusterTime(clock := SetClock(), 1, lambda: members)
+    time.told(2, NOW_MS + HOUR_MS)
+    time.told(3, NOW_MS)
+    clock.passed_ms += silent_ms
+    time.told(3, NOW_MS + silent_ms + HOUR_MS)
+    assert time.passed_ms <= NOW_MS + silent_ms
+    if silent_ms:
+        clock.passed_ms += 10_000
+        time.told(3, NOW_MS + clock.passed_ms + HOUR_MS)
+        assert time.passed_ms == time.now_ms == NOW_MS + clock.passed_ms
+        assert time.ahead_ms() == {1: 0, 3: HOUR_MS}
+
+
 def test_a_clock_that_was_set_counts_at_once() -> None:
     clock = SetClock(HOUR_MS)
     time = ClusterTime(clock)

@@ -8,11 +8,15 @@ one is written on new data, so that nothing ends too soon.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from quorate.protocol.raft.membership import Configuration
 from quorate.runtime.ports import Clock
 from quorate.store.clock import MILLISECOND, medians
 from quorate.store.health import CLOCK_SKEW_MS
+
+FRESH_MS: Final = 6_000
+"""Nodes send readings every two seconds. One that is older than this may have been corrected."""
 
 
 class ClusterTime:
@@ -30,6 +34,10 @@ class ClusterTime:
         self._members = members
         self._begins: dict[int, int] = {}
         """By node: what its wall clock showed when this node's monotonic clock was at zero."""
+        self._told_at: dict[int, int] = {}
+        self._own_begin: int | None = None
+        self._before_step: dict[int, tuple[int, int]] = {}
+        """By node whose clock was set forward: its former begin, and until when that counts."""
 
     @property
     def wall_ms(self) -> int:
@@ -39,27 +47,34 @@ class ClusterTime:
     @property
     def now_ms(self) -> int:
         """The time by most of the clocks heard so far. Of two, the earlier."""
-        return medians(self._readings().values())[0]
+        return min(medians(self._readings().values())[0], medians(self._fresh().values())[0])
 
     @property
     def stamp_ms(self) -> int:
         """The time to write on new data, from which its age counts. Of two clocks, the later."""
-        return medians(self._readings().values())[1]
+        return max(medians(self._readings().values())[1], medians(self._fresh().values())[1])
 
     @property
     def passed_ms(self) -> int:
         """The time to delete by: the clocks of a majority of the voters have passed it.
 
-        It is 0, so that nothing has expired, until this node has heard such a majority.
+        It is 0, so that nothing has expired, unless this node has just heard such a majority.
         """
-        readings = self._readings()
+        readings, now = self._fresh(), self._monotonic_ms()
+        if len(readings) > 1:
+            # Another clock may have been corrected in the same moment, without word of it yet.
+            for node, (begin, until) in self._before_step.items():
+                if now < until and node in readings:
+                    readings[node] = min(readings[node], begin + now)
         voters = tuple(readings) if self._members is None else self._members().voters
         times = [readings.get(node, 0) for node in voters] or [0]
         return min(medians(times)[0], medians(readings.values())[0])
 
     def told(self, node: int, wall_ms: int) -> None:
         """Record what another node's clock shows now."""
-        self._begins[node] = wall_ms - self._clock.monotonic() // MILLISECOND
+        now = self._told_at[node] = self._monotonic_ms()
+        self._note_step(node, self._begins.get(node), wall_ms - now)
+        self._begins[node] = wall_ms - now
 
     def keep_members(self, members: Configuration) -> None:
         """Forget the clocks of nodes that have left the cluster."""
@@ -67,7 +82,7 @@ class ClusterTime:
 
     def ahead_ms(self) -> dict[int, int]:
         """Return how far each node's clock is ahead of `now_ms`. Negative means behind."""
-        readings = self._readings()
+        readings = self._fresh()
         now_ms = medians(readings.values())[0]
         return {node: reading - now_ms for node, reading in readings.items()}
 
@@ -86,7 +101,22 @@ class ClusterTime:
         return ""
 
     def _readings(self) -> dict[int, int]:
-        passed = self._clock.monotonic() // MILLISECOND
+        passed = self._monotonic_ms()
         readings = {node: begin + passed for node, begin in self._begins.items()}
         readings[self._node] = self.wall_ms
+        self._note_step(self._node, self._own_begin, readings[self._node] - passed)
+        self._own_begin = readings[self._node] - passed
         return readings
+
+    def _fresh(self) -> dict[int, int]:
+        """Return the readings without those of the nodes that have fallen silent."""
+        oldest = self._monotonic_ms() - FRESH_MS
+        readings = self._readings().items()
+        return {node: at for node, at in readings if self._told_at.get(node, oldest) >= oldest}
+
+    def _note_step(self, node: int, former: int | None, begin: int) -> None:
+        if former is not None and begin > former + CLOCK_SKEW_MS:
+            self._before_step[node] = former, self._monotonic_ms() + FRESH_MS
+
+    def _monotonic_ms(self) -> int:
+        return self._clock.monotonic() // MILLISECOND

@@ -32,6 +32,12 @@ def test_a_moved_directory_leaves_its_versions_behind_markers(key: Key) -> None:
     assert (key.ids(), key.read()) == ([version], b"1")
 
 
+def test_the_files_of_a_directory_from_outside_become_versions(key: Key) -> None:
+    key.run(key.files.write(f"{key.bucket}-inbox/d/data", b"1"))
+    key.run(key.files.rename(f"{key.bucket}-inbox/d", f"{key.bucket}/d"))
+    assert key.s3.head_object(Bucket=key.bucket, Key="d/data")["VersionId"] != "null"
+
+
 def test_a_directory_that_is_too_large_for_one_step_stays(
     key: Key, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -34,6 +34,7 @@ from quorate.files.entries import (
     Kind,
     decode_entry,
     directory_in,
+    identity_of,
     name_in,
 )
 from quorate.kv.retention import OBJECT_LOCK
@@ -99,9 +100,7 @@ class FileMigration:
         found = found_in(there)
         if found.revision > self._copied_until:
             original = await self._source.tree.store.get(there.key)
-            if original is None or _described(decode_entry(original.value)) != _described(
-                found.entry
-            ):
+            if original is None or _described(_to_copy(original, there)) != _described(found.entry):
                 raise changed_target(f"the file {name_in(there.key)!r}")
 
     async def _remove_if_surplus(self, there: KeyValue) -> None:
@@ -129,7 +128,7 @@ class FileMigration:
                         await uploads[-1].write(bytes(piece))
                         self._advance("copying", len(piece))
                 extents += await uploads[-1].finish()
-            await self._write(version.key, replace(entry, extents=(*extents,), written=0), uploads)
+            await self._write(version.key, replace(entry, extents=(*extents,)), uploads)
         except FileDamaged as error:
             raise FileDamaged(
                 f"can't copy {name_in(version.key)!r}: {error}. `quorate files check` lists such "
@@ -190,7 +189,7 @@ async def _fingerprint(files: Files) -> bytes:
     async for page in _pages(files):
         for each in page:
             if directory_in(each.key) != QUOTAS:
-                found.update(repr((each.key, _described(decode_entry(each.value)))).encode())
+                found.update(repr((each.key, _described(_versioned(each)))).encode())
     return found.digest()
 
 
@@ -232,9 +231,20 @@ async def _digest(files: Files, extent: Extent) -> bytes:
     return found.digest()
 
 
+def _versioned(version: KeyValue) -> Entry:
+    """Return an entry that keeps its version and identity in any store, and with other extents.
+
+    S3's version ids follow from them, and so does where an older version is looked for.
+    """
+    entry, revision = found_in(version)
+    if entry.kind is Kind.DIRECTORY or directory_in(version.key) == QUOTAS:
+        return replace(entry, written=0)
+    return replace(entry, id=identity_of(entry, revision), written=revision)
+
+
 def _to_copy(version: KeyValue, there: KeyValue | None) -> Entry:
     """Return an entry of the source. A bucket lacks its object lock, unless its copy has one."""
-    entry = decode_entry(version.value)
+    entry = _versioned(version)
     if entry.kind is not Kind.DIRECTORY or (there and OBJECT_LOCK.encode() in there.value):
         return entry
     return replace(
@@ -244,4 +254,5 @@ def _to_copy(version: KeyValue, there: KeyValue | None) -> Entry:
 
 def _described(entry: Entry) -> tuple[Entry, list[int]]:
     """Return what is equal for an entry and its copy."""
-    return replace(entry, extents=(), written=0), [extent.size for extent in entry.extents]
+    written = 0 if entry.kind is Kind.DIRECTORY else entry.written  # nodes write directories again
+    return replace(entry, extents=(), written=written), [extent.size for extent in entry.extents]

@@ -7,7 +7,7 @@ at the end, which counts what is there.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from hashlib import blake2b
@@ -24,6 +24,7 @@ from quorate.files.client.quota_accounting import entries_at
 from quorate.files.client.quotas import change_quota, read_quota
 from quorate.files.client.tree import HIDDEN, Path, Publish, Stage, shown
 from quorate.files.client.upload import Upload
+from quorate.files.client.versions import ENABLED, status_in
 from quorate.files.entries import (
     ENTRIES,
     ID_BYTES,
@@ -44,6 +45,7 @@ from quorate.files.entries import (
 )
 from quorate.files.quotas import QUOTA, Limits, Usage, content, limits_in, use_of, with_limits
 from quorate.files.requests import PIECE_BYTES
+from quorate.files.retention import default_retention
 from quorate.kv.retention import OBJECT_LOCK, VERSIONED, VERSIONING
 from quorate.runtime.ports import Randomness
 from quorate.store.types import Delete, Put
@@ -192,6 +194,9 @@ class FileRestore:
         if len(target) > 1:
             noted = {name: value for name, value in noted.items() if name not in OF_TOP}
         entry = _without_quota(replace(root.entry, id=renamed(root.entry.id), attributes=noted))
+        above = await self._tree.find(target[:1]) if len(target) > 1 else None
+        bucket = {} if above is None else above.entry.attributes
+        await self._tree.read_time()
 
         async def entries() -> AsyncIterator[Saved]:
             yield Saved((encode_name(staging[0]),), ROOT, _without_lock(entry))
@@ -205,10 +210,7 @@ class FileRestore:
                     moved = replace(
                         each.entry, id=renamed(each.entry.id or each.key), written=written
                     )
-                    if not keeps and VERSIONED in moved.attributes:
-                        # A batch has one revision, which alone would give its files the same id.
-                        notes = {**moved.attributes, VERSIONED: moved.id.hex().encode()}
-                        moved = replace(moved, attributes=notes)
+                    moved = moved if keeps else _as_new_version(moved, bucket, self._tree.now_ms)
                     yield Saved(each.path, renamed(each.directory), moved)
 
         async def link(stage: Stage) -> None:
@@ -217,7 +219,7 @@ class FileRestore:
                 raise InvalidRequest(f"{shown(staging)} was removed during the restore")
             await _make_space(stage, target, entry, replace=replaces)
             stage.departures.clear()  # the trash stays with the name
-            stage.keeps_versions = False  # its files have the ids and locks that were saved
+            stage.keeps_versions = False  # its files have their ids and locks already
             stage.operations.append(Delete(key_of(ROOT, staging[0])))
             await stage.put(target, arriving(replace(entry, written=0), stage.now_ms))
 
@@ -397,6 +399,16 @@ def _without_lock(top: Entry) -> Entry:
     """Return a bucket that can be removed: its lock begins when it has its name."""
     noted = {name: value for name, value in top.attributes.items() if name != OBJECT_LOCK}
     return replace(top, attributes=noted)
+
+
+def _as_new_version(entry: Entry, bucket: Mapping[str, bytes], now_ms: int) -> Entry:
+    """Return a restored file with what a bucket with these attributes gives to new ones."""
+    notes = dict(entry.attributes)
+    if entry.kind is Kind.FILE and (VERSIONED in notes or status_in(bucket) == ENABLED):
+        # A batch has one revision, which alone would give its files the same id.
+        notes[VERSIONED] = entry.id.hex().encode()
+        notes |= default_retention(bucket, notes, now_ms)
+    return replace(entry, attributes=notes)
 
 
 def _renaming(salt: bytes) -> Callable[[bytes], bytes]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -231,6 +232,11 @@ class Stage:
     def written(self) -> Mapping[bytes, Entry | None]:
         """The new entries by their keys. None deletes a key."""
         return self._written
+
+    @property
+    def created(self) -> AbstractSet[bytes]:
+        """The ids of the directories that it creates."""
+        return self._created
 
     @property
     def makes_a_top(self) -> bool:

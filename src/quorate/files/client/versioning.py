@@ -109,10 +109,24 @@ class _Changes:
         if new.kind is Kind.FILE:
             self._arriving[path] = key
         elif new.kind is Kind.DIRECTORY and (
-            new.id in self._leaving_directories or default_in(_bucket_of(self._stage, path))
-        ):  # any other one replaces and locks nothing, so it may be of any size
+            new.id in self._leaving_directories
+            or default_in(_bucket_of(self._stage, path))
+            # Any other one replaces and locks nothing. A large one brings versions `null`.
+            or await self._is_small(new)
+        ):
             for inner, file in (await self._files_below(path, new)).items():
                 self._arriving[inner] = file.key
+
+    async def _is_small(self, directory: Entry) -> bool:
+        if directory.id in self._stage.created:
+            return False  # its files are among the stage's own changes
+        directories, room = [directory.id], NAMES_MAX
+        for identity in directories:
+            entries = [found_in(x).entry for x in await self._stage.names_in(identity, room + 1)]
+            directories += [each.id for each in entries if each.kind is Kind.DIRECTORY]
+            if (room := room - len(entries)) < 0:
+                return False
+        return True
 
     async def _files_below(self, path: Path, directory: Entry) -> dict[Path, KeyValue]:
         """Return the files in a directory that moves or ends. The commit writes them again."""

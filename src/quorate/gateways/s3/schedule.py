@@ -15,6 +15,8 @@ from quorate.errors import InvalidRequest, QuorateError
 from quorate.files.entries import ENTRIES, ROOT, RULES, Kind, decode_entry, name_in
 from quorate.loading import LazyModule
 from quorate.store import accounts
+from quorate.store.backup_keys import RESTORING
+from quorate.store.ownership import OWNERSHIP, seal_in
 from quorate.store.types import prefix_end
 
 if TYPE_CHECKING:
@@ -33,12 +35,24 @@ async def run(users: UserClients) -> None:
     done: dict[str, tuple[int, bytes]] = {}
     while True:
         await asyncio.sleep(min(POLL_SECONDS, day_seconds / 10))
+        if not _has_all_files(users):
+            continue
         today = users.node.time.passed_ms // (day_seconds * 1000)
         due = {name: (today, rules) for name, rules in _rules_by_bucket(users).items()}
         done = {name: state for name, state in done.items() if due.get(name) == state}
         for name in sorted(due.keys() - done.keys()):
             if await _expire(users, name, day_seconds):
                 done[name] = due[name]
+
+
+def _has_all_files(users: UserClients) -> bool:
+    """Return False while a restore or a migration fills the store, and once that is sealed.
+
+    A version would look like an orphan before its object has come, and free before its lock has.
+    """
+    keys = users.node.machine.history.live
+    ownership = seal_in(keys.get(OWNERSHIP))
+    return not (RESTORING in keys or ownership.is_unfinished or ownership.successor)
 
 
 def _rules_by_bucket(users: UserClients) -> dict[str, bytes]:
