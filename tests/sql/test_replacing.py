@@ -16,7 +16,7 @@ from quorate.errors import Compacted, InvalidRequest, PermissionDenied, Statemen
 from quorate.hosting.groups.catalogue import decode_catalogue
 from quorate.simulation.cluster import SimulatedNode
 from quorate.sql.client.database import Database
-from quorate.sql.client.loading import PART_BYTES
+from quorate.sql.client.loading import PART_BYTES, Load
 
 pytestmark = pytest.mark.slow
 
@@ -155,17 +155,21 @@ def test_a_load_that_reaches_no_majority_leaves_the_old_content(file: Path) -> N
     Cluster().run(test)
 
 
-def test_a_load_does_not_replace_what_was_written_meanwhile(file: Path) -> None:
+def test_a_load_does_not_replace_what_was_written_meanwhile(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
-            writes: list[asyncio.Task[Database]] = []
+            upload = Load.upload
 
-            def write(*_: int) -> None:
-                writes[:] = writes or [asyncio.create_task(old_database(client))]
+            async def upload_and_write(*arguments) -> None:
+                await upload(*arguments)
+                await old_database(client)
 
+            monkeypatch.setattr(Load, "upload", upload_and_write)
             with pytest.raises(InvalidRequest, match=r"already has tables|in the meantime"):
-                await client.database("shop").load(file, on_progress=write)
-            assert await values(await writes[0]) == ["old"]
+                await client.database("shop").load(file)
+            assert await values(client.database("shop")) == ["old"]
 
     Cluster().run(test)
 
