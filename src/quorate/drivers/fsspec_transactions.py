@@ -136,6 +136,10 @@ class FsspecTransaction(Transaction):
             self.directories.add(path)
             path = path.rpartition("/")[0]
 
+    async def together(self) -> FileTransaction:
+        """Return the client's transaction. Raises InvalidRequest if this one has ended."""
+        return self._begun()
+
     def _begun(self) -> FileTransaction:
         if not self.is_open:
             raise InvalidRequest("the transaction ended before this change could join it")
