@@ -2,7 +2,8 @@
 
 Invariants: each change after the start is applied to the target after the copy of its key, and in
 order. So both stores are equal when the writers of the source have stopped. The progress is a key
-of the target, written in the same commits as the data. So a killed migration can continue.
+of the target, written in the same commits as the data. So a killed migration can continue, and one
+that was frozen stops at its next commit if another has continued.
 
 It works between any two engines. Anything that one of them does not support is left out, and
 reported. The target becomes a copy, or takes over from a source that it has sealed: see
@@ -31,20 +32,28 @@ from quorate.errors import (
     QuorateError,
     UnsupportedByEngine,
 )
-from quorate.handover.copies import begin_copy, finish_copy
+from quorate.handover.copies import (
+    OvertakenError,
+    as_parent,
+    begin_copy,
+    commit_fenced,
+    finish_copy,
+)
 from quorate.handover.revisions import can_reach, reach
-from quorate.handover.sealing import Successor, allow_writes, seal, stop_writes
+from quorate.handover.sealing import Successor, allow_writes, need_seal, seal, stop_writes
 from quorate.handover.takeover import become_owner
 from quorate.recipes.changes import read_range
 from quorate.runtime.real.ports import RealRandomness
 from quorate.store import backup_keys
 from quorate.store.accounts import ROOT, Accounts, HasAccounts
+from quorate.store.compare import mod_revision
 from quorate.store.optional import read_page
 from quorate.store.ownership import OWNERSHIP, read_ownership
 from quorate.store.port import Store
 from quorate.store.transaction_keys import LANES
 from quorate.store.transaction_keys import ROOT as TRANSACTIONS
 from quorate.store.types import (
+    Compare,
     Content,
     Delete,
     Event,
@@ -172,6 +181,8 @@ class Migration:
         self._options = options or MigrationOptions()
         self._successor = Successor(self._options.successor_url, "")
         self._is_sealing = False
+        self._fence: list[Compare] = []
+        """Holds until another run writes the progress."""
         self._rest = rest
         self._told = told
         self._leases = (
@@ -197,6 +208,10 @@ class Migration:
                 await seal(self._source, self._successor)
                 await become_owner(self._target)
                 self._is_sealing = False
+        except OvertakenError:
+            self._is_sealing = False  # the other run relies on the seal
+            raise
+        else:
             return report
         finally:
             with suppress(QuorateError):
@@ -212,7 +227,10 @@ class Migration:
                 "writers, and use --once"
             )
         progress = await self._begin()
-        self._successor = self._successor._replace(id=await begin_copy(target, RealRandomness()))
+        identifier = await begin_copy(target, RealRandomness(), self._fence)
+        self._successor = self._successor._replace(id=identifier)
+        if not self._successor.url:
+            await allow_writes(source, self._successor)  # a killed run may have been a handover
         await reach(target, progress.revision)
         needed: tuple[str, ...] = ()
         if isinstance(source, HasAccounts) and isinstance(target, HasAccounts):
@@ -222,7 +240,7 @@ class Migration:
                 progress = await self._begin_again()
             progress = await self._copy_and_follow(progress, cut_over)
         else:
-            await self._stop_writers()
+            await self._stop_writers(progress)
             progress = await self._begin_again()
             while not progress.copied:
                 progress = await self._copy_page(progress)
@@ -243,8 +261,9 @@ class Migration:
             finally:
                 await watch.close()
 
-    async def _stop_writers(self) -> None:
+    async def _stop_writers(self, progress: Progress) -> None:
         if self._options.successor_url and not self._is_sealing:
+            await self._commit([], progress)  # a run that was overtaken must seal nothing
             self._is_sealing = True
             await stop_writes(self._source, self._successor)
 
@@ -258,7 +277,14 @@ class Migration:
         return (await read_page(self._source, FIRST)).revision
 
     async def _begin(self) -> Progress:
+        """Take over from earlier runs. The last commit of a killed one may arrive only now."""
+        while True:
+            with suppress(OvertakenError):
+                return await self._claim()
+
+    async def _claim(self) -> Progress:
         found = await self._target.get(PROGRESS)
+        self._fence = [mod_revision(PROGRESS) == (0 if found is None else found.mod_revision)]
         if found is not None:
             progress = msgspec.msgpack.decode(found.value, type=Progress)
             if progress.source != self._name:
@@ -267,6 +293,7 @@ class Migration:
                     "first, or empty the target"
                 )
             await self._need_unchanged_target(found.mod_revision)
+            await self._commit([], progress)
             return progress
         if (await read_page(self._target, FIRST)).items:
             raise InvalidRequest("the target already has keys: use an empty store")
@@ -277,6 +304,7 @@ class Migration:
                 "back. Empty your queues, reset the resources that remember tokens, and pass "
                 "--reset-tokens"
             )
+        self._fence.append(mod_revision(OWNERSHIP) == 0)  # a finished run leaves no progress
         await self._commit([], progress)
         return progress
 
@@ -347,7 +375,7 @@ class Migration:
         while True:
             # Read first, so that everything written before the stop is copied.
             if stopped := cut_over.is_set():
-                await self._stop_writers()
+                await self._stop_writers(progress)
             await self._renew_leases()
             now = await self._source_revision()
             progress = await self._catch_up(watch, progress)
@@ -383,7 +411,8 @@ class Migration:
 
     async def _commit(self, operations: Sequence[Operation], progress: Progress) -> None:
         note = Put(PROGRESS, msgspec.msgpack.encode(progress))
-        await self._target.commit(then=[*operations, note])
+        revision = await commit_fenced(self._target, self._fence, [*operations, note])
+        self._fence = [mod_revision(PROGRESS) == revision]
 
     async def _renew_leases(self) -> None:
         now = asyncio.get_running_loop().time()
@@ -393,7 +422,7 @@ class Migration:
 
     async def _end(self, progress: Progress, needed: tuple[str, ...]) -> Report:
         is_rest_equal = self._rest is None or await self._rest()
-        await self._restore_order_of_messages()
+        await self._restore_order_of_messages(progress)
         if self._leases is not None:
             await self._leases.renew(float("inf"))
         rises = await reach(self._target, progress.revision)
@@ -416,17 +445,21 @@ class Migration:
         )
 
     async def _finish(self, progress: Progress) -> None:
+        parent = await as_parent(self._source)
+        if self._is_sealing:
+            need_seal(parent, self._successor)
         await self._commit([], msgspec.structs.replace(progress, is_equal=True))
         await finish_copy(
             self._target,
-            (await read_ownership(self._source))[0],
+            parent,
             [self._options.source_url or self._name],
             own=self._options.own_places,
             last=[Delete(PROGRESS), Delete(FILES_PROGRESS)],
             is_recorded=self._options.is_recorded,
+            fence=self._fence,
         )
 
-    async def _restore_order_of_messages(self) -> None:
+    async def _restore_order_of_messages(self, progress: Progress) -> None:
         """Create the keys of ordered messages again: their turns go by their create revisions."""
         found: list[KeyValue] = []
         query, more = prefix_range(LANES), True
@@ -435,9 +468,9 @@ class Migration:
             found, more = [*found, *page.items], page.more
             query = msgspec.structs.replace(query, start=found[-1].key + b"\0" if more else b"")
         for some in _portions(found, self._commit_bytes):
-            await self._target.commit(then=[Delete(item.key) for item in some])
+            await self._commit([Delete(item.key) for item in some], progress)
         for item in sorted(found, key=lambda item: (item.create_revision, item.key)):
-            await self._target.put(item.key, item.value)
+            await self._commit([Put(item.key, item.value)], progress)
 
     async def _users_left_out(self) -> tuple[str, ...]:
         if isinstance(self._target, HasAccounts) or not isinstance(self._source, HasAccounts):

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from tests.ownership.shop import Operator
 
@@ -15,3 +17,19 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> 
     for module in (seal_check, sealing):
         monkeypatch.setattr(module, "VALID_SECONDS", 0.3)
     return Operator(capsys)
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> str:
+    return f"file:{tmp_path}/old"
+
+
+@pytest.fixture
+def new(tmp_path: Path) -> str:
+    return f"file:{tmp_path}/new"
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> str:
+    (tmp_path / "objects").mkdir()
+    return f"file:{tmp_path}/objects"

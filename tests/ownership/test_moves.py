@@ -7,17 +7,17 @@ import itertools
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine
 from tests.engines.etcd_servers import EtcdServers
 from tests.engines.postgresql_servers import sql
-from tests.files.objects.places import collect
 from tests.ownership.shop import CHARGES, Operator, queue_order, work_off
+from tests.ownership.stores import own_database, replace_and_collect
 from tests.shared_servers import SharedServers
 from tests.transactions.working import all_ended, eventually, left_by_the_dead, worker
 from tests.waiting import until
@@ -32,16 +32,6 @@ from quorate.protocol.commit import PartState, Phase
 from quorate.transactions.enlisting import branches
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
-
-
-@pytest.fixture
-def old(tmp_path: Path) -> str:
-    return f"file:{tmp_path}/old"
-
-
-@pytest.fixture
-def new(tmp_path: Path) -> str:
-    return f"file:{tmp_path}/new"
 
 
 @pytest.fixture(
@@ -62,24 +52,6 @@ def any_store(
     else:
         is_file = request.param == "file"
         yield f"file:{tmp_path}/any" if is_file else shared_servers.postgresql_store()
-
-
-def replace_and_collect(url: str, place: str) -> int:
-    """Replace the file, and return how many objects the store's collector deletes."""
-
-    async def main() -> int:
-        async with AsyncClient(url, files=f"{place}?collect=no") as client:
-            await client.files.write("invoices/1", b"a smoke test")
-        async with AsyncClient(url, files=f"{place}?collect=no") as client:
-            return await collect(client)
-
-    return asyncio.run(main())
-
-
-@pytest.fixture
-def place(tmp_path: Path) -> str:
-    (tmp_path / "objects").mkdir()
-    return f"file:{tmp_path}/objects"
 
 
 def test_a_trial_on_the_same_objects_deletes_none_until_it_takes_over(
@@ -243,17 +215,6 @@ def test_fencing_tokens_keep_increasing_or_the_move_is_refused(
         assert target.kv.put("b", "") > token
 
 
-@contextmanager
-def own_database(shared_servers: SharedServers) -> Iterator[str]:
-    """Yield the URL of a new database in the shared PostgreSQL."""
-    server, name = shared_servers.postgresql(), f"own_{uuid4().hex}"
-    engine = create_engine(f"postgresql+psycopg://{server}", isolation_level="AUTOCOMMIT")
-    with engine.connect() as connection:
-        connection.execute(text(f"CREATE DATABASE {name}"))
-    engine.dispose()
-    yield f"postgresql://{server.rpartition('/')[0]}/{name}"
-
-
 @pytest.mark.peer
 def test_each_store_ends_only_the_branches_that_it_owns(
     run: Operator, old: str, new: str, shared_servers: SharedServers, monkeypatch
@@ -304,31 +265,3 @@ def test_each_store_ends_only_the_branches_that_it_owns(
         run("owner", "take", "--url", new, "--from", old)
         asyncio.run(work(new, {inherited, of_old, of_new}))
         engine.dispose()
-
-
-@pytest.mark.peer
-def test_a_dump_that_replaces_its_original_at_the_same_address_knows_that(
-    run: Operator, place: str, shared_servers: SharedServers
-) -> None:
-    with own_database(shared_servers) as url:
-        with Client(url, files=f"{place}?collect=no") as client:
-            client.files.write("invoices/1", b"real")
-        work_off(url)
-        order, name = queue_order(url), url.rpartition("/")[2]
-        server = f"postgresql+psycopg://{shared_servers.postgresql()}"
-        engine = create_engine(server, isolation_level="AUTOCOMMIT")
-        with engine.connect() as connection:
-            connection.execute(text(f"ALTER DATABASE {name} RENAME TO {name}_original"))
-            connection.execute(text(f"CREATE DATABASE {name} TEMPLATE {name}_original"))
-        engine.dispose()
-        with pytest.raises(ConfigurationError, match="restored or copied"):
-            replace_and_collect(url, place)
-        with Client(url) as client, pytest.raises(ConfigurationError, match="owner disown"):
-            client.transactions.work()
-        run("owner", "disown", "--url", url)
-        work_off(url)
-        assert not CHARGES[order]
-        run("owner", "take", "--url", url)
-        work_off(url)
-        assert CHARGES[order] == 1
-        assert replace_and_collect(url, place) == 2

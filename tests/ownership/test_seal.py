@@ -18,6 +18,11 @@ pytestmark = pytest.mark.slow
 NEW = "quorate://new:7400"
 
 
+async def seal_for_good(store) -> None:
+    await stop_writes(store, Successor(NEW, "id"))
+    await seal(store, Successor(NEW, "id"))
+
+
 def test_a_write_whose_answer_was_lost_before_the_seal_is_not_refused() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client(timeout=30) as client, cluster.client() as operator:
@@ -42,7 +47,7 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
         async with cluster.client(timeout=30) as client:
             await client.kv.put("a", "")
             if is_lifted:
-                await seal(client.store, Successor(NEW, "id"))
+                await seal_for_good(client.store)
             await asyncio.sleep(1)
             leader = await cluster.leader_of("store")
             others = [node for node in cluster.nodes if node is not leader]
@@ -52,7 +57,7 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
                 if is_lifted:
                     await disown(client.store, "a" * 12)
                 else:
-                    await seal(client.store, Successor(NEW, "id"))
+                    await seal_for_good(client.store)
                 leader.kill()
                 writing = asyncio.ensure_future(client.kv.put("b", ""))
                 await asyncio.sleep(3)
@@ -72,7 +77,7 @@ def test_a_seal_outlasts_restarts_and_shows_to_every_user() -> None:
             await client.accounts.add_user(ann.user, ann.password)
             lock = client.lock("held", ttl=5)
             held = await lock.acquire()
-            await seal(client.store, Successor(NEW, "id"))
+            await seal_for_good(client.store)
             await held.wait_lost()
             with suppress(StoreSealed):
                 await held.release()

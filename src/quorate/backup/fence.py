@@ -27,6 +27,11 @@ class Fence:
         self._backup = backup
         self._revision = 0
 
+    @property
+    def conditions(self) -> list[Compare]:
+        """What holds until another restore takes over."""
+        return [mod_revision(self.key) == self._revision] if self.is_claimed else []
+
     async def claim(self) -> None:
         """Write the key. Do so before the first change that leaves data half restored."""
         self._revision = await self._store.put(self.key, self._backup.encode())
@@ -45,7 +50,7 @@ class Fence:
 
     async def commit(self, when: Sequence[Compare], then: Sequence[Operation]) -> int:
         """Return the revision of a commit, or 0 if `when` does not hold. Raises as `check`."""
-        own = [mod_revision(self.key) == self._revision] if self.is_claimed else []
+        own = self.conditions
         result = await self._store.commit(when=[*own, *when], then=then)
         if result.succeeded:
             return result.revision

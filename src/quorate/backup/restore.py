@@ -54,18 +54,22 @@ class Restore:
                 "one, or start with empty data directories"
             )
         fence = Fence(self._store, backup_keys.RESTORING, info.id)
+        chance = self._cluster.ports.randomness
         async with self._opened(info, fence) as (catalogue, restoring):
             await self._check_restorable(info, catalogue, parts)
             if not await self._cluster.interrupted_restore():
                 await self._check_new(parts)
             await repeating(fence.claim)
-            await repeating(partial(begin_copy, self._store, self._cluster.ports.randomness))
+            await repeating(partial(begin_copy, self._store, chance, fence.conditions))
             await self._raise_revision(info)
             for part in parts:
                 await part.restore(restoring(part))
-        await repeating(fence.check)
         own = set(PLACES).difference(*(x.places for x in parts if isinstance(x, Keys)))
-        await repeating(partial(finish_copy, self._store, *await self._original_of(info), own=own))
+        original = await self._original_of(info)
+        await repeating(fence.check)
+        await repeating(
+            partial(finish_copy, self._store, *original, own=own, fence=fence.conditions)
+        )
         # Without all data, the cluster begins another series, and so keeps the older backups.
         notes = [
             Put(backup_keys.SERIES, info.series.encode()),

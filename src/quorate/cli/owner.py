@@ -33,10 +33,13 @@ It is refused while the original answers, unless you pass --from. Nothing is cop
 original got after the copy was made stays behind, and transactions that it went on with are
 parked.
 
+A dump or a disk snapshot does not know its original, so it needs --from or --force, and so do
+copies of it.
+
 On a sealed store, it lifts the seal, to go back from a handover."""
 DISOWN_ABOUT: Final = """\
 Run this on a store that you have duplicated with another tool, such as pg_dump or a disk
-snapshot, before you start programs on it. `quorate owner take` reverses it."""
+snapshot, before you start programs on it. `quorate owner take --force` reverses it."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -65,7 +68,7 @@ def build_parser() -> argparse.ArgumentParser:
     take.add_argument(
         "--force",
         action="store_true",
-        help="don't check the original; only for when its address has an unrelated store by now",
+        help="don't check the original; only if you know that it is gone",
     )
     mark = add_command(
         commands,

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.engines.seal_check import VALID_SECONDS
+from quorate.errors import InvalidRequest
 from quorate.store.ownership import Ownership, read_ownership, write_ownership
 from quorate.store.port import Store
 
@@ -42,11 +43,17 @@ async def allow_writes(store: Store, successor: Successor | None = None) -> None
         await write_ownership(store, replace(record, successor="", successor_id=""), revision)
 
 
-async def seal(store: Store, successor: Successor) -> None:
-    """Seal a store for good. Raises StoreSealed if it was handed over to another one."""
-    record, _ = await read_ownership(store)
+def need_seal(record: Ownership, successor: Successor) -> None:
+    """Raise InvalidRequest if somebody has undone `stop_writes`."""
     if not successor.is_named_in(record):
-        await stop_writes(store, successor)
+        raise InvalidRequest(
+            f"the seal of the original was lifted meanwhile, so {successor.url} may lack its "
+            "latest writes, and has not taken over"
+        )
+
+
+async def seal(store: Store, successor: Successor) -> None:
+    """Seal a store for good, after `stop_writes`. Raises StoreSealed, and as `need_seal`."""
     await _change_seal(store, successor, is_left=True)
 
 
@@ -55,6 +62,8 @@ async def _change_seal(store: Store, successor: Successor, *, is_left: bool) -> 
         record, revision = await read_ownership(store)
         if not successor.is_named_in(record) and (refusal := record.refusal(writes=True)):
             raise refusal
+        if is_left:
+            need_seal(record, successor)
         sealed = replace(
             record,
             successor=successor.url,

@@ -6,7 +6,7 @@ Nothing is changed before all stores that could be in use were looked at. Each s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from typing import TypeAlias
@@ -22,7 +22,15 @@ from quorate.errors import (
     Unauthenticated,
     Unavailable,
 )
-from quorate.handover.copies import AT_ONCE, CHANGED, disown, is_being_filled, is_dump, new_id
+from quorate.handover.copies import (
+    AT_ONCE,
+    CHANGED,
+    as_parent,
+    disown,
+    is_being_filled,
+    is_dump,
+    new_id,
+)
 from quorate.handover.revisions import reach
 from quorate.handover.sealing import Successor, allow_writes, seal, stop_writes
 from quorate.ledger.inherited import parking, progress_of, summary_key
@@ -34,6 +42,7 @@ from quorate.store.optional import read_page
 from quorate.store.ownership import (
     NO_RECORD,
     TAKE,
+    TAKE_FROM_UNKNOWN,
     Ownership,
     read_ownership,
     server_of,
@@ -87,6 +96,8 @@ class Takeover:
         async with AsyncExitStack() as stack:
             urls = [*dict.fromkeys((*named, *([] if force else recorded)))]
             rivals = await self._find_rivals(stack, urls, named, own, notes)
+            if not force:
+                await self._need_known_original(rivals.values())
             for rival in rivals.values():
                 await stop_writes(rival, own)
             if begins_anew:
@@ -97,6 +108,18 @@ class Takeover:
                 notes.append(f"{url} is sealed, and sends its programs here")
         await become_owner(self.store)
         return notes
+
+    async def _need_known_original(self, rivals: Iterable[Store]) -> None:
+        """Refuse if the store stems from a dump, unless a rival is what that was taken from."""
+        if not (await as_parent(self.store)).has_unknown_original:
+            return
+        for rival in rivals:
+            if not (await as_parent(rival)).has_unknown_original:
+                return
+        raise InvalidRequest(
+            "this store stems from a dump or a disk snapshot, whose original may still be in use. "
+            f"Two owners would destroy each other's data. Run {TAKE_FROM_UNKNOWN}"
+        )
 
     async def _give_id(self) -> Ownership:
         """Let a store that never had an id be told from the others."""
@@ -126,7 +149,7 @@ class Takeover:
                     rivals[url] = rival
                 elif found.is_left:
                     urls += [] if found.successor in urls else [found.successor]
-                elif found != NO_RECORD or await _has_key(rival, b""):
+                elif await _is_in_use(url, rival, found, is_named=url in named):
                     if url not in named and not await self.may_seal(url, rival, found):
                         raise _still_in_use(url)
                     rivals[url] = rival
@@ -188,6 +211,14 @@ def _still_in_use(url: str, detail: str = "") -> InvalidRequest:
         f"that store, so that all its programs stop, run `{TAKE} --from URL` with that URL and "
         "its login. If an unrelated store has that address by now, pass --force instead"
     )
+
+
+async def _is_in_use(url: str, store: Store, record: Ownership, *, is_named: bool) -> bool:
+    if record != NO_RECORD or await _has_key(store, b""):
+        return True
+    if is_named:  # PostgreSQL creates a mistyped schema
+        raise InvalidRequest(f"{url} has no keys: check that URL")
+    return False
 
 
 async def _has_key(store: Store, prefix: bytes) -> bool:

@@ -11,6 +11,7 @@ from quorate.kv.scopes.transaction_rules import owners_of
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.ephemeral_key import EphemeralKey
 from quorate.store.accounts import HasAccounts
+from quorate.store.ownership import note_server
 from quorate.store.transaction_keys import OWNERS
 
 TTL_SECONDS: Final = 5.0
@@ -44,6 +45,13 @@ class Owner:
         self._context = context
         self._writing = asyncio.Lock()
         self._presence: Presence | None = None
+        self._is_server_noted = False
+
+    async def note_server(self) -> None:
+        """Before a first transaction: let the workers of a later dump know that it is one."""
+        if not self._is_server_noted:
+            await note_server(self._context.store)
+            self._is_server_noted = True
 
     async def presence(self) -> Presence:
         """Return an owner for new transactions."""
@@ -64,6 +72,7 @@ class Owner:
         self._presence = None
 
     async def _new_key(self) -> EphemeralKey:
+        await self.note_server()
         try:
             return await self._put(OWNERS)
         except PermissionDenied:

@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.errors import ConfigurationError, PermissionDenied, StoreSealed
+from quorate.errors import ConfigurationError, OutcomeUnknown, PermissionDenied, StoreSealed
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
 from quorate.store.types import Commit, Delete, KeyValue, Operation, Put
@@ -32,10 +32,11 @@ from quorate.store.types import Commit, Delete, KeyValue, Operation, Put
 OWNERSHIP: Final = b"quorate.ownership/record"
 FORMAT: Final = 1
 TAKE: Final = "quorate owner take"
+TAKE_FROM_UNKNOWN: Final = f"`{TAKE} --from ORIGINAL`, or `{TAKE} --force` if the original is gone"
 DUMP: Final = (
     "this store was restored or copied from another server, database or schema, which may still "
-    f"be in use. If this one replaces it, run `{TAKE}`; if it is only a copy, run `quorate owner "
-    "disown`"
+    f"be in use. If it is only a copy, run `quorate owner disown`. Otherwise run "
+    f"{TAKE_FROM_UNKNOWN}"
 )
 
 
@@ -51,6 +52,8 @@ class Ownership(msgspec.Struct, frozen=True, kw_only=True):
     """The ids of those that still belong to one of the `originals`."""
     originals: tuple[str, ...] = ()
     """The URLs of the stores that it is a copy of, as far as they are known."""
+    has_unknown_original: bool = False
+    """Whether it, or a store that it is a copy of, was duplicated by another tool."""
     is_unfinished: bool = False
     """Whether a restore or a migration is still filling the store. Then it owns nothing."""
     server: str = ""
@@ -76,6 +79,7 @@ class Ownership(msgspec.Struct, frozen=True, kw_only=True):
             id=new_id,
             borrowed=tuple(dict.fromkeys((*self.borrowed, *self.owned, self.id, *ids))),
             originals=tuple(dict.fromkeys((*originals, *self.originals))),
+            has_unknown_original=self.has_unknown_original,
         )
 
     def taken(self) -> Ownership:
@@ -88,7 +92,8 @@ class Ownership(msgspec.Struct, frozen=True, kw_only=True):
         if self.is_unfinished:
             return "a restore or a migration into this store has not finished"
         original = self.originals[0] if self.originals else "another store"
-        return f"this store is a copy of {original}: to let it replace that one, run `{TAKE}`"
+        command = TAKE_FROM_UNKNOWN if self.has_unknown_original else f"`{TAKE}`"
+        return f"this store is a copy of {original}: to let it replace that one, run {command}"
 
     def refusal(self, *, writes: bool) -> StoreSealed | None:
         """Return the error for a program's request, if the store is sealed against it."""
@@ -99,7 +104,8 @@ class Ownership(msgspec.Struct, frozen=True, kw_only=True):
         if self.successor and writes:
             return StoreSealed(
                 f"this store is being handed over to {self.successor}, and takes no more writes: "
-                "use that URL when `quorate migrate` has finished"
+                "use that URL when `quorate migrate` has finished. If that was interrupted, run it "
+                f"again, or run `{TAKE}` on this store to stay here"
             )
         return None
 
@@ -179,16 +185,21 @@ async def current_ownership(store: Store) -> Ownership:
     return record
 
 
-async def need_same_server(store: Store) -> None:
-    """Raise ConfigurationError if the store is a dump, which can't know that it is a copy.
+async def note_server(store: Store) -> bool:
+    """Record the store's server unless it has one. Return False if it has another, as a dump does.
 
-    The first call records the server.
+    Call this before the store's keys first refer to something outside of it.
     """
-    if not (server := await server_of(store)):
-        return
-    with suppress(PermissionDenied):
-        record, revision = await read_ownership(store)
-        if not record.server:
+    if server := await server_of(store):
+        with suppress(PermissionDenied, OutcomeUnknown):  # the next program tries again
+            record, revision = await read_ownership(store)
+            if record.server:
+                return record.server == server
             await write_ownership(store, replace(record, server=server), revision)
-        elif record.server != server:
-            raise ConfigurationError(DUMP)
+    return True
+
+
+async def need_same_server(store: Store) -> None:
+    """Raise ConfigurationError if the store is a dump, which can't know that it is a copy."""
+    if not await note_server(store):
+        raise ConfigurationError(DUMP)

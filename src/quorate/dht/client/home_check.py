@@ -19,7 +19,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.store.compare import mod_revision
-from quorate.store.ownership import current_ownership
+from quorate.store.ownership import current_ownership, note_server
 from quorate.store.port import Store
 from quorate.store.types import Content, Delete, Put, Range, prefix_end
 
@@ -79,6 +79,7 @@ class HomeCheck:
             await need_in_use()
             if not records:
                 return False
+            await note_server(self._store)
             try:
                 await write_home(self._store, Home(FORMAT, identifier, url), revision)
             except OutcomeUnknown as error:

@@ -37,8 +37,10 @@ from quorate.files.entries import (
     identity_of,
     name_in,
 )
+from quorate.handover.copies import OVERTAKEN, OvertakenError
 from quorate.kv.retention import OBJECT_LOCK
-from quorate.migration import FILES_PROGRESS, changed_target
+from quorate.migration import FILES_PROGRESS, PROGRESS, changed_target
+from quorate.store.compare import mod_revision
 from quorate.store.optional import read_page
 from quorate.store.types import KeyValue, Put, Range, prefix_end
 
@@ -69,9 +71,12 @@ class FileMigration:
         self._different: list[str] = []
         self._copied_until = 0
         """The target's revision when an earlier run wrote its last entry."""
+        self._begun = 0
+        """The revision of the keys' progress, which another run of the migration would change."""
 
     async def run(self) -> FilesReport:
         """Copy all files, and compare their bytes. Raises FileDamaged, and the engines' errors."""
+        self._begun = await self._progress_of_keys()
         if (progress := await self._target.tree.store.get(FILES_PROGRESS)) is not None:
             self._copied_until = progress.mod_revision
         await _for_each(self._target, self._need_copy, lambda x: x not in (TRASH, KEPT, QUOTAS))
@@ -94,6 +99,10 @@ class FileMigration:
             # Only now, since the nodes would refuse to replace or remove a wrong copy.
             await _for_each(self._source, self._lock, lambda directory: directory == ROOT)
         return FilesReport(count, self._total, self._different)
+
+    async def _progress_of_keys(self) -> int:
+        found = await self._target.tree.store.get(PROGRESS)
+        return 0 if found is None else found.mod_revision
 
     async def _need_copy(self, there: KeyValue) -> None:
         """Raise InvalidRequest for an entry that a program has written to the target."""
@@ -157,6 +166,9 @@ class FileMigration:
         tree = self._target.tree
 
         async def write(stage: Stage) -> None:
+            if await self._progress_of_keys() != self._begun:
+                raise OvertakenError(OVERTAKEN)
+            stage.conditions.append(mod_revision(PROGRESS) == self._begun)
             there = await tree.store.get(key)
             stage.permits.update((upload.permit, None) for upload in uploads)
             new = None

@@ -56,7 +56,7 @@ from quorate.files.entries import (
     name_in,
 )
 from quorate.files.quotas import COUNTED_IN, Limits, Usage, content, with_limits
-from quorate.kv.retention import OBJECT_LOCK
+from quorate.kv.retention import OBJECT_LOCK, is_locked
 from quorate.runtime.interpreter.callbacks import awaited
 from quorate.runtime.ports import Clock, Randomness
 from quorate.store.port import Store
@@ -206,6 +206,8 @@ class Stage:
         """Without their keys, the commit must not happen."""
         self._staying: dict[int, None] = {}
         """Nodes that must not have."""
+        self.conditions: list[Compare] = []
+        """What must hold of other keys."""
         self.operations: list[Operation] = []
         """Changes of other keys, in the same commit."""
         self.counting: QuotaAccounting = QuotaAccounting(store, counts)
@@ -215,6 +217,8 @@ class Stage:
         """The keys of the paths that get or lose an entry."""
         self.keeps_versions: bool = True
         """Whether to add versions where a bucket keeps them. S3's gateway makes its own."""
+        self.obeys_locks: bool = True
+        """Whether `check_locks` refuses anything."""
         self.departures: dict[str, TopDirectoryRemoval] = {}
         """The top directories that give up their names. Their removed files must follow."""
 
@@ -622,6 +626,18 @@ class Stage:
         for key, before, entry in counts:
             self._read[key], self._written[key], self._relied[key] = before, entry, None
 
+    def check_locks(self) -> None:
+        """Raise PermissionDenied if a locked file loses its content.
+
+        For those who commit a stage by themselves. `change` keeps that content as a version.
+        """
+        for key, new in self._written.items():
+            version = self._read.get(key) if self.obeys_locks else None
+            old = None if version is None else decode_entry(version.value)
+            is_changed = old is not None and (new is None or new.extents != old.extents)
+            if old is not None and is_changed and is_locked(old.attributes, self.now_ms):
+                raise PermissionDenied(f"{name_in(key)!r} is under S3's object lock")
+
     def end(self, revision: int) -> None:
         """Note the end of the commit, with its revision, or 0 if there was none."""
         self.counting.end(self._written if revision else {}, revision)
@@ -656,6 +672,7 @@ class Stage:
             # Without a commit, nothing checks what this was decided on.
             return 0 if self.may_be_old else 1
         conditions = [
+            *self.conditions,
             *(
                 Compare(permit.key, CompareTarget.VERSION, CompareOperator.GREATER, 0)
                 for permit in self.permits

@@ -26,7 +26,13 @@ from quorate.runtime.concurrency.setup_lock import SetupLock
 from quorate.runtime.ports import Randomness
 from quorate.store.compare import mod_revision
 from quorate.store.optional import read_page
-from quorate.store.ownership import Ownership, current_ownership, need_same_server, server_of
+from quorate.store.ownership import (
+    Ownership,
+    current_ownership,
+    need_same_server,
+    note_server,
+    server_of,
+)
 from quorate.store.port import Store
 from quorate.store.types import Put, Range, prefix_end
 
@@ -163,7 +169,8 @@ class Binding:
         """Announce the next mark. Return the revision for `confirm`, or 0 if another was faster."""
         record, revision = await self.need_ownership()
         following = record.next_mark or self._mark_after(record.mark)
-        server = record.server or await server_of(self._store)
+        if not (server := record.server) and await note_server(self._store):
+            server = await server_of(self._store)
         return await self._write(replace(record, next_mark=following, server=server), revision)
 
     async def confirm(self, begun: int) -> bool:
@@ -221,6 +228,7 @@ class Binding:
         # The mark comes first, so that a place that can't be written is never recorded.
         identifier, mark = f"{self._chance.bits(64):016x}", self._mark_after("0")
         await self._put_mark(identifier, mark)
+        await note_server(self._store)
         record = await self._new_record(identifier, mark)
         if not await self._write(record, 0):
             with suppress(PermissionDenied):  # only collectors need that right

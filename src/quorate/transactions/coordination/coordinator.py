@@ -220,6 +220,7 @@ class Coordinator:
         if name:
             when = (version(name_key(name)) == 0, *when)
             then = (Put(name_key(name), encode(Named(ledger.id))), *then)
+        await self._owner.note_server()
         while True:
             time = await store_time(self._store)
             begun = replace(ledger.transaction, began_ms=time.stamp_ms)
