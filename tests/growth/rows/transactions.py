@@ -10,9 +10,11 @@ from tests.growth.row import Run, alone, at_once, grows, stays
 from tests.transactions.working import worker
 
 from quorate import AsyncClient
+from quorate.handover.copies import disown
+from quorate.handover.takeover import become_owner
 from quorate.transactions import Plan
 
-PACKAGES = ("transactions", "ledger")
+PACKAGES = ("transactions", "ledger", "handover")
 
 
 async def ended(client: AsyncClient) -> None:
@@ -77,6 +79,14 @@ async def running_queued_plans(run: Run) -> None:
         async with worker(run.client, at_once=20):
             await queue_plans(run, run.size, step, 1)
             await ended(run.client)
+
+
+@grows(150, cluster=alone)
+async def a_copy_that_inherits_queued_plans(run: Run) -> None:
+    await queue_plans(run, run.size, step, 1)
+    with run.measured():
+        await disown(run.client.store, "a" * 12)
+        await become_owner(run.client.store)
 
 
 @grows(20, cluster=alone)
