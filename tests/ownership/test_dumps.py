@@ -42,7 +42,7 @@ def write_invoice(url: str, place: str) -> None:
         client.files.write("invoices/1", b"real")
 
 
-@pytest.mark.parametrize("first_use", ["file", "transaction", "takeover"])
+@pytest.mark.parametrize("first_use", ["file", "transaction", "migration", "takeover"])
 def test_a_dump_is_known_as_a_copy_before_any_worker_has_run(
     run: Operator, production: str, dump, old: str, new: str, place: str, *, first_use: str
 ) -> None:
@@ -51,6 +51,10 @@ def test_a_dump_is_known_as_a_copy_before_any_worker_has_run(
         write_invoice(production, place)
     elif first_use == "transaction":
         queue_order(production)
+    elif first_use == "migration":
+        with Client(old) as client:
+            client.files.write("invoices/1", b"real")
+        run("migrate", "--once", old, production, "--target-files", place)
     else:
         write_invoice(old, place)
         run("migrate", "--once", "--copy", old, production, *files)

@@ -81,7 +81,7 @@ class Backups:
         """Read and check an entire backup (default: the latest). This needs no cluster.
 
         Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
-        such backup. If it was the last good backup of the client's cluster, that is told.
+        such backup. The health of the client's cluster stops counting a damaged backup.
         """
         report = _report_to(on_progress)
         async with self._repository() as repository:

@@ -55,7 +55,7 @@ class SyncBackups:
         """Read and check an entire backup (default: the latest). This needs no cluster.
 
         Raises SnapshotDamaged if it is incomplete or damaged, and InvalidRequest if there is no
-        such backup. If it was the last good backup of the client's cluster, that is told.
+        such backup. The health of the client's cluster stops counting a damaged backup.
         """
         return self._portal.call(lambda: self._wrapped.verify(backup, on_progress=on_progress))
 

@@ -17,6 +17,7 @@ from quorate.runtime.ports import Randomness
 from quorate.store.ownership import (
     NO_RECORD,
     Ownership,
+    note_server,
     read_ownership,
     recording,
     server_of,
@@ -146,6 +147,8 @@ async def finish_copy(  # noqa: PLR0913  the last four are keywords
     for start in range(0, len(rest), AT_ONCE):
         await commit_fenced(store, fence, rest[start : start + AT_ONCE])
     await commit_fenced(store, fence, [*end, *last])
+    if own:
+        await note_server(store)  # it may have got no record
 
 
 async def disown(store: Store, identifier: str, originals: Sequence[str] = ()) -> None:
