@@ -37,6 +37,20 @@ async def make_vault(client: AsyncClient) -> bytes:
     return tree.key_of(("vault", "file"))
 
 
+def test_a_stage_that_a_program_commits_by_itself_can_check_the_locks() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            await make_vault(client)
+            stage = client.files.tree.stage()
+            await stage.remove(("vault", "file"))
+            with pytest.raises(PermissionDenied, match="object lock"):
+                stage.check_locks()
+            stage.obeys_locks = False
+            stage.check_locks()
+
+    asyncio.run(main())
+
+
 def test_a_forged_entry_does_not_take_the_bytes_of_a_locked_file_along() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:

@@ -106,7 +106,7 @@ class RealSite(Site):
         for name in names:
             self._nodes[name] = LocalNode(name, self._nodes[name].directory, ports[name], peers)
 
-    async def _run(self, *words: str, connects: bool = True) -> str:
+    async def _run(self, *words: str, connects: bool = True, may_refuse: bool = False) -> str:
         """Return the output of a command. After a failure, only the cluster knows more."""
         options = ("--url", self.url, "--timeout", "30") if connects else ()
         process = await asyncio.create_subprocess_exec(
@@ -116,7 +116,8 @@ class RealSite(Site):
             env=os.environ | self.environment,
         )
         output, errors = await process.communicate()
-        assert process.returncode in (0, 1, 2, 3), errors.decode()
+        is_refused = may_refuse and process.returncode == 2
+        assert process.returncode in (0, 1, 3) or is_refused, errors.decode()
         assert b"Traceback" not in errors, errors.decode()
         if process.returncode:
             raise OutcomeUnknown(errors.decode())
@@ -185,7 +186,7 @@ class RealSite(Site):
         async with AsyncClient(archive, files=place) as client:
             await client.files.write("invoices/1", b"real")
         try:
-            await self._run(*move, connects=False)
+            await self._run(*move, connects=False, may_refuse=True)
         except OutcomeUnknown:
             await self._run(*move, "--copy", connects=False)
         async with AsyncClient(trial, files=place) as client:

@@ -81,7 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
         "verify",
         "read an entire backup and check its integrity",
         about="Exits with 1 if the backup is incomplete or damaged. This needs no cluster, but\n"
-        "the one in --url or $QUORATE_URL no longer counts a damaged backup as its last one.",
+        "the one in --url or $QUORATE_URL stops counting a damaged backup as its last one.",
         example="quorate backup verify /backups/quorate",
     )
     restore = add_command(

@@ -28,7 +28,7 @@ from quorate.store.port import Store
 
 TAKE_ABOUT: Final = """\
 Run this only on the store that is to be production from now on: it finishes the original's
-open transactions, and deletes the original's backups and objects when it no longer needs them.
+open transactions, and deletes those of the original's backups and objects that it does not need.
 It is refused while the original answers, unless you pass --from. Nothing is copied, so what the
 original got after the copy was made stays behind, and transactions that it went on with are
 parked.

@@ -1,4 +1,4 @@
-"""The retention that a bucket with object lock gives new versions, whoever writes them."""
+"""The retention that a bucket with object lock gives the new versions of every client."""
 
 from __future__ import annotations
 

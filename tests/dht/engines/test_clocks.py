@@ -17,7 +17,7 @@ from tests.engines.cassandra_driver import need_driver
 
 from quorate import AsyncClient, Client, MapWrites
 
-need_driver()
+need_driver()  # before the imports that need it
 
 from quorate.engines.cassandra.clock import DRIFT, NEVER, NodeClock, Offset, median_of  # noqa: E402
 from quorate.engines.cassandra.session import Session  # noqa: E402

@@ -66,7 +66,7 @@ async def write_mark(store: MapStore, mark: Mark) -> None:
 
 
 async def announce_move(store: MapStore, *, is_over: bool = False) -> None:
-    """Tell the connected clients to ask the store, or that they no longer need to.
+    """Tell the connected clients to ask the store, or to stop asking.
 
     Raises PermissionDenied if the user may not write a mark.
     """

@@ -34,7 +34,7 @@ class Drop(msgspec.Struct, frozen=True, array_like=True):
     prefix: bytes
     epoch: int
     forgotten: int = 0
-    """The epoch of the newest drop that the log no longer had then. Older nodes ignore it."""
+    """The epoch of the newest drop that had left the log by then. Older nodes ignore it."""
 
 
 encode_drops = msgspec.msgpack.Encoder().encode
