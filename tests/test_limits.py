@@ -64,8 +64,8 @@ from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.applying import replica
 from quorate.sql.server.capture import tables
 from quorate.sql.server.reading import change_feed, log_limit, readers, streams
-from quorate.sql.server.statements import brief, connection, patterns, private
-from quorate.sql.server.writing import write_queue, writer
+from quorate.sql.server.statements import brief, connection, errors, patterns, private, temporary
+from quorate.sql.server.writing import timeouts, writer
 from quorate.store import transaction_keys
 from quorate.store.port import Limits
 from quorate.streams import offsets, topics
@@ -110,7 +110,7 @@ WRITTEN: Final = {
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "nesting in a merging map": [DEPTH_MAX],
     "stored value, or result row": [ROW_BYTES_MAX],
-    "intermediate value or row, as in `group_concat`": [connection.COMPUTED_BYTES_MAX],
+    "intermediate value or row, as in `group_concat`": [errors.COMPUTED_BYTES_MAX],
     "columns": [tables.COLUMNS_MAX],
     "parameters per statement": [statements.PARAMETERS_MAX],
     "`REGEXP` pattern, with repetitions expanded": [patterns.PATTERN_MAX],
@@ -144,10 +144,10 @@ WRITTEN: Final = {
     ],
     "idle timeout of a result stream": [streams.SILENCE_SECONDS],
     "pause of a client that loads a file": [staging.CHECK_SECONDS * staging.CHECKS_MAX],
-    "idle timeout of a write transaction, while others wait": [write_queue.IDLE_SECONDS],
+    "idle timeout of a write transaction, while others wait": [timeouts.IDLE_SECONDS],
     "connections with temporary tables or a read transaction": [private.PRIVATES_MAX],
     "idle timeout of a read transaction, while others write": [private.SILENCE_SECONDS],
-    "temporary tables that survive a failover": [connection.TEMPORARY_BYTES_COPIED],
+    "temporary tables that survive a failover": [temporary.TEMPORARY_BYTES_COPIED],
     "database name": [database_names.NAME_BYTES_MAX],
     "libSQL request": [requests.REQUEST_BYTES_MAX, requests.STEPS_MAX],
     "statement text": [statements.STATEMENT_MAX],

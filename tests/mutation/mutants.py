@@ -699,17 +699,17 @@ MUTANTS = (
     ),
     Mutant(
         "a commit is answered while the transaction before it may be lost",
-        SQL + "writing/write_queue.py",
-        "tell, served=turn.served))\n",
-        "tell, served=turn.served))\n"
-        "                tell(StatementsRan(request.id, self._last(), results))\n",
+        SQL + "writing/speculation.py",
+        "reply, served=transaction.served))\n",
+        "reply, served=transaction.served))\n"
+        "                reply(StatementsRan(request.id, executor.last_index(), results))\n",
         CUTS,
     ),
     Mutant(
         "a transaction rolls back because of rows that may be lost",
-        SQL + "writing/write_queue.py",
-        "self._last(), results, bool(turn.served)))\n",
-        "self._last(), results))\n",
+        SQL + "writing/speculation.py",
+        "is_provisional = bool(transaction.served)\n",
+        "is_provisional = False\n",
         CUTS,
     ),
     Mutant(

@@ -22,7 +22,7 @@ import quorate.sql
 from quorate.drivers.dbapi import links
 from quorate.sql.client import spooled_rows
 from quorate.sql.server.capture import table_diff
-from quorate.sql.server.writing import write_queue
+from quorate.sql.server.writing import timeouts
 
 Connect = Callable[..., Any]
 
@@ -302,7 +302,7 @@ def test_a_transaction_ends_with_a_connection_that_nobody_has_any_more(
 def test_a_transaction_that_was_lost_can_be_run_again(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_queue, "IDLE_SECONDS", 0.05)
+    monkeypatch.setattr(timeouts, "IDLE_SECONDS", 0.05)
     silent, other = connect(), connect()
     silent.execute("CREATE TABLE t(x)")
     silent.execute("INSERT INTO t VALUES (1)")

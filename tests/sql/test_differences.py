@@ -20,9 +20,9 @@ from quorate.sql.server.applying import table_writer
 from quorate.sql.server.applying.replica import CopyDiffers, Replica, copy_with_spool
 from quorate.sql.server.capture import table_diff, touched_rows
 from quorate.sql.server.copies.digests import digests_of
-from quorate.sql.server.statements.connection import NeedsTurnError
+from quorate.sql.server.statements.errors import NeedsWriterError
 from quorate.sql.server.writing import entry_maker
-from quorate.sql.server.writing.writer import Group, Write
+from quorate.sql.server.writing.writer import BatchResult, Write
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})"
 SHAPES = (
@@ -67,7 +67,7 @@ def run_transaction(copies: Copies, statements: list[Drawn], settings: dict[str,
         end = End.NOT if drawn else End.COMMIT
         request = RunInTransaction(1, "shop", 1, after >= 0, run, end, 30.0, 7, 0, 0, 0)
         outcome, after = copies.writer.serve(request, copies.number(), after, 0), -1
-        if isinstance(outcome, Group):
+        if isinstance(outcome, BatchResult):
             copies.commit(outcome)
         if not copies.writer.in_transaction:
             break
@@ -254,7 +254,7 @@ def test_followers_store_the_leaders_values_whatever_the_definition_says_now(
 def test_a_statement_that_was_prepared_outside_of_a_write_reports_its_rows(tmp_path: Path) -> None:
     copies = Copies(tmp_path)
     copies.run("CREATE TABLE t AS SELECT 1", "CREATE VIRTUAL TABLE words USING fts5(body)")
-    with pytest.raises(NeedsTurnError):
+    with pytest.raises(NeedsWriterError):
         copies.writer._connection.run(Statement("DELETE FROM t"))
     copies.run("DELETE FROM t")
     assert_equal(copies)
@@ -302,7 +302,7 @@ def test_a_large_transaction_goes_on_after_restarts_and_on_a_new_copy(
     copies.run("CREATE TABLE first(x)")
     # A leader has died within this one.
     lost = copies.writer.run([Write((Statement(fill),), copies.number())], copies.index, 0)
-    copies.commit(Group([], lost.entry))
+    copies.commit(BatchResult([], lost.entry))
     copies.writer.roll_back()
     begun = len(copies.log)
     copies.follower.close()

@@ -25,7 +25,7 @@ from quorate.sql.server.reading import readers
 from quorate.sql.server.service import DatabaseService
 from quorate.sql.server.statements import connection
 from quorate.sql.server.statements.turns import Turns
-from quorate.sql.server.writing import write_queue, writer
+from quorate.sql.server.writing import timeouts, writer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
@@ -53,7 +53,7 @@ def test_frozen_programs_hold_the_writer_once_however_many_transactions_they_beg
             await asyncio.sleep(1)
             for process in frozen:
                 process.loop.pause(30 * SECOND)
-            with within(write_queue.IDLE_SECONDS * 2 + 1):
+            with within(timeouts.IDLE_SECONDS * 2 + 1):
                 await shop.run(lambda each: each.execute("UPDATE stock SET number = number + 1"))
             while not all(task.done() for task in tasks):  # noqa: ASYNC110  other processes
                 await asyncio.sleep(1)
@@ -88,7 +88,7 @@ def test_a_program_that_froze_while_it_waited_does_not_take_the_turn_of_a_health
             await asyncio.sleep(2)
             for process in frozen.values():
                 process.loop.pause(30 * SECOND)
-            with within(write_queue.IDLE_SECONDS):
+            with within(timeouts.IDLE_SECONDS):
                 await healthy
 
     Cluster().run(test)
@@ -99,7 +99,7 @@ def test_a_question_about_prepared_transactions_does_not_wait_for_a_frozen_clien
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as frozen, cluster.client() as client:
             await frozen.database("shop").transaction().execute("CREATE TABLE t(x)")
-            with within(write_queue.IDLE_SECONDS + 1):
+            with within(timeouts.IDLE_SECONDS + 1):
                 assert await client.database("shop").prepared() is None
 
     Cluster().run(test)
@@ -170,7 +170,7 @@ def test_endless_queries_in_all_threads_leave_an_ordinary_one_served(
 def test_a_client_with_many_slow_writes_takes_turns_with_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "GROUP_STEPS", 100_000)
+    monkeypatch.setattr(writer, "BATCH_STEPS", 100_000)
     slow = f"{NUMBERS.format(20_000)} INSERT INTO t SELECT count(*) FROM n"
 
     async def test() -> None:

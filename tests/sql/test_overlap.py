@@ -26,7 +26,9 @@ from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.database import ROLLED_BACK, Database, Transaction
-from quorate.sql.server.writing import write_queue
+from quorate.sql.server.writing import interactive
+from quorate.sql.server.writing.group_commit import GroupCommit
+from quorate.sql.server.writing.speculation import Speculation
 from quorate.sql.server.writing.write_queue import WriteQueue
 
 pytestmark = pytest.mark.slow
@@ -45,7 +47,7 @@ def confirmed_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     `test_deposed_leader.py` tests that a majority confirms each start.
     """
     monkeypatch.setattr(
-        write_queue, "ConfirmedAnswer", lambda _, tell, __: SimpleNamespace(tell=tell)
+        interactive, "ConfirmedAnswer", lambda _, reply, __: SimpleNamespace(reply=reply)
     )
 
 
@@ -326,30 +328,38 @@ def compare(file: apsw.Connection, attempts: list[Attempt]) -> None:
 class Trap:
     """Calls `spring` when a leader comes to a `point` of its work, after `left` passes."""
 
-    POINTS = ("write_in_transaction", "_run_ahead", "_append", "commit", "_run_group", "_answer")
+    POINTS = (
+        (WriteQueue, "write_in_transaction"),
+        (Speculation, "_run"),
+        (GroupCommit, "_propose"),
+        (WriteQueue, "take_open_entry"),
+        (GroupCommit, "run"),
+        (GroupCommit, "_answer"),
+    )
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.point, self.left = "", 0
+        self.point, self.left = None, 0
         self.spring: Callable[[], object] = lambda: None
-        self.passed: set[str] = set()
-        for name in self.POINTS:
-            monkeypatch.setattr(WriteQueue, name, self._counting(getattr(WriteQueue, name)))
+        self.passed: set[tuple] = set()
+        for point in self.POINTS:
+            monkeypatch.setattr(*point, self._counting(point, getattr(*point)))
 
-    def _counting(self, method: Any) -> Any:
-        def counted(queue: WriteQueue, *arguments: Any) -> Any:
-            if method.__name__ == self.point and queue._log.leads:
+    def _counting(self, point: tuple, method: Any) -> Any:
+        def counted(part: Any, *arguments: Any) -> Any:
+            log = part._lock.log if isinstance(part, GroupCommit) else part._log
+            if point == self.point and log.leads:
                 self.left -= 1
                 if self.left == -1:
                     self.passed.add(self.point)
                     self.spring()
-            return method(queue, *arguments)
+            return method(part, *arguments)
 
         return counted
 
 
 def compare_through_failovers(
     seed: int, passes: Sequence[int], path: Path, monkeypatch: pytest.MonkeyPatch
-) -> set[str]:
+) -> set[tuple]:
     trap, rng = Trap(monkeypatch), Random(seed)
 
     def lose(shop: Shop, nodes: list[SimulatedNode]) -> None:
@@ -374,7 +384,7 @@ def compare_through_failovers(
                 nodes = await holders(cluster, shop.database)
                 (trap.point, trap.left), trap.spring = point, partial(lose, shop, nodes)
                 await round_of(shop, file, 8)
-                trap.point = ""
+                trap.point = None
                 await asyncio.sleep(4)
                 if not nodes[0].running:
                     nodes[0].start()

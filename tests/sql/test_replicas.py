@@ -22,7 +22,7 @@ from quorate.sql.requests import (
 )
 from quorate.sql.server.applying.replica import Base, Replica, copy_to, read_parts, write_parts
 from quorate.sql.server.reading.readers import Query
-from quorate.sql.server.writing.writer import Group, Write, Writer
+from quorate.sql.server.writing.writer import BatchResult, Write, Writer
 from quorate.store.types import ReadConsistency
 
 sync = RealLocalFiles().sync
@@ -48,7 +48,7 @@ class Copies:
     def group(self, *writes: Write) -> list[bytes | Refusal]:
         return self.commit(self.writer.run(writes, self.index, 1_000 * len(self.log)))
 
-    def commit(self, group: Group) -> list[bytes | Refusal]:
+    def commit(self, group: BatchResult) -> list[bytes | Refusal]:
         while group.entry:
             self.index += 1
             self.log.append((self.index, group.entry))
@@ -373,7 +373,7 @@ def test_a_temporary_table_is_gone_after_its_transaction(copies: Copies) -> None
         *(7, 0, 0, 0),
     )
     group = copies.writer.serve(request, copies.number(), copies.index, 0)
-    assert isinstance(group, Group)
+    assert isinstance(group, BatchResult)
     copies.index += 1
     copies.log.append((copies.index, group.entry))
     copies.writer.commit(copies.index)

@@ -28,7 +28,7 @@ from quorate.sql.requests import (
     decode_results,
 )
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.writing import write_queue
+from quorate.sql.server.writing import timeouts
 from quorate.store.types import ReadConsistency
 
 
@@ -169,7 +169,7 @@ def test_a_silent_transaction_makes_room_for_others(
             await silent.go_on(end=End.COMMIT)
         assert (await other.run("SELECT x FROM t"))[0].rows == [(2,)]
 
-    monkeypatch.setattr(write_queue, "IDLE_SECONDS", 0.05)
+    monkeypatch.setattr(timeouts, "IDLE_SECONDS", 0.05)
     with_database(tmp_path, body)
 
 

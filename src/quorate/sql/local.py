@@ -46,6 +46,7 @@ from quorate.sql.requests import (
     PinState,
     ReadStream,
     RecoveryRequest,
+    Reply,
     RowsChanged,
     SavePinned,
     SetDatabaseCopies,
@@ -62,8 +63,7 @@ from quorate.sql.server.copies.uploads import Upload
 from quorate.sql.server.missing import MissingDatabases
 from quorate.sql.server.reading.pins import Pins
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.writing.waiting import Tell
-from quorate.sql.server.writing.write_queue import STILL_THERE
+from quorate.sql.server.writing.rejections import STILL_THERE
 
 logger = logging.getLogger("quorate.client")
 RECENT_MAX: Final = 1_000
@@ -158,7 +158,7 @@ class Databases:
         """Add a client."""
         self._users += 1
 
-    def serve(self, request: SqlRequest, tell: Tell, owner: object, ports: Ports) -> None:
+    def serve(self, request: SqlRequest, reply: Reply, owner: object, ports: Ports) -> None:
         """Carry out a request of `owner`. Raises InvalidRequest for an invalid name."""
         name = request.database
         check_name(name)
@@ -167,25 +167,25 @@ class Databases:
             if self._groups.get(name) == request.group:
                 self._delete(name)
                 self._copies.pop(name, None)
-            tell(StatementsRan(request.id, 0, b""))
+            reply(StatementsRan(request.id, 0, b""))
         elif isinstance(request, SetDatabaseCopies):
             self._copies[name] = request.copies
-            tell(StatementsRan(request.id, 0, b""))
+            reply(StatementsRan(request.id, 0, b""))
         elif isinstance(request, ControlLoad):
-            tell(self._control(request, ports))
+            reply(self._control(request, ports))
         elif isinstance(request, WriteUpload | FinishUpload):
             if name in self._loads and self._loads[name].group == request.group:
-                self._loads[name].upload.serve(request, tell)
+                self._loads[name].upload.serve(request, reply)
             else:
-                tell(Failed(request.id, GIVEN_UP))
+                reply(Failed(request.id, GIVEN_UP))
         elif isinstance(request, CheckCopies):
-            self._existing(name, ports).check(request, tell)
+            self._existing(name, ports).check(request, reply)
         elif isinstance(request, PinState | SavePinned | UnpinState) or (
             isinstance(request, ReadStream) and self._pins and self._pins.has_stream(name, owner)
         ):
-            self._serve_pin(request, tell, owner, ports)
+            self._serve_pin(request, reply, owner, ports)
         else:
-            self._serve_database(request, tell, owner, ports)
+            self._serve_database(request, reply, owner, ports)
 
     def _control(self, request: ControlLoad, ports: Ports) -> SqlResponse:
         name, old = request.database, self._groups.get(request.database)
@@ -215,32 +215,32 @@ class Databases:
             self._remove(load.group)
 
     def _serve_pin(
-        self, request: PinRequest | ReadStream, tell: Tell, owner: object, ports: Ports
+        self, request: PinRequest | ReadStream, reply: Reply, owner: object, ports: Ports
     ) -> None:
         if self._pins is None:
             sending = partial(str, f"{self._directory}/sending")
             self._pins = Pins(sending, partial(ports.background, "quorate-sql-query"))
         if not isinstance(request, PinState):
-            self._pins.serve(request, tell, owner)
+            self._pins.serve(request, reply, owner)
         else:
             service = self._existing(request.database, ports)
             self._pins.expect(owner)
-            service.when_current(request, tell, partial(self._pins.pin, request, tell, owner))
+            service.when_current(request, reply, partial(self._pins.pin, request, reply, owner))
 
     def _serve_database(
-        self, request: DatabaseRequest, tell: Tell, owner: object, ports: Ports
+        self, request: DatabaseRequest, reply: Reply, owner: object, ports: Ports
     ) -> None:
         name = request.database
         if self._missing is None:
             self._missing = MissingDatabases(partial(ports.background, "quorate-sql-query"))
 
         def serve_it() -> None:
-            self._service(name, ports).serve(request, tell, owner)
+            self._service(name, ports).serve(request, reply, owner)
 
         if name in self._groups and not self._missing.has_stream(owner):
             serve_it()
         else:
-            self._missing.serve(request, tell, owner, serve_it)
+            self._missing.serve(request, reply, owner, serve_it)
 
     def about(self, wanted: str, ports: Ports) -> tuple[DatabaseAbout, ...]:
         """Return what is known of a database, or of all."""

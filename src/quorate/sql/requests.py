@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import msgspec
@@ -19,8 +20,13 @@ ROW_BYTES_MAX: Final = 16 * 1024 * 1024
 SESSION_WINDOW: Final = 4_096
 """Nodes take no write whose number is so far above that of an unanswered call of its session."""
 
+SERVICE: Final = "databases"
+
+PREPARES: Final = 1
+"""The version of the service that knows prepared transactions."""
+
 LOADS: Final = 2
-"""The version of the service that loads files, pins states, and recovers databases."""
+"""The version that loads files, pins states, and recovers databases."""
 
 CHECKS: Final = 3
 """The version that has the current format of entries, and compares copies."""
@@ -523,6 +529,8 @@ SqlAnswer: TypeAlias = (
     | CopyChecked
 )
 SqlResponse: TypeAlias = SqlAnswer | Failed
+Reply: TypeAlias = Callable[[SqlResponse], None]
+"""Sends a response to the client that has asked."""
 
 encode_results: Final = msgspec.msgpack.Encoder().encode
 decode_results: Final = msgspec.msgpack.Decoder(list[Rows]).decode

@@ -28,6 +28,7 @@ from quorate.runtime.monitoring.prometheus import Metric, gauge
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     CHECKS,
+    SERVICE,
     VOTES,
     AskChangedRows,
     CheckCopies,
@@ -72,7 +73,6 @@ from quorate.sql.server.rights import check_request, may_read, may_write
 from quorate.sql.server.service import refuse_write
 from quorate.sql.server.statements.allowed_functions import ALLOWED
 from quorate.sql.server.statements.growth import may_grow
-from quorate.sql.server.writing.write_queue import SERVICE
 from quorate.store.types import ReadConsistency
 
 Routed: TypeAlias = DatabaseRequest | PinState | CheckCopies

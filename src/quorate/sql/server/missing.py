@@ -20,6 +20,7 @@ from quorate.sql.requests import (
     End,
     OpenStream,
     ReadStream,
+    Reply,
     RowsChanged,
     RunInTransaction,
     RunStatements,
@@ -30,7 +31,6 @@ from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import Streams
 from quorate.sql.server.statements.connection import EMPTY
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
-from quorate.sql.server.writing.waiting import Tell
 from quorate.sql.server.writing.writer import not_prepared, prepared_names, rolled_back
 
 POLL_SECONDS: Final = 0.2
@@ -47,25 +47,25 @@ class MissingDatabases:
         self._streaming: set[object] = set()
 
     def serve(
-        self, request: DatabaseRequest, tell: Tell, owner: object, create: Callable[[], None]
+        self, request: DatabaseRequest, reply: Reply, owner: object, create: Callable[[], None]
     ) -> None:
         """Answer a request of `owner`, or call `create` instead if it needs the database."""
         if isinstance(request, RunStatements):
-            self._query(request, tell, owner, create)
+            self._query(request, reply, owner, create)
         elif isinstance(request, OpenStream) and request.statement is None:
             content = _empty_file()
-            tell(StreamPart(request.id, content, ends=True, size=len(content)))
+            reply(StreamPart(request.id, content, ends=True, size=len(content)))
         elif isinstance(request, OpenStream):
             self._streaming.add(owner)
-            self._streams.open(request, tell, owner)
+            self._streams.open(request, reply, owner)
         elif isinstance(request, ReadStream):
-            self._streams.read(request, tell, owner)
+            self._streams.read(request, reply, owner)
         elif isinstance(request, AskChangedRows):
-            _report_changes(request, tell)
+            _report_changes(request, reply)
         elif request.begins:
             create()  # a transaction takes the right to write
         else:
-            _end_transaction(request, tell)
+            _end_transaction(request, reply)
 
     def has_stream(self, owner: object) -> bool:
         """Return whether a stream began here. It also ends here, if its database exists by now."""
@@ -86,7 +86,7 @@ class MissingDatabases:
         self._streams.close()
 
     def _query(
-        self, request: RunStatements, tell: Tell, owner: object, create: Callable[[], None]
+        self, request: RunStatements, reply: Reply, owner: object, create: Callable[[], None]
     ) -> None:
         private: PrivateConnection | None = None
 
@@ -96,9 +96,9 @@ class MissingDatabases:
             if outcome is None:
                 create()
             elif isinstance(outcome, Refusal):
-                tell(Failed(request.id, outcome))
+                reply(Failed(request.id, outcome))
             else:
-                tell(StatementsRan(request.id, 0, outcome))
+                reply(StatementsRan(request.id, 0, outcome))
 
         if request.stops:
             self._readers.stop(owner, request)
@@ -121,19 +121,19 @@ def _empty_file() -> bytes:
         return empty.serialize("main")
 
 
-def _report_changes(request: AskChangedRows, tell: Tell) -> None:
+def _report_changes(request: AskChangedRows, reply: Reply) -> None:
     if request.after > 0:
         message = f"the database {request.database!r} was deleted, and its changes with it"
-        tell(Failed(request.id, Refusal(RefusalCode.COMPACTED, message)))
+        reply(Failed(request.id, Refusal(RefusalCode.COMPACTED, message)))
     else:
         wait = 0 if request.after < 0 else min(request.seconds, POLL_SECONDS)
-        asyncio.get_running_loop().call_later(wait, tell, RowsChanged(request.id, 0, []))
+        asyncio.get_running_loop().call_later(wait, reply, RowsChanged(request.id, 0, []))
 
 
-def _end_transaction(request: RunInTransaction, tell: Tell) -> None:
+def _end_transaction(request: RunInTransaction, reply: Reply) -> None:
     if request.end in (End.LIST_PREPARED, End.ROLL_BACK_PREPARED):
-        tell(StatementsRan(request.id, 0, prepared_names([])))
+        reply(StatementsRan(request.id, 0, prepared_names([])))
     elif request.end is End.COMMIT_PREPARED:
-        tell(Failed(request.id, not_prepared(request.name)))
+        reply(Failed(request.id, not_prepared(request.name)))
     else:
-        tell(Failed(request.id, rolled_back("its database was deleted")))
+        reply(Failed(request.id, rolled_back("its database was deleted")))

@@ -27,6 +27,7 @@ from quorate.sql.plain_file import find_damage
 from quorate.sql.requests import (
     CHECKS,
     CORRUPT,
+    SERVICE,
     VOTES,
     AskChangedRows,
     CheckCopies,
@@ -35,6 +36,7 @@ from quorate.sql.requests import (
     DatabaseRequest,
     OpenStream,
     PinState,
+    Reply,
     RunInTransaction,
     RunStatements,
     SqlResponse,
@@ -48,11 +50,12 @@ from quorate.sql.server.reading.log_limit import LogLimit
 from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
+from quorate.sql.server.writing.executor import Executor
 from quorate.sql.server.writing.log import Log
-from quorate.sql.server.writing.waiting import Tell
-from quorate.sql.server.writing.write_queue import FULL, SERVICE, WriteQueue, ignore
+from quorate.sql.server.writing.rejections import FULL
+from quorate.sql.server.writing.write_queue import WriteQueue
 from quorate.sql.server.writing.writer import Writer
-from quorate.sql.server.writing.writer_thread import WriterThread
+from quorate.sql.server.writing.writer_thread import WriterThread, ignore
 from quorate.store.types import ReadConsistency
 
 FULL_RETRY_SECONDS: Final = 2.0
@@ -108,16 +111,10 @@ class DatabaseService:
         self.difference = ""
         """How this copy differs from the others, if it does."""
         self._writer = Writer(replica)
-        self._writes = WriteQueue(
-            self._writer,
-            log,
-            time or ClusterTime(ports.clock),
-            thread,
-            lambda: self._last,
-            self._has_all_entries,
-            uses_loop=uses_loop,
-        )
-        thread.on_idle = self._writes.go_on
+        time = time or ClusterTime(ports.clock)
+        executor = Executor(self._writer, thread, time, lambda: self._last, uses_loop=uses_loop)
+        self._writes = WriteQueue(executor, log, self._has_all_entries)
+        thread.on_idle = self._writes.dispatch
         self._readers = Readers(replica.path, new_thread, uses_loop=uses_loop)
         self._privates = PrivateConnections(replica.path, new_thread)
         self._streams = Streams(replica.path, new_thread)
@@ -143,30 +140,30 @@ class DatabaseService:
         self._comparison = Comparison(replica, log, voters or Alone(), ports, self)
 
     def serve(
-        self, request: DatabaseRequest, tell: Tell, owner: object, *, may_write: bool = True
+        self, request: DatabaseRequest, reply: Reply, owner: object, *, may_write: bool = True
     ) -> None:
-        """Carry out a request of a client (`owner`), and send the response to `tell`."""
+        """Carry out a request of a client (`owner`), and send the response to `reply`."""
         if not isinstance(request, OpenStream) or request.statement is not None:
-            tell = partial(self._tell_unless_damaged, tell, owner)
+            reply = partial(self._reply_unless_damaged, reply, owner)
         if self.difference:
-            self._refuse_as_differing(request.id, tell)
+            self._refuse_as_differing(request.id, reply)
         elif isinstance(request, RunStatements):
-            self._run(request, tell, owner, may_write=may_write)
+            self._run(request, reply, owner, may_write=may_write)
         elif isinstance(request, RunInTransaction):
             if may_write:
-                self._run_in_transaction(request, tell, owner)
+                self._run_in_transaction(request, reply, owner)
             else:
-                refuse_write(request, tell)
+                refuse_write(request, reply)
         elif isinstance(request, OpenStream) and request.statement is None:
-            self._when_readable(request, tell, partial(self._save, request, tell, owner))
+            self._when_readable(request, reply, partial(self._save, request, reply, owner))
         elif isinstance(request, OpenStream):
-            self._when_readable(request, tell, partial(self._streams.open, request, tell, owner))
+            self._when_readable(request, reply, partial(self._streams.open, request, reply, owner))
         elif isinstance(request, AskChangedRows):
-            self._when_readable(request, tell, partial(self._feed.ask, request, tell))
+            self._when_readable(request, reply, partial(self._feed.ask, request, reply))
         else:
-            self._streams.read(request, tell, owner)
+            self._streams.read(request, reply, owner)
 
-    def _tell_unless_damaged(self, tell: Tell, owner: object, response: SqlResponse) -> None:
+    def _reply_unless_damaged(self, reply: Reply, owner: object, response: SqlResponse) -> None:
         """Send a client to another copy, if a damaged page of this one has failed its request."""
         if self._replica.damage and isinstance(response, Failed):
             self.notice_damage()
@@ -178,7 +175,7 @@ class DatabaseService:
                 self._log.hand_over()
                 leader = "" if self._log.leads else self._log.leader_address
                 response = Failed(response.id, DAMAGED, leader)
-        tell(response)
+        reply(response)
 
     def notice_damage(self) -> None:
         """Ask for a replacement if any connection has met a damaged page."""
@@ -191,7 +188,7 @@ class DatabaseService:
         self.checked(CopyDamaged(finding))
 
     def when_current(
-        self, request: PinState, tell: Tell, run: Callable[[str, OnCheck], Callable[[], bool]]
+        self, request: PinState, reply: Reply, run: Callable[[str, OnCheck], Callable[[], bool]]
     ) -> None:
         """Call `run` with the path of the file once it has all that is committed, or refuse.
 
@@ -202,15 +199,15 @@ class DatabaseService:
         def ready() -> None:
             if self._closed or not self._log.leads:
                 refusal = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
-                tell(Failed(request.id, refusal, self._log.leader_address))
-            elif not self._redirects(request, tell):
+                reply(Failed(request.id, refusal, self._log.leader_address))
+            elif not self._redirects(request, reply):
                 self._log_limit.note_pin(run(self._replica.path, self.checked))
 
-        self._when_readable(request, tell, ready)
+        self._when_readable(request, reply, ready)
 
     def left(self, owner: object) -> None:
         """Take back the open transactions of a client that is gone, and end its stream."""
-        self._writes.left(owner)
+        self._writes.on_disconnect(owner)
         self._readers.stop(owner)
         for private in self._privates.of(owner):
             private.close()
@@ -221,7 +218,7 @@ class DatabaseService:
         self._last = index
         if self.difference:
             return
-        if self._writes.commit(entry):
+        if self._writes.take_open_entry(entry):
             is_brief = self._thread.is_idle and self._writer.commits_briefly
             start = self._thread.defer if is_brief else self._thread.start
             start(partial(self._committed, index, entry), partial(self._writer.commit, index))
@@ -325,30 +322,30 @@ class DatabaseService:
 
     # Comparing the copies.
 
-    def check(self, request: CheckCopies, tell: Tell) -> None:
+    def check(self, request: CheckCopies, reply: Reply) -> None:
         """Begin a comparison of the copies, or tell this copy's result."""
 
         def begun(index: int) -> None:
             refusal = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the database")
             failed = Failed(request.id, refusal, self._log.leader_address)
-            tell(StatementsRan(request.id, index, b"") if index else failed)
+            reply(StatementsRan(request.id, index, b"") if index else failed)
 
         if request.index and self.finding:
-            tell(CopyChecked(request.id, CheckState.DAMAGED, f"it is damaged: {self.finding}"))
+            reply(CopyChecked(request.id, CheckState.DAMAGED, f"it is damaged: {self.finding}"))
         elif request.index:
             state = self._comparison.state_of(request.index, self.applied)
             finding = disputed(self.dispute) if state is CheckState.DIFFERS else ""
-            tell(CopyChecked(request.id, state, finding, self._log.leads))
+            reply(CopyChecked(request.id, state, finding, self._log.leads))
         elif self.difference:
-            self._refuse_as_differing(request.id, tell)
+            self._refuse_as_differing(request.id, reply)
         elif not self._writer.is_upgraded and self._log.leads:
-            self._writes.go_on()
+            self._writes.dispatch()
             is_near = self._log.may_upgrade(SERVICE, CHECKS)
             code = RefusalCode.UNAVAILABLE if is_near else RefusalCode.INVALID_REQUEST
-            tell(Failed(request.id, Refusal(code, NOT_UPGRADED)))
+            reply(Failed(request.id, Refusal(code, NOT_UPGRADED)))
         elif older := self._log.older_member(SERVICE, VOTES):
             message = f"a check requires all nodes to run the new release: upgrade {older} first"
-            tell(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
+            reply(Failed(request.id, Refusal(RefusalCode.INVALID_REQUEST, message)))
         else:
             self._log.read(lambda _: self._comparison.start(begun))  # the group may be resting
 
@@ -360,13 +357,13 @@ class DatabaseService:
     def is_suspect(self) -> bool:
         """Whether a statement has met damage, which no check has confirmed yet."""
         is_known = bool(self.finding or self.difference) or self._examines
-        return (self.is_damaged or self._writes.met_damage) and not is_known
+        return (self.is_damaged or self._writes.rejections.saw_corruption) and not is_known
 
     def examine(self, thread: Background) -> None:
         """Check the file's pages. A damaged copy then gives up the lead, and is replaced."""
 
         def done(finding: str | None, error: BaseException | None) -> None:
-            self._examines = self._writes.met_damage = False
+            self._examines = self._writes.rejections.saw_corruption = False
             if finding:
                 self.found_damage(finding)
             elif error is None:
@@ -377,7 +374,7 @@ class DatabaseService:
 
     def note(self, part: Check | Digest) -> None:
         """Append a step of a comparison to the log, if this node leads."""
-        self._writes.note(part)
+        self._writes.append_check(part)
 
     def set_aside(self, reason: str) -> None:
         """Stop to apply and to serve. The group keeps this node's vote, and so its majority."""
@@ -401,9 +398,9 @@ class DatabaseService:
                 self._log.step_aside()
             asyncio.get_running_loop().call_later(STEP_ASIDE_SECONDS, self._step_aside)
 
-    def _refuse_as_differing(self, request: int, tell: Tell) -> None:
+    def _refuse_as_differing(self, request: int, reply: Reply) -> None:
         self._log.read(lambda _: None)  # the group may be resting, while its leader is gone
-        tell(Failed(request, DIFFERS, "" if self._log.leads else self._log.leader_address))
+        reply(Failed(request, DIFFERS, "" if self._log.leads else self._log.leader_address))
 
     async def _require_applied(self) -> None:
         await end_of(self._when_applied)
@@ -412,11 +409,11 @@ class DatabaseService:
 
     # Files for clients.
 
-    def _save(self, request: OpenStream, tell: Tell, owner: object) -> None:
-        if request.consistency is ReadConsistency.STALE or not self._redirects(request, tell):
-            self._streams.open(request, tell, owner, self.checked)
+    def _save(self, request: OpenStream, reply: Reply, owner: object) -> None:
+        if request.consistency is ReadConsistency.STALE or not self._redirects(request, reply):
+            self._streams.open(request, reply, owner, self.checked)
 
-    def _redirects(self, request: OpenStream | PinState, tell: Tell) -> bool:
+    def _redirects(self, request: OpenStream | PinState, reply: Reply) -> bool:
         """Send a client to another copy, if this one has just failed to be saved."""
         is_recent = asyncio.get_running_loop().time() < self._redirects_until
         if self._closed or not is_recent or self._log.is_alone:
@@ -424,7 +421,7 @@ class DatabaseService:
         leader = "" if self._log.leads else self._log.leader_address
         self._log.hand_over()
         refusal = Refusal(RefusalCode.NOT_LEADER, "this node can't save its copy of the database")
-        tell(Failed(request.id, refusal, leader))
+        reply(Failed(request.id, refusal, leader))
         return True
 
     def found_intact(self) -> None:
@@ -449,26 +446,26 @@ class DatabaseService:
 
     # Statements.
 
-    def _run(self, request: RunStatements, tell: Tell, owner: object, *, may_write: bool) -> None:
+    def _run(self, request: RunStatements, reply: Reply, owner: object, *, may_write: bool) -> None:
         if request.stops:
-            self._stop(request, tell, owner)
+            self._stop(request, reply, owner)
         elif request.private is not None:
-            self._run_privately(request, tell, owner, may_write=may_write)
+            self._run_privately(request, reply, owner, may_write=may_write)
         elif not may_write or all(_seems_to_read(each.text) for each in request.statements):
             # Only running a statement shows whether it writes.
             write = partial(self._writes.write, owner=owner) if may_write else refuse_write
-            query = Query(request, owner, partial(self._queried, request, tell, write))
+            query = Query(request, owner, partial(self._queried, request, reply, write))
             if request.consistency is ReadConsistency.STALE or not self._is_at_rest():
-                self._when_readable(request, tell, partial(self._readers.submit, query))
+                self._when_readable(request, reply, partial(self._readers.submit, query))
             else:
-                self._query_ahead(query, tell)
+                self._query_ahead(query, reply)
         else:
-            self._writes.write(request, tell, owner)
+            self._writes.write(request, reply, owner)
 
     def _is_at_rest(self) -> bool:
         return self._log.leads and self.applied >= self._last and self._writes.is_idle
 
-    def _query_ahead(self, query: Query, tell: Tell) -> None:
+    def _query_ahead(self, query: Query, reply: Reply) -> None:
         """Run a query while the quorum is asked. Its outcome counts if no entry was missing."""
         seen = self.applied
         outcomes: list[Outcome] = []
@@ -477,7 +474,7 @@ class DatabaseService:
         def ran(outcome: Outcome) -> None:
             outcomes.append(outcome)
             if is_current:
-                query.tell(outcome)
+                query.reply(outcome)
 
         def readable() -> None:
             nonlocal is_current
@@ -486,41 +483,41 @@ class DatabaseService:
                 ahead.stop.is_set = True
                 self._readers.submit(query)
             elif outcomes:
-                query.tell(outcomes[0])
+                query.reply(outcomes[0])
 
         def refuse(response: SqlResponse) -> None:
             ahead.stop.is_set = True
-            tell(response)
+            reply(response)
 
         ahead = Query(query.request, query.owner, ran)
         self._when_readable(query.request, refuse, readable)
         self._readers.submit(ahead)
 
-    def _stop(self, notice: RunStatements, tell: Tell, owner: object) -> None:
+    def _stop(self, notice: RunStatements, reply: Reply, owner: object) -> None:
         self._readers.stop(owner, notice)
         self._writes.stop(owner, notice)
         for private in self._privates.of(owner):
             private.stop(notice)
         if self._log.leads:
-            tell(StatementsRan(notice.id, self.applied, b""))
+            reply(StatementsRan(notice.id, self.applied, b""))
         else:
-            self._writes.send_to_leader(notice.id, tell)
+            self._writes.rejections.redirect(notice.id, reply)
 
-    def _run_in_transaction(self, request: RunInTransaction, tell: Tell, owner: object) -> None:
+    def _run_in_transaction(self, request: RunInTransaction, reply: Reply, owner: object) -> None:
         if request.private is None or not (request.begins or request.private.opens):
-            self._writes.write_in_transaction(request, tell, owner)
-        elif private := self._find_private(request, tell, owner):
-            self._writes.write_in_transaction(request, tell, owner, private)
+            self._writes.write_in_transaction(request, reply, owner)
+        elif private := self._find_private(request, reply, owner):
+            self._writes.write_in_transaction(request, reply, owner, private)
 
     def _run_privately(
-        self, request: RunStatements, tell: Tell, owner: object, *, may_write: bool
+        self, request: RunStatements, reply: Reply, owner: object, *, may_write: bool
     ) -> None:
-        private, wanted = self._find_private(request, tell, owner), request.private
+        private, wanted = self._find_private(request, reply, owner), request.private
         if private is None or wanted is None:
             return
         if not request.statements:
             private.close()
-            tell(StatementsRan(request.id, self.applied, b""))
+            reply(StatementsRan(request.id, self.applied, b""))
             return
         write = partial(self._writes.write, owner=owner, private=private)
         may_have_run = request.is_retry and may_write and not wanted.in_transaction
@@ -530,12 +527,12 @@ class DatabaseService:
             is_doubtful = may_have_run and isinstance(outcome, Refusal) and outcome.detail == 1
             if is_doubtful and wanted.begins is None and not _are_queries(request):
                 outcome = None
-            self._queried(request, tell, write if may_write else refuse_write, outcome)
+            self._queried(request, reply, write if may_write else refuse_write, outcome)
 
         def refuse(response: SqlResponse) -> None:
             if wanted.opens:
                 private.close()
-            tell(response)
+            reply(response)
 
         submit = partial(private.submit, request, answered)
         if wanted.begins is not None and not wanted.in_transaction:
@@ -543,40 +540,40 @@ class DatabaseService:
         self._when_readable(request, refuse, submit)
 
     def _find_private(
-        self, request: RunStatements | RunInTransaction, tell: Tell, owner: object
+        self, request: RunStatements | RunInTransaction, reply: Reply, owner: object
     ) -> PrivateConnection | None:
         """Return the private connection of a request, or refuse that."""
         assert request.private is not None
         if not self._log.leads or self._log.is_giving_way:
-            self._writes.send_to_leader(request.id, tell)
+            self._writes.rejections.redirect(request.id, reply)
             return None
         try:
             return self._privates.find(owner, request.private)
         except QuorateError as error:
-            tell(Failed(request.id, refusal_of(error)))
+            reply(Failed(request.id, refusal_of(error)))
             return None
 
     def _queried(
         self,
         request: RunStatements,
-        tell: Tell,
-        write: Callable[[RunStatements, Tell], None],
+        reply: Reply,
+        write: Callable[[RunStatements, Reply], None],
         outcome: Outcome,
     ) -> None:
         if outcome is None:
-            write(request, tell)
+            write(request, reply)
         elif isinstance(outcome, Refusal):
             is_corrupt = outcome.code is RefusalCode.STATEMENT_FAILED and outcome.detail == CORRUPT
             if is_corrupt and request.private is None:  # else it may be about temporary objects
                 self.is_damaged = True
-            tell(Failed(request.id, outcome))
+            reply(Failed(request.id, outcome))
         else:
-            tell(StatementsRan(request.id, self.applied, outcome))
+            reply(StatementsRan(request.id, self.applied, outcome))
 
     def _when_readable(
         self,
         request: RunStatements | OpenStream | AskChangedRows | PinState,
-        tell: Tell,
+        reply: Reply,
         run: Callable[[], None],
     ) -> None:
         """Call `run` once the file is as new as the request wants it."""
@@ -585,13 +582,13 @@ class DatabaseService:
             if answer is not ReadAnswer.READY:
                 refusal = Refusal(RefusalCode.NOT_LEADER, "the database has no leader now")
             elif not self._is_full:
-                self._read_when_applied(request.id, tell, run)
+                self._read_when_applied(request.id, reply, run)
                 return
             elif self._log.leads:
                 refusal = FULL
             else:
                 refusal = NO_SPACE
-            tell(Failed(request.id, refusal, self._log.leader_address))
+            reply(Failed(request.id, refusal, self._log.leader_address))
 
         # Who follows changes wants those that come, on any node.
         follows = isinstance(request, AskChangedRows) and request.after >= 0
@@ -599,13 +596,13 @@ class DatabaseService:
         if getattr(request, "consistency", None) is ReadConsistency.STALE:
             run()
         elif is_stuck and self._log.leader_address:  # it would wait for entries in vain
-            tell(Failed(request.id, NO_SPACE, self._log.leader_address))
+            reply(Failed(request.id, NO_SPACE, self._log.leader_address))
         elif follows:
             run()
         else:
             self._log.read(ready)
 
-    def _read_when_applied(self, request: int, tell: Tell, run: Callable[[], None]) -> None:
+    def _read_when_applied(self, request: int, reply: Reply, run: Callable[[], None]) -> None:
         """Call `run` once the file has all entries, or send the client to a node that has."""
         timer: asyncio.TimerHandle | None = None
 
@@ -613,7 +610,7 @@ class DatabaseService:
             if timer is not None:
                 timer.cancel()
             if self.difference:
-                self._refuse_as_differing(request, tell)
+                self._refuse_as_differing(request, reply)
             else:
                 run()
 
@@ -621,7 +618,7 @@ class DatabaseService:
             if waiting in self._waiting and not self._log.leads and not self._closed:
                 self._waiting.remove(waiting)
                 refusal = Refusal(RefusalCode.NOT_LEADER, "this node is applying a large write")
-                tell(Failed(request, refusal, self._log.leader_address))
+                reply(Failed(request, refusal, self._log.leader_address))
 
         waiting = self._last, go_on
         if self.applied < self._last and not self._log.leads:
@@ -691,12 +688,12 @@ class DatabaseService:
             self._applies = self._is_full = False
             self._reached(entries[-1][0])
             self._apply_soon()
-            self._writes.go_on()
+            self._writes.dispatch()
         elif isinstance(error, DiskFull):
             self._arrived = entries + self._arrived
             self._is_full = True
             self._log.hand_over()
-            self._writes.go_on()
+            self._writes.dispatch()
             asyncio.get_running_loop().call_later(FULL_RETRY_SECONDS, self._retry)
         elif (isinstance(error, CopyDiffers) or self._replica.damage) and not self._log.is_alone:
             self.notice_damage()
@@ -728,9 +725,9 @@ def _seems_to_read(text: str) -> bool:
     )
 
 
-def refuse_write(request: DatabaseRequest, tell: Tell) -> None:
+def refuse_write(request: DatabaseRequest, reply: Reply) -> None:
     """Answer a request that writes, of a user who may only read."""
     message = f"this user has no permission to write to the database {request.database!r}"
     if isinstance(request, RunInTransaction):
         message += ", and this kind of transaction takes its write lock: read with batch() instead"
-    tell(Failed(request.id, Refusal(RefusalCode.PERMISSION_DENIED, message)))
+    reply(Failed(request.id, Refusal(RefusalCode.PERMISSION_DENIED, message)))

@@ -146,9 +146,9 @@ class Comparison:
         self._votes[node] = index, digests
         self.update()
 
-    def start(self, tell: Callable[[int], None]) -> None:
-        """Begin a check. `tell` gets the index of its entry, or 0 if this node ceases to lead."""
-        self._waiting.append(tell)
+    def start(self, reply: Callable[[int], None]) -> None:
+        """Begin a check. `reply` gets the index of its entry, or 0 if this node ceases to lead."""
+        self._waiting.append(reply)
         if len(self._waiting) == 1:
             self._owner.note(Check())
         self.update()
@@ -170,7 +170,7 @@ class Comparison:
                 self._compare()
         if not self._log.leads or self._closed:
             self._is_published = False
-            self._tell(0)
+            self._reply(0)
             return
         if self._result is None and not self._is_published and (result := self._tally()):
             self._is_published = True
@@ -180,7 +180,7 @@ class Comparison:
         """End the check that runs."""
         self._closed = True
         self._interrupt()
-        self._tell(0)
+        self._reply(0)
 
     def _tally(self) -> Digest | None:
         """Return the result of the votes, or None while it is worth waiting for more."""
@@ -225,7 +225,7 @@ class Comparison:
         self._index, self._connection, self._is_published = index, connection, False
         self._own = self._result = self._voted_at = None
         self._state = CheckState.UNKNOWN if connection is None else CheckState.RUNNING
-        self._tell(index)
+        self._reply(index)
         if connection is not None:
             thread = self._ports.background("quorate-sql-check")
             thread.start(partial(self._computed, index, thread), self._compute, connection)
@@ -277,10 +277,10 @@ class Comparison:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _tell(self, index: int) -> None:
+    def _reply(self, index: int) -> None:
         waiting, self._waiting = self._waiting, []
-        for tell in waiting:
-            tell(index)
+        for reply in waiting:
+            reply(index)
 
 
 def _difference(one: Digests, other: Digests) -> str:

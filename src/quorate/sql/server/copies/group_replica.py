@@ -29,7 +29,7 @@ from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
 from quorate.runtime.disk import presence
 from quorate.sql.entry import Check, decode_entry
-from quorate.sql.requests import CHECKS, VOTES
+from quorate.sql.requests import CHECKS, SERVICE, VOTES
 from quorate.sql.server.applying.replica import (
     Replica,
     Sync,
@@ -58,7 +58,7 @@ from quorate.sql.server.copies.kept_copies import keep, kept_path
 from quorate.sql.server.copies.uploads import SEED
 from quorate.sql.server.messages import Vote
 from quorate.sql.server.service import DatabaseService, disputed
-from quorate.sql.server.writing.write_queue import SERVICE, ignore
+from quorate.sql.server.writing.writer_thread import ignore
 
 EXPORT: Final = "copy"
 """The name of the file that is being exported."""

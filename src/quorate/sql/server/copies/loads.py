@@ -10,10 +10,17 @@ from quorate.hosting.host import Host
 from quorate.hosting.service import Caller
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
-from quorate.sql.requests import LOADS, ControlLoad, FinishUpload, LoadStaged, Step, WriteUpload
+from quorate.sql.requests import (
+    LOADS,
+    SERVICE,
+    ControlLoad,
+    FinishUpload,
+    LoadStaged,
+    Step,
+    WriteUpload,
+)
 from quorate.sql.server.copies.group_replica import DatabaseReplica
 from quorate.sql.server.copies.uploads import SEED, Upload
-from quorate.sql.server.writing.write_queue import SERVICE
 
 NOT_LEADER: Final = Refusal(RefusalCode.NOT_LEADER, "this node does not lead the cluster")
 

@@ -18,14 +18,13 @@ from quorate.kv.requests import Failed
 from quorate.runtime.disk.private_files import make_private_directory, private_file
 from quorate.runtime.ports import Ports
 from quorate.sql.plain_file import check_file
-from quorate.sql.requests import FinishUpload, Uploaded, WriteUpload
+from quorate.sql.requests import FinishUpload, Reply, Uploaded, WriteUpload
 from quorate.sql.server.applying.replica import Replica, Sync, explained, remove
 from quorate.sql.server.applying.spool import UNFINISHED
 from quorate.sql.server.copies.checksums import add_checksums
 from quorate.sql.server.reading.streams import drop_state
-from quorate.sql.server.statements.connection import refusal_of_sql
+from quorate.sql.server.statements.errors import refusal_of_sql
 from quorate.sql.server.statements.rules import STATE_TABLE
-from quorate.sql.server.writing.waiting import Tell
 
 SEED: Final = "seed"
 """The name of a complete and durable seed in the directory of its copy."""
@@ -48,9 +47,9 @@ class Upload:
         self._refusal: Refusal | None = None
         self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
 
-    def serve(self, request: WriteUpload | FinishUpload, tell: Tell) -> None:
+    def serve(self, request: WriteUpload | FinishUpload, reply: Reply) -> None:
         """Carry out a request. Each may be repeated."""
-        answer = partial(self._answer, request.id, tell)
+        answer = partial(self._answer, request.id, reply)
         if self._refusal or self.is_complete:
             answer()
         elif isinstance(request, FinishUpload):
@@ -69,9 +68,9 @@ class Upload:
         self._closed.set()
         self._thread.start(lambda *_: self._thread.close(), remove, self._unfinished)
 
-    def _answer(self, request: int, tell: Tell) -> None:
+    def _answer(self, request: int, reply: Reply) -> None:
         done = Uploaded(request, self.is_complete)
-        tell(done if self._refusal is None else Failed(request, self._refusal))
+        reply(done if self._refusal is None else Failed(request, self._refusal))
 
     def _release(self, answer: Callable[[], None]) -> None:
         self._waiting.pop(answer).cancel()

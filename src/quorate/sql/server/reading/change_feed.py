@@ -20,11 +20,11 @@ from quorate.hosting.groups.catalogue import GENERATION
 from quorate.kv.requests import Failed
 from quorate.runtime.ports import Background
 from quorate.sql.names import folded
-from quorate.sql.requests import AskChangedRows, ChangedRow, RowsChanged, encode_rows
+from quorate.sql.requests import AskChangedRows, ChangedRow, Reply, RowsChanged, encode_rows
 from quorate.sql.server.applying.replica import index_of
 from quorate.sql.server.reading.row_changes import changed_rows
-from quorate.sql.server.statements.connection import UserConnection, refusal_of_sql
-from quorate.sql.server.writing.waiting import Tell
+from quorate.sql.server.statements.connection import UserConnection
+from quorate.sql.server.statements.errors import refusal_of_sql
 
 PART_MAX: Final = 5_000
 """How many changes are told at once. The rest follows with the next request."""
@@ -46,7 +46,7 @@ class _LongPoll(msgspec.Struct, eq=False):
     """A request that waits for changes, or for its turn."""
 
     request: AskChangedRows
-    tell: Tell
+    reply: Reply
     timer: asyncio.TimerHandle | None = None
 
 
@@ -116,14 +116,14 @@ class ChangeFeed:
         """Whether nobody waits for changes."""
         return not (self._busy or self._idle or self._queue or self._backlogs)
 
-    def ask(self, request: AskChangedRows, tell: Tell) -> None:
+    def ask(self, request: AskChangedRows, reply: Reply) -> None:
         """Tell the changes after an entry, as soon as there are any."""
-        asked = _LongPoll(request, tell)
+        asked = _LongPoll(request, reply)
         if request.after < 0 or self._closed:
             self._answer(asked, max(request.after, self._reached()), [])
         elif request.after + 1 >= (self._reached() // GENERATION + 1) * GENERATION:
             message = "the database was deleted, and its changes with it"
-            tell(Failed(request.id, refusal_of_sql(Compacted(message, self._reached()))))
+            reply(Failed(request.id, refusal_of_sql(Compacted(message, self._reached()))))
         elif self._reached() > request.after + _is_seed(request.after + 1):
             self._queue.append(asked)
             self._next()
@@ -197,7 +197,7 @@ class ChangeFeed:
     def _found(self, asked: _LongPoll, found: _Found | None, error: BaseException | None) -> None:
         if found is None:
             assert error is not None
-            asked.tell(Failed(asked.request.id, refusal_of_sql(error)))
+            asked.reply(Failed(asked.request.id, refusal_of_sql(error)))
         else:
             backlog, until, changes = found
             table = folded(asked.request.table)
@@ -235,12 +235,12 @@ class ChangeFeed:
         self._busy = False
         if error is not None:
             for asked in self._queue:
-                asked.tell(Failed(asked.request.id, refusal_of_sql(error)))
+                asked.reply(Failed(asked.request.id, refusal_of_sql(error)))
             self._queue.clear()
         self._next()
 
     def _answer(self, asked: _LongPoll, until: int, changes: list[ChangedRow]) -> None:
-        asked.tell(RowsChanged(asked.request.id, until, changes))
+        asked.reply(RowsChanged(asked.request.id, until, changes))
 
     def _close_connection(self) -> None:
         if self._connection is not None:

@@ -21,14 +21,13 @@ from quorate.kv.requests import Failed
 from quorate.runtime.connections.silences import SILENCE_SECONDS, Silences
 from quorate.runtime.disk.private_files import make_private_directory
 from quorate.runtime.ports import Background
-from quorate.sql.requests import PinState, ReadStream, SavePinned, StatementsRan, UnpinState
+from quorate.sql.requests import PinState, ReadStream, Reply, SavePinned, StatementsRan, UnpinState
 from quorate.sql.server.applying.replica import copy_from
 from quorate.sql.server.copies.checked_copy import CopyDamaged
 from quorate.sql.server.copies.checksums import connect
 from quorate.sql.server.reading.readers import CLOSED
 from quorate.sql.server.reading.streams import ENDED, OnCheck, Part, Stream, read_file
-from quorate.sql.server.writing.waiting import Tell
-from quorate.sql.server.writing.write_queue import ignore
+from quorate.sql.server.writing.writer_thread import ignore
 
 NOT_PINNED: Final = Refusal(
     RefusalCode.UNAVAILABLE,
@@ -92,14 +91,14 @@ class Pins:
         self._owners.add(owner)
 
     def pin(
-        self, request: PinState, tell: Tell, owner: object, path: str, on_check: OnCheck
+        self, request: PinState, reply: Reply, owner: object, path: str, on_check: OnCheck
     ) -> Callable[[], bool]:
         """Hold the current state of the file `path`, until the expected `owner` is gone.
 
         Return a function that tells whether it is still held.
         """
         if owner not in self._owners:  # it has left while the request waited
-            tell(Failed(request.id, CLOSED))
+            reply(Failed(request.id, CLOSED))
             return lambda: False
         key = request.database, request.pin
         self._release(key)
@@ -112,27 +111,27 @@ class Pins:
                 self._release(key)
             if isinstance(error, apsw.CorruptError | apsw.NotADBError):
                 on_check(CopyDamaged(str(error)))
-            tell(Failed(request.id, CLOSED) if error else StatementsRan(request.id, 0, b""))
+            reply(Failed(request.id, CLOSED) if error else StatementsRan(request.id, 0, b""))
 
         self._thread = self._thread or self._new_thread()
         self._thread.start(opened, pin.open)
         return lambda: self._pins.get(key) is pin
 
     def serve(
-        self, request: SavePinned | UnpinState | ReadStream, tell: Tell, owner: object
+        self, request: SavePinned | UnpinState | ReadStream, reply: Reply, owner: object
     ) -> None:
         """Carry out a request about a pin, or for the next part of a file."""
         self._silences.heard(owner)
         if isinstance(request, ReadStream):
-            self._streams[owner][1].read(request.id, request.seconds, tell)
+            self._streams[owner][1].read(request.id, request.seconds, reply)
         elif isinstance(request, UnpinState):
             self._release((request.database, request.pin))
-            tell(StatementsRan(request.id, 0, b""))
+            reply(StatementsRan(request.id, 0, b""))
         elif pin := self._pins.get((request.database, request.pin)):
             stream = self.send(request.database, partial(read_file, pin.copy), owner, pin.on_check)
-            stream.read(request.id, request.seconds, tell)
+            stream.read(request.id, request.seconds, reply)
         else:
-            tell(Failed(request.id, NOT_PINNED))
+            reply(Failed(request.id, NOT_PINNED))
 
     def send(
         self,

@@ -23,15 +23,14 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.runtime.ports import Background
 from quorate.sql.requests import RunStatements
 from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
-from quorate.sql.server.statements.connection import (
-    NOT_CACHED,
-    NeedsTurnError,
-    Stop,
+from quorate.sql.server.statements.connection import NOT_CACHED, UserConnection
+from quorate.sql.server.statements.errors import (
+    NeedsWriterError,
     TooSlowError,
-    UserConnection,
     refusal_of_sql,
     stopped,
 )
+from quorate.sql.server.statements.interruption import Stop
 
 QUICK_READERS: Final = 4
 """How many threads run the queries that have just arrived. Those that are stuck don't count."""
@@ -58,7 +57,7 @@ class Query(msgspec.Struct, frozen=True, eq=False):
 
     request: RunStatements
     owner: object
-    tell: Callable[[Outcome], None]
+    reply: Callable[[Outcome], None]
     stop: Stop = msgspec.field(default_factory=Stop)
 
 
@@ -123,31 +122,35 @@ class Reader:
         try:
             if len(statements) > 1:
                 connection.own("BEGIN")
-            return connection.briefly(connection.run_all, statements), connection.effort
+            return connection.interruption.briefly(
+                connection.run_all, statements
+            ), connection.interruption.effort
         except NotBriefError:
-            return None, connection.effort
+            return None, connection.interruption.effort
         finally:
             connection.roll_back()
 
     def _connection_for(self, query: Query) -> UserConnection:
-        if self._connection is not None and not self._connection.suits(query.request.statements):
+        if self._connection is not None and not self._connection.settings.suit(
+            query.request.statements
+        ):
             self.close()
         if self._connection is None:
             self._connection = UserConnection(self._path, foreign_keys=True)
         if self._is_ended:
-            self._connection.end()
+            self._connection.interruption.end()
         return self._connection
 
     def interrupt(self) -> None:
         """Make the query that runs now fail."""
         if self._connection is not None:
-            self._connection.interrupt()
+            self._connection.interruption.interrupt()
 
     def end(self) -> None:
         """Make this query and all that follow fail, so that `close` need not wait for them."""
         self._is_ended = True
         if self._connection is not None:
-            self._connection.end()
+            self._connection.interruption.end()
 
     def close(self) -> None:
         """Close the connection."""
@@ -164,16 +167,16 @@ class Reader:
         try:
             if shares:
                 connection.own("BEGIN")
-            connection.limit(steps)
+            connection.interruption.limit(steps)
             return connection.read_all(statements, query.stop)
-        except NeedsTurnError:
+        except NeedsWriterError:
             return None
         except TooSlowError as slow:
             return slow
         except (apsw.Error, QuorateError) as error:
             return refusal_of_sql(error)
         finally:
-            connection.limit(0)
+            connection.interruption.limit(0)
             if shares:
                 connection.roll_back()
 
@@ -205,7 +208,7 @@ class Readers:
     def submit(self, query: Query) -> None:
         """Run a query as soon as a reader is free."""
         if self._closed:
-            query.tell(CLOSED)
+            query.reply(CLOSED)
             return
         self._quick.append(query)
         if not self._scheduled:
@@ -229,7 +232,7 @@ class Readers:
         """Stop all readers."""
         self._closed = True
         for query in (*self._quick, *self._medium, *self._slow):
-            self._tell(query, CLOSED)
+            self._reply(query, CLOSED)
         self._quick, self._medium, self._slow = [], _Line(), _Line()
         for reader in self._readers:
             reader.end()
@@ -239,7 +242,7 @@ class Readers:
     def _stop(self, query: Query) -> None:
         query.stop.is_set = True
         if self._medium.remove(query) or self._slow.remove(query):
-            self._tell(query, refusal_of_sql(stopped()))
+            self._reply(query, refusal_of_sql(stopped()))
 
     def _expire(self, query: Query) -> None:
         self._stop(query)
@@ -247,10 +250,10 @@ class Readers:
             if reader.queries == [query]:
                 reader.interrupt()
 
-    def _tell(self, query: Query, outcome: Outcome) -> None:
+    def _reply(self, query: Query, outcome: Outcome) -> None:
         if self._deadlines and (timer := self._deadlines.pop(query, None)):
             timer.cancel()
-        query.tell(outcome)
+        query.reply(outcome)
 
     def _next(self) -> None:
         self._scheduled = False
@@ -277,7 +280,7 @@ class Readers:
                 break
         self._quick = [each for each in self._quick if each not in answered]
         for query, results in answered.items():
-            self._tell(query, results)
+            self._reply(query, results)
 
     def _start_quick(self) -> None:
         loop = asyncio.get_running_loop()
@@ -337,11 +340,11 @@ class Readers:
             outcomes = [refusal_of_sql(error)] * len(queries)
         for query, outcome in zip(queries, outcomes, strict=True):
             if self._closed:
-                self._tell(query, CLOSED)
+                self._reply(query, CLOSED)
             elif not isinstance(outcome, TooSlowError):
-                self._tell(query, outcome)
+                self._reply(query, outcome)
             elif query.stop.is_set:
-                self._tell(query, refusal_of_sql(stopped()))
+                self._reply(query, refusal_of_sql(stopped()))
             elif reader.steps == MEDIUM_STEPS:
                 self._slow.add(query)
             else:

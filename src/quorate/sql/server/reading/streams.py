@@ -30,6 +30,7 @@ from quorate.sql.requests import (
     ROW_BYTES_MAX,
     OpenStream,
     ReadStream,
+    Reply,
     Rows,
     Statement,
     StreamPart,
@@ -39,15 +40,10 @@ from quorate.sql.requests import (
 from quorate.sql.server.applying.replica import copy_to, explained, remove
 from quorate.sql.server.copies.checked_copy import write_checked
 from quorate.sql.server.reading.readers import CLOSED
-from quorate.sql.server.statements.connection import (
-    FAILURES,
-    NeedsTurnError,
-    UserConnection,
-    refusal_of_sql,
-)
+from quorate.sql.server.statements.connection import UserConnection
+from quorate.sql.server.statements.errors import FAILURES, NeedsWriterError, refusal_of_sql
 from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.statements.visible_schema import MENTION, restored
-from quorate.sql.server.writing.waiting import Tell
 
 SILENCE_SECONDS: Final = 300.0
 """How long a client may keep a part before it asks for the next one."""
@@ -86,8 +82,8 @@ class StreamConnection(UserConnection):
     def rows(self, statement: Statement) -> Iterator[tuple[Value, ...]]:
         """Run a query. Raises apsw.Error, and InvalidRequest if the statement writes."""
         (parameters,) = statement.parameters
-        self._take_counters(statement)
-        self._adopt(statement.settings)
+        self._counters.adopt(statement)
+        self.settings.adopt(statement.settings)
         self._bound_values()
         text = statement.text
         try:
@@ -96,7 +92,7 @@ class StreamConnection(UserConnection):
             if verb_of(text) == "PRAGMA":
                 rows = self._visible.without_own(text, list(rows))
             yield from rows
-        except NeedsTurnError:
+        except NeedsWriterError:
             raise streams_only_read() from None
         except FAILURES as error:
             raise self._explained(error) from error
@@ -109,7 +105,7 @@ class StreamConnection(UserConnection):
         self._begun = True
         goes_on = super()._before(cursor, text, values)
         if not self._is_readonly and verb_of(text) not in ("PRAGMA", "EXPLAIN"):
-            raise NeedsTurnError  # it would create a temporary object
+            raise NeedsWriterError  # it would create a temporary object
         self.columns = tuple((restored(name), kind) for name, kind in self._columns)
         return goes_on
 
@@ -214,7 +210,7 @@ class Stream:
         self._thread = thread
         self._loop = asyncio.get_running_loop()
         self._works = False
-        self._waiting: tuple[int, Tell] | None = None
+        self._waiting: tuple[int, Reply] | None = None
         """The request that waits for the next part."""
         self._part: Part | None = None
         """A part that nobody has asked for yet."""
@@ -230,12 +226,12 @@ class Stream:
         """Whether there may be more parts."""
         return self._end is None
 
-    def read(self, request: int, seconds: float, tell: Tell) -> None:
+    def read(self, request: int, seconds: float, reply: Reply) -> None:
         """Send the next part, or an empty one after so many seconds."""
         if self._end is not None:
-            tell(Failed(request, self._end))
+            reply(Failed(request, self._end))
             return
-        self._waiting = request, tell
+        self._waiting = request, reply
         self._set_timer(seconds, self._show_life)
         if self._part is not None:
             self._answer(self._part)
@@ -260,8 +256,8 @@ class Stream:
             self._timer.cancel()
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
-            request, tell = waiting
-            tell(Failed(request, reason))
+            request, reply = waiting
+            reply(Failed(request, reason))
         # The thread may still be busy for a moment, and nobody should wait for it.
         self._thread.start(lambda *_: self._thread.close(), self._parts.close)
 
@@ -282,9 +278,9 @@ class Stream:
 
     def _answer(self, part: Part) -> None:
         assert self._waiting is not None
-        (request, tell), self._waiting = self._waiting, None
+        (request, reply), self._waiting = self._waiting, None
         self._part, self._is_file = None, part.size > 0
-        tell(StreamPart(request, part.content, part.ends, part.size))
+        reply(StreamPart(request, part.content, part.ends, part.size))
         if part.ends:
             self.close(ENDED)
         else:
@@ -292,8 +288,8 @@ class Stream:
 
     def _show_life(self) -> None:
         assert self._waiting is not None
-        (request, tell), self._waiting = self._waiting, None
-        tell(StreamPart(request, b"", ends=False, size=0))
+        (request, reply), self._waiting = self._waiting, None
+        reply(StreamPart(request, b"", ends=False, size=0))
         self._await_client()
 
     def _await_client(self) -> None:
@@ -327,18 +323,18 @@ class Streams:
         return not any(stream.is_open for stream in self._streams.values())
 
     def open(
-        self, request: OpenStream, tell: Tell, owner: object, on_check: OnCheck | None = None
+        self, request: OpenStream, reply: Reply, owner: object, on_check: OnCheck | None = None
     ) -> None:
         """Begin a stream, and send its first part."""
         self.left(owner)
         if self._closed:
-            tell(Failed(request.id, CLOSED))
+            reply(Failed(request.id, CLOSED))
             return
         if sum(stream.is_open for stream in self._streams.values()) >= STREAMS_MAX:
             message = (
                 f"this node already serves {STREAMS_MAX} streams of the database: close one first"
             )
-            tell(Failed(request.id, Refusal(RefusalCode.LIMIT_EXCEEDED, message)))
+            reply(Failed(request.id, Refusal(RefusalCode.LIMIT_EXCEEDED, message)))
             return
         stop = Event()
         if request.statement is not None:
@@ -350,15 +346,15 @@ class Streams:
             copy = f"{path.parent}/saved-{path.stem}-{self._files}"
             parts = read_file(partial(copy_to, self._path), copy, stop)
         stream = self._streams[owner] = Stream(parts, stop, self._new_thread(), on_check)
-        stream.read(request.id, request.seconds, tell)
+        stream.read(request.id, request.seconds, reply)
 
-    def read(self, request: ReadStream, tell: Tell, owner: object) -> None:
+    def read(self, request: ReadStream, reply: Reply, owner: object) -> None:
         """Send the next part of a client's stream."""
         stream = self._streams.get(owner)
         if stream is None:
-            tell(Failed(request.id, ENDED))
+            reply(Failed(request.id, ENDED))
         else:
-            stream.read(request.id, request.seconds, tell)
+            stream.read(request.id, request.seconds, reply)
 
     def end_silent(self, seconds: float) -> None:
         """End the streams of rows whose clients have been silent for so long."""

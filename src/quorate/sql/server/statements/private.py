@@ -22,12 +22,9 @@ from quorate.runtime.ports import Background
 from quorate.sql.requests import PRIVATE_GONE, PrivateConnectionId, RunStatements
 from quorate.sql.server.capture.tables import RELOAD_SCHEMA
 from quorate.sql.server.reading.readers import Outcome, is_named
-from quorate.sql.server.statements.connection import (
-    NeedsTurnError,
-    Stop,
-    UserConnection,
-    refusal_of_sql,
-)
+from quorate.sql.server.statements.connection import UserConnection
+from quorate.sql.server.statements.errors import NeedsWriterError, refusal_of_sql
+from quorate.sql.server.statements.interruption import Stop
 
 PRIVATES_MAX: Final = 256
 """How many private connections a database has at a time."""
@@ -80,9 +77,9 @@ class PrivateConnection:
         """Whether it runs a statement or has a transaction, other than for the writer."""
         return self._running is not None or self._timer is not None
 
-    def submit(self, request: RunStatements, tell: Callable[[Outcome], None]) -> None:
+    def submit(self, request: RunStatements, reply: Callable[[Outcome], None]) -> None:
         """Run statements without the right to write."""
-        self._waiting.append((request, tell))
+        self._waiting.append((request, reply))
         self._go_on()
 
     def stop(self, notice: RunStatements) -> None:
@@ -134,7 +131,7 @@ class PrivateConnection:
         assert self._opening is not None
         self.close_file()
         connection.private, self._opening = self._opening.number, None
-        connection.has_written_temporary = True
+        connection.temporary.were_written = True
         self.connection = connection
 
     def close_file(self) -> None:
@@ -146,7 +143,9 @@ class PrivateConnection:
     def reset(self) -> None:
         """Roll back. Close the connection of SQLite, unless it is as good as a new one."""
         connection = self.connection
-        is_changed = connection and (connection.has_written_temporary or connection.has_other_like)
+        is_changed = connection and (
+            connection.temporary.were_written or connection.settings.has_other_like
+        )
         if connection is None or is_changed or self.is_spoiled:
             self.close_file()
         else:
@@ -163,19 +162,19 @@ class PrivateConnection:
             on_closed, self._on_closed = self._on_closed, _ignore
             on_closed(self)
         elif self._waiting:
-            request, tell = self._waiting.popleft()
+            request, reply = self._waiting.popleft()
             self._running = request, Stop()
-            self.thread.start(partial(self._ran, tell), self._run, *self._running)
+            self.thread.start(partial(self._ran, reply), self._run, *self._running)
         elif self.connection is not None and self.connection.sqlite.in_transaction:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(SILENCE_SECONDS, self.close)
             self._silent_since = loop.time()
 
     def _ran(
-        self, tell: Callable[[Outcome], None], outcome: Outcome, error: BaseException | None
+        self, reply: Callable[[Outcome], None], outcome: Outcome, error: BaseException | None
     ) -> None:
         self._running = None
-        tell(GONE if self.is_closed else outcome if error is None else refusal_of_sql(error))
+        reply(GONE if self.is_closed else outcome if error is None else refusal_of_sql(error))
         self._go_on()
 
     def _run(self, request: RunStatements, stop: Stop) -> Outcome:
@@ -194,7 +193,7 @@ class PrivateConnection:
             results = connection.read_all(request.statements, stop)
             if connection.sqlite.in_transaction:
                 connection.own("COMMIT")
-        except NeedsTurnError:
+        except NeedsWriterError:
             return None
         finally:
             connection.roll_back()
@@ -291,7 +290,7 @@ class PrivateConnections:
 
 def _restore(connection: UserConnection, image: bytes) -> None:
     """Fill the temporary database from a client's copy. Raises InvalidRequest if it is damaged."""
-    connection.has_written_temporary = True
+    connection.temporary.were_written = True
     with suppress(apsw.Error, QuorateError, UnicodeError), closing(apsw.Connection("")) as copy:
         copy.deserialize("main", image)
         connection.own(RELOAD_SCHEMA)

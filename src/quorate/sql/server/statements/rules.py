@@ -7,6 +7,8 @@ statements are kept, so `Rules` remembers what it found by the text.
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import apsw
@@ -14,6 +16,8 @@ import msgspec
 
 from quorate.sql.client.pragmas import writes as pragma_writes
 from quorate.sql.client.syntax import Pragma
+from quorate.sql.entry import Value
+from quorate.sql.server.capture.tables import OWN
 from quorate.sql.settings import DEFAULTS
 
 REMEMBERED_MAX: Final = 4_096
@@ -127,6 +131,7 @@ class Rules:
     """Watches the statements that a connection prepares."""
 
     def __init__(self, connection: apsw.Connection) -> None:
+        self._sqlite = connection
         self._known: dict[str, Verdict] = {}
         self._kind = Kind.QUERY
         self._name = ""
@@ -186,6 +191,23 @@ class Rules:
             return Verdict(Kind.CHANGE, writes=True, rowids_read=rowids, tables_written=written)
         writes = kind is Kind.BEGIN and not is_readonly
         return Verdict(kind, name, writes=writes, rowids_read=rowids)
+
+    @contextmanager
+    def trusted(self) -> Iterator[None]:
+        """Let statements run on the connection that no user wrote."""
+        trusted, self.trusts = self.trusts, True
+        try:
+            yield
+        finally:
+            self.trusts = trusted
+
+    def own(self, text: str, *parameters: Value) -> list[tuple[Value, ...]]:
+        """Run a statement that no user wrote, and return its rows."""
+        trusted, self.trusts = self.trusts, True
+        try:
+            return self._sqlite.execute(text + OWN, parameters).fetchall()
+        finally:
+            self.trusts = trusted
 
     def forget(self) -> None:
         """Forget what was noted about a statement that could not be prepared."""

@@ -9,8 +9,7 @@ from typing import Protocol
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
-from quorate.sql.requests import BUSY, SqlResponse
-from quorate.sql.server.writing.waiting import Tell
+from quorate.sql.requests import BUSY, Reply, SqlResponse
 
 
 class Log(Protocol):
@@ -67,23 +66,23 @@ class ConfirmedAnswer:
 
     A deposed leader would let it read old rows, and only a commit would tell. The majority is
     asked at once, while the transaction waits for its turn. If it does not confirm, `deposed` gets
-    the request's id and `tell`.
+    the request's id and `reply`.
     """
 
-    def __init__(self, log: Log, tell: Tell, deposed: Callable[[int, Tell], None]) -> None:
-        self._tell = tell
+    def __init__(self, log: Log, reply: Reply, deposed: Callable[[int, Reply], None]) -> None:
+        self._reply = reply
         self._deposed = deposed
         self._response: SqlResponse | None = None
         self._confirmation: ReadAnswer | None = None
         log.read(self._confirmed)
 
-    def tell(self, response: SqlResponse) -> None:
+    def reply(self, response: SqlResponse) -> None:
         """Send an answer once that is allowed. A refusal that shows no rows need not wait."""
         if isinstance(response, Failed) and (
             response.refusal.code is not RefusalCode.STATEMENT_FAILED
             or response.refusal.detail == BUSY
         ):
-            self._tell(response)
+            self._reply(response)
         else:
             self._response = response
             self._release()
@@ -96,7 +95,7 @@ class ConfirmedAnswer:
         if self._response is None or self._confirmation is None:
             return
         if self._confirmation is ReadAnswer.READY:
-            self._tell(self._response)
+            self._reply(self._response)
         else:
-            # Not in the middle of the queue's own step, which has called `tell`.
-            asyncio.get_running_loop().call_soon(self._deposed, self._response.id, self._tell)
+            # Not in the middle of the queue's own step, which has called `reply`.
+            asyncio.get_running_loop().call_soon(self._deposed, self._response.id, self._reply)

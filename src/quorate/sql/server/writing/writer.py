@@ -51,13 +51,9 @@ from quorate.sql.server.capture.tables import Layouts
 from quorate.sql.server.copies.checksums import PageDamaged
 from quorate.sql.server.legacy import rowids
 from quorate.sql.server.statements.brief import has_rows
-from quorate.sql.server.statements.connection import (
-    NEVER,
-    Stop,
-    UserConnection,
-    is_of_the_file,
-    refusal_of_sql,
-)
+from quorate.sql.server.statements.connection import UserConnection
+from quorate.sql.server.statements.errors import is_of_the_file, refusal_of_sql
+from quorate.sql.server.statements.interruption import NEVER, Stop
 from quorate.sql.server.statements.private import PrivateConnection
 from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.writing.entry_maker import first_effects, in_chunks, too_large
@@ -68,11 +64,11 @@ OUTCOME_BYTES_KEPT: Final = 1_024
 """A retried write gets its result only if that is not larger."""
 LOCK: Final = f"DELETE FROM main.{STATE_TABLE} WHERE false"  # noqa: S608  a constant
 """Turns a transaction into one that writes, unless others have written since it began to read."""
-CAREFUL_GROUPS: Final = 100
-"""After a write has failed, each write of so many groups gets a savepoint. Else none does, which is
-faster, and the group of one that fails runs again without it."""
-GROUP_STEPS: Final = 2_000_000
-"""After so many steps of SQLite's machine a group ends early, so that other clients get a turn."""
+CAREFUL_BATCHES: Final = 100
+"""After a write has failed, each write of this many batches gets a savepoint. Else none does, which
+is faster, and the batch of one that fails runs again without it."""
+BATCH_STEPS: Final = 2_000_000
+"""After so many steps of SQLite's machine a batch ends early, so that other clients get a turn."""
 LOST: Final = b"lost"
 """The outcome of a transaction that was not committed and never will be."""
 NO_RESULTS: Final = encode_results([])
@@ -95,13 +91,13 @@ class Write(msgspec.Struct, frozen=True):
     number: Receipt
     stop: Stop = NEVER
     private: PrivateConnection | None = None
-    """Its client's own connection. Such a write is alone in its group."""
+    """Its client's own connection. Such a write is alone in its batch."""
     served: Sequence[Served] = ()
     """The requests with these statements, if the transaction has run ahead."""
 
 
-class Group(msgspec.Struct, frozen=True):
-    """What a group of writes led to: each one's results or refusal, in order.
+class BatchResult(msgspec.Struct, frozen=True):
+    """What a batch of writes led to: each one's results or refusal, in order.
 
     The last writes have none if they have not run, because those before them were slow.
     `entry` is encoded, and empty if nothing was changed.
@@ -123,12 +119,8 @@ class _Large(msgspec.Struct, frozen=True):
     receipts: tuple[Receipt, ...]
 
 
-class PreparedTransactionWaitsError(Exception):
-    """Nobody can write until a prepared transaction is committed or rolled back."""
-
-
 class _WithoutError(Exception):
-    """A write has spoiled the transaction of its group, which has to run again without it."""
+    """A write has spoiled the transaction of its batch, which has to run again without it."""
 
     def __init__(self, place: int, refusal: Refusal) -> None:
         super().__init__(refusal.message)
@@ -149,7 +141,7 @@ class Writer:
         self._effects: Generator[Effect, None, None] | None = None
         self._large: _Large | None = None
         self._upgrades = False
-        self._careful_groups = 0
+        self._careful_batches = 0
         self._is_ahead = False
         """Whether the savepoint of the transactions that run ahead is open."""
         self.is_light = True
@@ -161,12 +153,12 @@ class Writer:
 
     def briefly(self, method: Callable[..., Result], *arguments: object) -> Result:
         """Call a method on the event loop. Raises NotBriefError: roll back then."""
-        return self._shared.briefly(method, *arguments)
+        return self._shared.interruption.briefly(method, *arguments)
 
     @property
     def effort(self) -> int:
         """How many statements the last call on the event loop counts as, at least."""
-        return self._shared.effort
+        return self._shared.interruption.effort
 
     @property
     def commits_briefly(self) -> bool:
@@ -176,7 +168,7 @@ class Writer:
     @property
     def may_run_ahead(self) -> bool:
         """Whether the open transaction waits for its only entry, and others may build on it."""
-        capture = self._shared.capture
+        capture = self._shared.recorder.capture
         waits = self._entry is not None and self._large is None
         return waits and isinstance(capture, StateCapture) and not capture.schema_changes
 
@@ -187,10 +179,10 @@ class Writer:
         """
         connection = self._shared
         if not self._is_ahead:
-            assert isinstance(connection.capture, StateCapture)
+            assert isinstance(connection.recorder.capture, StateCapture)
             connection.end_deferral()
             connection.own("SAVEPOINT ahead")
-            connection.capture.listen(listens=False)
+            connection.recorder.capture.listen(listens=False)
             self._is_ahead = connection.has_savepoints = True
             self._repeat(served)
         return connection.run_all(statements)
@@ -210,9 +202,9 @@ class Writer:
     def _take_back_ahead(self) -> None:
         if self._is_ahead:
             self._is_ahead = False
-            assert isinstance(self._shared.capture, StateCapture)
+            assert isinstance(self._shared.recorder.capture, StateCapture)
             self._shared.own("ROLLBACK TO ahead")
-            self._shared.capture.listen(listens=True)
+            self._shared.recorder.capture.listen(listens=True)
 
     def _repeat(self, served: Sequence[Served], stop: Stop = NEVER) -> bytes:
         """Run requests again. Raises StatementFailed unless their results are the same."""
@@ -229,12 +221,11 @@ class Writer:
         """Whether the log has had its `Upgrade`. Any thread may ask."""
         return self._replica.is_upgraded
 
-    def upgrade(self, after: int, wall_ms: int) -> Group:
+    def upgrade(self, after: int, wall_ms: int) -> BatchResult:
         """Begin the transaction that brings all copies to the current format. Raises as `run`."""
-        self._check_position(after)
-        self._check_prepared()
+        self._check_writable(after)
         if self.is_upgraded:
-            return Group([], b"")
+            return BatchResult([], b"")
         self._connection.own("BEGIN IMMEDIATE")
         self._upgrades, self.is_light = True, False
         return self._make_entry(self._upgrade_effects(), [], [], wall_ms)
@@ -247,12 +238,12 @@ class Writer:
         yield SequenceRows(tuple(read_sequences(sqlite).values()), clears=True)
         yield Upgrade()
 
-    def note(self, part: Check | Digest, after: int, wall_ms: int) -> Group:
+    def note(self, part: Check | Digest, after: int, wall_ms: int) -> BatchResult:
         """Return the entry for a step of a comparison. Raises DiskFull as `run`."""
         self._check_position(after)
-        return Group([], self._encoded((part,), (), wall_ms)[1], is_open=False)
+        return BatchResult([], self._encoded((part,), (), wall_ms)[1], is_open=False)
 
-    def go_on(self, after: int, wall_ms: int) -> Group:
+    def go_on(self, after: int, wall_ms: int) -> BatchResult:
         """Return the next entry of the large transaction. Raises as `run`."""
         large = self._large
         if large is None or self._replica.index != after:
@@ -266,18 +257,17 @@ class Writer:
             raise explained(error, self._replica.path) from error
         goes_on = isinstance(part, Chunk)
         self._entry, encoded = self._encoded((part,), () if goes_on else large.receipts, wall_ms)
-        return Group(large.outcomes, encoded, goes_on=goes_on)
+        return BatchResult(large.outcomes, encoded, goes_on=goes_on)
 
-    def run(self, writes: Sequence[Write], after: int, wall_ms: int) -> Group:
-        """Run a group of writes. The ones that fail change nothing, and the others don't notice.
+    def run(self, writes: Sequence[Write], after: int, wall_ms: int) -> BatchResult:
+        """Run a batch of writes. The ones that fail change nothing, and the others don't notice.
 
         The transaction stays open if there is an entry. Raises DiskFull, StorageFailed, and
         LimitExceeded if they change too much for older nodes. Raises DiskFull, too, if the file
         has not reached the entry `after`.
         """
-        self._check_position(after)
-        self._check_prepared()
-        self._careful_groups -= self._careful_groups > 0
+        self._check_writable(after)
+        self._careful_batches -= self._careful_batches > 0
         refused: dict[int, Refusal] = {}
         while True:
             try:
@@ -298,8 +288,8 @@ class Writer:
         stop: Stop = NEVER,
         private: PrivateConnection | None = None,
         served: Sequence[Served] = (),
-    ) -> bytes | Refusal | Group:
-        """Carry out one request in the open transaction. A group means that it is to be committed.
+    ) -> bytes | Refusal | BatchResult:
+        """Run one request in the open transaction. A `BatchResult` means that it is to commit.
 
         The first request begins the transaction on the entry `after`, with what was `served` before
         and taken back; the others have -1 there. As in SQLite, a statement that fails changes
@@ -310,12 +300,11 @@ class Writer:
         not reached `after`. Then it has to be rolled back.
         """
         if after >= 0:
-            self._check_position(after)
-            self._check_prepared()
+            self._check_writable(after)
             self._begin(private, goes_on=bool(request.private and request.private.in_transaction))
             self._connection.has_savepoints = True
             self._repeat(served, stop)
-        self.is_light &= self._shared.is_on_loop
+        self.is_light &= self._shared.interruption.is_on_loop
         try:
             if private is not None and self._private is None:
                 self._give_to(private)
@@ -332,14 +321,14 @@ class Writer:
         if request.end not in (End.COMMIT, End.PREPARE):
             return results
         if self._private is None:
-            self._connection.drop_temporary()
-        capture = self._connection.capture
+            self._connection.temporary.drop()
+        capture = self._connection.recorder.capture
         assert capture is not None
         if request.end is End.PREPARE:
             return self._prepare(request.name, capture, number, wall_ms)
         return self._make_entry(capture.finish(), [results], [_receipt(number, results)], wall_ms)
 
-    def _prepare(self, name: str, capture: Capture, number: Receipt, wall_ms: int) -> Group:
+    def _prepare(self, name: str, capture: Capture, number: Receipt, wall_ms: int) -> BatchResult:
         """Let the open transaction wait for its decision in the log instead of in the file.
 
         The result has a row if there is anything to decide.
@@ -352,52 +341,54 @@ class Writer:
             raise too_large("for one over several databases")
         if not taken:
             # Like a commit that changes nothing, it has to wait until the leadership is confirmed.
-            return Group([prepared_names([])], b"")
+            return BatchResult([prepared_names([])], b"")
         # All copies apply these effects later, this one too. None would have a way around them.
         effects = tuple(map(decode_effect, taken))
         self._replica.try_out(effects)
-        return self._closed_group(
+        return self._closed_entry(
             Prepared(name, effects), (), prepared_names([name]), number, wall_ms
         )
 
     def decide(
-        self, name: str, number: Receipt, after: int, wall_ms: int, *, commit: bool
-    ) -> bytes | Refusal | Group:
-        """Commit a prepared transaction, or roll it back. This may be repeated.
+        self, request: RunInTransaction, number: Receipt, after: int, wall_ms: int
+    ) -> BatchResult:
+        """Commit a prepared transaction, roll it back, or return its name. This may be repeated.
 
         A refusal means that it had to be committed, and is neither prepared nor committed.
         """
+        prepared, name = self._replica.prepared, request.name
+        if request.end is End.LIST_PREPARED:
+            return BatchResult([prepared_names([] if prepared is None else [prepared.name])], b"")
         self._check_position(after)
-        prepared = self._replica.prepared
+        commits = request.end is End.COMMIT_PREPARED
         if prepared is not None and prepared.name == name:
-            effects = prepared.parts if commit else ()
-            return self._closed_group(
-                Decided(name, commit), effects, prepared_names([]), number, wall_ms
+            effects = prepared.parts if commits else ()
+            return self._closed_entry(
+                Decided(name, commits), effects, prepared_names([]), number, wall_ms
             )
-        if commit and name not in self._replica.committed:
-            return not_prepared(name)
-        return prepared_names([])
+        if commits and name not in self._replica.committed:
+            return BatchResult([not_prepared(name)], b"")
+        return BatchResult([prepared_names([])], b"")
 
-    def list_prepared(self) -> bytes:
-        """Return the name of the prepared transaction as a result, if there is one."""
-        prepared = self._replica.prepared
-        return prepared_names([] if prepared is None else [prepared.name])
-
-    def _closed_group(
+    def _closed_entry(
         self,
         last: Prepared | Decided,
         effects: tuple[Effect, ...],
         outcome: bytes,
         number: Receipt,
         wall_ms: int,
-    ) -> Group:
+    ) -> BatchResult:
         """Return an entry that this node applies like all others."""
         _, encoded = self._encoded((*effects, last), (_receipt(number, outcome),), wall_ms)
-        return Group([outcome], encoded, is_open=False)
+        return BatchResult([outcome], encoded, is_open=False)
 
-    def _check_prepared(self) -> None:
-        if self._replica.prepared is not None:
-            raise PreparedTransactionWaitsError
+    def is_prepared(self, after: int) -> bool:
+        """Return whether the file has reached an entry, and a transaction is prepared there."""
+        return self._replica.prepared is not None and self._replica.index == after
+
+    def _check_writable(self, after: int) -> None:
+        self._check_position(after)
+        assert self._replica.prepared is None, "nobody writes until it is decided"
 
     @property
     def in_transaction(self) -> bool:
@@ -406,12 +397,12 @@ class Writer:
 
     def interrupt(self) -> None:
         """Make the user's statement that runs now fail. Any thread may call this."""
-        self._connection.interrupt()
+        self._connection.interruption.interrupt()
 
     def end(self) -> None:
         """Make this statement and all long ones that follow fail. Any thread may call this."""
-        self._shared.end()
-        self._connection.end()
+        self._shared.interruption.end()
+        self._connection.interruption.end()
 
     def commit(self, index: int) -> None:
         """Note that the entry was committed at `index`. Unless it is a chunk, the transaction ends.
@@ -446,7 +437,7 @@ class Writer:
             self._effects = None
         connection, self._connection, self._private = self._connection, self._shared, None
         connection.roll_back()
-        if connection is self._shared and connection.has_other_like:
+        if connection is self._shared and connection.settings.has_other_like:
             self._connection = self._shared = UserConnection(self._replica.path, foreign_keys=True)
             connection.close()
 
@@ -457,7 +448,7 @@ class Writer:
 
     def _begin(self, private: PrivateConnection | None, *, goes_on: bool = False) -> Capture:
         """Begin a transaction, or take over the one that a private connection `goes_on` with."""
-        self.is_light = self._shared.is_on_loop
+        self.is_light = self._shared.interruption.is_on_loop
         if private is None:
             self._connection.own("BEGIN IMMEDIATE")
         else:
@@ -468,7 +459,8 @@ class Writer:
                 connection.own("BEGIN")
             connection.own(LOCK)
             self._connection, self._private = connection, private
-        return self._connection.begin_capture(self._replica.layouts if self.is_upgraded else None)
+        committed = self._replica.layouts if self.is_upgraded else None
+        return self._connection.recorder.begin(committed, is_private=private is not None)
 
     def _give_to(self, private: PrivateConnection) -> None:
         """Let the connection of the open transaction stay with its client."""
@@ -484,18 +476,20 @@ class Writer:
                 "nodes are upgraded"
             )
 
-    def _run(self, writes: Sequence[Write], refused: dict[int, Refusal], wall_ms: int) -> Group:
+    def _run(
+        self, writes: Sequence[Write], refused: dict[int, Refusal], wall_ms: int
+    ) -> BatchResult:
         capture = self._begin(None if refused else writes[0].private)
         outcomes: list[bytes | Refusal] = []
         receipts: dict[tuple[int, int], Receipt] = {}
-        last_step = self._connection.steps + GROUP_STEPS
+        last_step = self._connection.interruption.steps + BATCH_STEPS
         for place, write in enumerate(writes):
-            if self._connection.steps > last_step:
+            if self._connection.interruption.steps > last_step:
                 break
             number = (write.number.session, write.number.sequence)
             if place in refused:
                 outcomes.append(refused[place])
-            elif number in receipts:  # repeated within the group
+            elif number in receipts:  # repeated within the batch
                 outcomes.append(receipts[number].outcome)
             else:
                 outcome = self._run_one(place, write, capture)
@@ -511,7 +505,7 @@ class Writer:
         outcomes: list[bytes | Refusal],
         receipts: Sequence[Receipt],
         wall_ms: int,
-    ) -> Group:
+    ) -> BatchResult:
         """Turn the open transaction into an entry, or end it if it has changed nothing."""
         self._effects = effects
         with self._connection.trusted():
@@ -526,11 +520,11 @@ class Writer:
             if self._private is not None:
                 self._connection.own("COMMIT")  # for its temporary objects
             self.roll_back()
-            return Group(outcomes, b"")
+            return BatchResult(outcomes, b"")
         # Once the log is upgraded, nothing here needs to know what the effects are.
         decode: Callable[[bytes], Any] = msgspec.Raw if self.is_upgraded else decode_effect
         self._entry, encoded = self._encoded(tuple(map(decode, parts)), tuple(receipts), wall_ms)
-        return Group(outcomes, encoded)
+        return BatchResult(outcomes, encoded)
 
     def _encoded(
         self, parts: tuple[Part, ...], receipts: tuple[Receipt, ...], wall_ms: int
@@ -542,10 +536,10 @@ class Writer:
         return entry, encode_entry(entry)
 
     def _run_one(self, place: int, write: Write, capture: Capture) -> bytes | Refusal:
-        """Run one write within the transaction of its group."""
+        """Run one write within the transaction of its batch."""
         connection = self._connection
         changes = capture.schema_changes
-        saves = self._careful_groups > 0
+        saves = self._careful_batches > 0
         if saves:
             connection.own("SAVEPOINT one")
         try:
@@ -561,7 +555,7 @@ class Writer:
             # Some conflict clauses end the whole transaction. And the capture can't take back
             # what it has recorded with a change of the schema.
             is_open = connection.sqlite.in_transaction
-            self._careful_groups = CAREFUL_GROUPS
+            self._careful_batches = CAREFUL_BATCHES
             if not (saves and is_open) or capture.schema_changes != changes:
                 raise _WithoutError(place, refusal) from error
             connection.own("ROLLBACK TO one")

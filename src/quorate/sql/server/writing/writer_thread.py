@@ -75,3 +75,7 @@ class WriterThread(Background):
         done(result, error)
         if not self._calls:
             self.on_idle()
+
+
+def ignore(_: object, __: BaseException | None) -> None:
+    """Do nothing with the end of a call."""
