@@ -9,9 +9,9 @@ from quorate.sql.client.syntax import (
     control_of,
     placeholders_of,
     pragma_of,
-    statements_of,
     verb_of,
 )
+from quorate.sql.lexer import statements_of
 
 
 @pytest.mark.parametrize(

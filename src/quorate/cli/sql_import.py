@@ -12,8 +12,9 @@ from quorate.cli.csv_file import Column, CsvFile, Fields
 from quorate.cli.csv_numbers import Affinity, Loss, affinity_of
 from quorate.client.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest, QuorateError, StatementFailed
-from quorate.sql.client.inserts import inserts, quoted
+from quorate.sql.client.inserts import inserts
 from quorate.sql.client.result import Result
+from quorate.sql.names import quoted
 
 AT_ONCE_BYTES: Final = 8 * 1024 * 1024
 """Files up to this size are inserted as one transaction."""

@@ -2,17 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import sqlite3
-from typing import Final
 
-PIECE: Final = re.compile(
-    r"""'[^']*(?:''[^']*)*(?P<text>'|$)|"[^"]*(?P<name>"|$)|`[^`]*(?P<old>`|$)|\[[^\]]*(?P<box>\]|$)"""
-    r"""|--[^\n]*(?P<line>\n|$)|/\*(?:[^*]|\*(?!/))*(?P<note>\*/|$)|(?P<end>;)""",
-)
-"""Texts, names, comments and semicolons. At the end of the text, the first ones may be open."""
-COMMENTS: Final = re.compile(r"(?:\s+|--[^\n]*(?:\n|$)|/\*.*?\*/)*", re.DOTALL)
-TRIGGER: Final = re.compile(r"CREATE\s+(?:TEMP\w*\s+)?TRIGGER\b", re.IGNORECASE)
+from quorate.sql.lexer import OPAQUE_OR_SEMICOLON, TRIGGER, skip_space
 
 
 class Statements:
@@ -26,8 +18,8 @@ class Statements:
     @property
     def has_begun(self) -> bool:
         """Whether there is more than space and comments behind the last complete statement."""
-        found = COMMENTS.match(self._text)
-        return found is not None and found.end() < len(self._text)
+        # A comment that is still open counts too: it would swallow this semicolon.
+        return skip_space(self._text + "\n;") != len(self._text) + 1
 
     @property
     def rest(self) -> str:
@@ -40,13 +32,13 @@ class Statements:
         found = []
         begin = 0
         place = self._seen
-        while (piece := PIECE.search(self._text, place)) is not None:
-            if piece.end() == len(self._text) and not any(piece.groups()):
-                # It has no end yet: scan it again when there is more text.
+        while (piece := OPAQUE_OR_SEMICOLON.search(self._text, place)) is not None:
+            if piece.end() == len(self._text) and piece[0] != ";":
+                # It may have no end yet: scan it again when there is more text.
                 place = piece.start()
                 break
             place = piece.end()
-            if piece["end"] and self._is_complete(begin, place):
+            if piece[0] == ";" and self._is_complete(begin, place):
                 statement = without_comments(self._text[begin:place])
                 found += [statement] if statement != ";" else []
                 begin = place
@@ -64,15 +56,11 @@ class Statements:
 
     def _is_complete(self, begin: int, end: int) -> bool:
         """Return whether a semicolon ends the statement, and not one within a trigger."""
-        start = COMMENTS.match(self._text, begin)
-        assert start is not None
-        if not TRIGGER.match(self._text, start.end()):
+        if not TRIGGER.match(self._text, begin):
             return True
         return sqlite3.complete_statement(self._text[begin:end])
 
 
 def without_comments(text: str) -> str:
     """Return a text without comments and space at its beginning, and space at its end."""
-    found = COMMENTS.match(text)
-    assert found is not None
-    return text[found.end() :].rstrip()
+    return text[skip_space(text) :].rstrip()

@@ -44,8 +44,9 @@ from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import Isolation
 from quorate.sql.client.parameters import plain
 from quorate.sql.client.streamed_rows import RowReader, StreamedRows
-from quorate.sql.client.syntax import CONTROLS, QUERIES, starts_with_change, statements_of, verb_of
+from quorate.sql.client.syntax import CONTROLS, QUERIES, starts_with_change, verb_of
 from quorate.sql.entry import Value
+from quorate.sql.lexer import statements_of
 from quorate.sql.requests import Parameters, Rows
 from quorate.store.credentials import Credentials
 

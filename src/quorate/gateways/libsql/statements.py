@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -13,6 +12,7 @@ from quorate.gateways.libsql.values import LONE_SURROGATE, decode_value
 from quorate.sql.client.parameters import storable
 from quorate.sql.client.syntax import verb_of
 from quorate.sql.entry import Value
+from quorate.sql.lexer import placeholders_in, skip_space, statements_of
 from quorate.sql.requests import Parameters
 
 PARAMETERS_MAX: Final = 32_766
@@ -23,25 +23,6 @@ STORED_MAX: Final = 1024 * 1024
 """How many characters the stored texts of a stream or a WebSocket may have."""
 STORED_OVERHEAD: Final = 64
 """What each stored text counts besides, so that their number is limited, too."""
-
-_COMMENT: Final = r"--[^\n]*+|/\*.*?(?:\*/|\Z)"
-_QUOTED: Final = r"""'[^']*+'?|"[^"]*+"?|`[^`]*+`?|\[[^\]]*+\]?"""
-_GAP: Final = rf"(?>[\s\ufeff]++|{_COMMENT})*+"
-_LETTER: Final = r"[\w$\x80-\U0010ffff]"
-_NOTHING: Final = re.compile(rf"(?>{_GAP};)*+{_GAP}", re.DOTALL)
-_UP_TO_SEMICOLON: Final = re.compile(
-    rf"""(?>[^;'"`\[/-]++|{_QUOTED}|{_COMMENT}|[/-])*+;?""", re.DOTALL
-)
-_TRIGGER: Final = re.compile(
-    rf"(?:EXPLAIN{_GAP}(?:QUERY{_GAP}PLAN{_GAP})?)?CREATE{_GAP}(?:TEMP(?:ORARY)?{_GAP})?TRIGGER\b",
-    re.DOTALL | re.IGNORECASE,
-)
-_TRIGGER_END: Final = re.compile(rf"{_GAP}END{_GAP};?", re.DOTALL | re.IGNORECASE)
-_NEXT_PARAMETER: Final = re.compile(
-    rf"""(?>[^?:@$'"`\[/-]++|{_QUOTED}|{_COMMENT}|[/-]|(?<={_LETTER})\$)*+"""
-    rf"(\?[0-9]{{0,9}}|[:@$](?>{_LETTER}|::)++(?:\([^\s)]*+\))?)",
-    re.DOTALL,
-)
 
 
 class Bound(NamedTuple):
@@ -57,19 +38,14 @@ def split(script: str) -> Iterator[str]:
 
     Raises LimitExceeded at one that is too long.
     """
-    end = 0
-    while (start := _skip(_NOTHING, script, end)) < len(script):
-        end = _skip(_UP_TO_SEMICOLON, script, start)
-        is_open = _TRIGGER.match(script, start) is not None
-        while is_open and end < len(script):
-            last, end = end, _skip(_UP_TO_SEMICOLON, script, end)
-            is_open = _TRIGGER_END.fullmatch(script, last, end) is None
-        if end - start > STATEMENT_MAX:
+    for statement in statements_of(script):
+        text = statement[skip_space(statement) :]
+        if len(text) > STATEMENT_MAX:
             raise LimitExceeded(
-                f"a statement has {end - start} characters, the limit is {STATEMENT_MAX}: "
+                f"a statement has {len(text)} characters, the limit is {STATEMENT_MAX}: "
                 "send large values as arguments"
             )
-        yield script[start:end]
+        yield text
 
 
 def only_statement(text: str) -> str:
@@ -94,9 +70,7 @@ def parameter_names(text: str) -> list[str | None]:
     """Return the name of each parameter as SQLite numbers them, with its sign; None for `?`."""
     names: list[str | None] = []
     seen: set[str] = set()
-    place = 0
-    while found := _NEXT_PARAMETER.match(text, place):
-        name, place = found[1], found.end()
+    for name in placeholders_in(text):
         if name == "?":
             names.append(None)
         elif name[0] == "?" and 0 < (number := int(name[1:])) <= PARAMETERS_MAX:
@@ -182,9 +156,3 @@ class StoredTexts:
                 raise ProtocolError("a statement needs either sql or sql_id")
             if source.sql_id is not None:
                 source.sql = self.texts.get(source.sql_id)
-
-
-def _skip(pattern: re.Pattern[str], text: str, start: int) -> int:
-    found = pattern.match(text, start)
-    assert found is not None
-    return found.end()

@@ -8,8 +8,8 @@ from itertools import chain
 
 import apsw
 
-from quorate.sql.client.inserts import quoted
 from quorate.sql.client.sqlite_file import SqliteFile
+from quorate.sql.names import quoted
 
 
 def dump(path: str) -> Iterator[str]:

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
+from quorate.sql.names import quoted
+
 Row: TypeAlias = Sequence[Any]
 
 ROWS_JOINED: Final = 50
@@ -28,8 +30,3 @@ def inserts(
         yield begin + ", ".join([places] * joined), together
     if rows[end:]:
         yield begin + places, list(map(tuple, rows[end:]))
-
-
-def quoted(name: str) -> str:
-    """Return a name as it can be used in a statement."""
-    return '"' + name.replace('"', '""') + '"'

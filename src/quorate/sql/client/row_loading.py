@@ -16,10 +16,11 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorate.errors import InvalidRequest, QuorateError, StatementFailed
-from quorate.sql.client.inserts import inserts, quoted
+from quorate.sql.client.inserts import inserts
 from quorate.sql.client.loading import FOUND, MARK, check_empty
 from quorate.sql.client.result import Result
 from quorate.sql.client.sqlite_file import Item, SqliteFile, Table
+from quorate.sql.names import quoted
 from quorate.sql.requests import Statement
 
 Answer = TypeVar("Answer")

@@ -14,8 +14,7 @@ import apsw
 import msgspec
 
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError
-from quorate.sql.client.inserts import quoted
-from quorate.sql.names import ROWID_NAMES
+from quorate.sql.names import ROWID_NAMES, quoted
 from quorate.sql.plain_file import damaged
 from quorate.sql.requests import ROW_BYTES_MAX, Statement
 

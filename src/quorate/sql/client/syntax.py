@@ -1,11 +1,20 @@
-"""What a client has to know about the text of a SQL statement: its kind, and where it ends."""
+"""What a client has to know about the text of a SQL statement: what kind it is."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
+
+from quorate.sql.lexer import (
+    FIRST_WORD,
+    NAME,
+    OPAQUE,
+    placeholders_in,
+    skip_space,
+    tokens_of,
+    unquoted,
+)
 
 CHANGES: Final = frozenset(("INSERT", "UPDATE", "DELETE", "REPLACE"))
 """How statements begin that change rows."""
@@ -14,51 +23,29 @@ QUERIES: Final = frozenset(("SELECT", "VALUES", "EXPLAIN"))
 CONTROLS: Final = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"))
 """How statements begin for which `control_of` has to be asked."""
 
-_REMARK: Final = r"--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)"
-_SPACE: Final = rf"(?>[\s\ufeff]++|{_REMARK})*+"
-_FIRST_WORD: Final = re.compile(rf"(?>[\s;\ufeff]++|{_REMARK})*+(\w*)")
-_CHANGE: Final = re.compile(rf"{_SPACE}(?:{'|'.join(sorted(CHANGES))})", re.IGNORECASE)
-_END: Final = re.compile(rf"(?>{_SPACE};)*+{_SPACE}")
-_IN_QUOTES: Final = r"""(?>'[^']*+'?)++|(?>"[^"]*+"?)++|(?>`[^`]*+`?)++|\[[^\]]*+\]?"""
-_QUOTED: Final = re.compile(f"{_IN_QUOTES}|{_REMARK}")
-_LETTER: Final = r"[\w$\x80-\U0010ffff]"
-_TOKEN: Final = re.compile(rf"{_REMARK}|({_IN_QUOTES}|(?!\ufeff){_LETTER}++|[^\s\ufeff])")
-_PARAMETER: Final = re.compile(
-    rf"{_QUOTED.pattern}"
-    rf"|(\?[0-9]{{0,9}}|(?:[:@]|(?<!{_LETTER})\$)(?>{_LETTER}|::)++(?:\([^\s()]*+\))?)"
-)
-_UP_TO_SEMICOLON: Final = re.compile(rf"""(?>[^;'"`\[/-]++|{_QUOTED.pattern}|[/-])*+;?""")
-_TRIGGER: Final = re.compile(
-    rf"{_SPACE}(?:EXPLAIN{_SPACE}(?:QUERY{_SPACE}PLAN{_SPACE})?)?"
-    rf"CREATE{_SPACE}(?:TEMP(?:ORARY)?{_SPACE})?TRIGGER\b",
-    re.IGNORECASE,
-)
-_TRIGGER_END: Final = re.compile(rf"{_SPACE}END{_SPACE};", re.IGNORECASE)
+_CHANGE: Final = re.compile("|".join(sorted(CHANGES)), re.IGNORECASE)
 _OPERATORS: Final = frozenset(
     ("like", "glob", "regexp", "match", "current_date", "current_time", "current_timestamp")
 )
 """Words that call the function of their name."""
-_NAME: Final = (
-    r"""(?:[\w$\x80-\U0010ffff]+|'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^\]]*\])"""
-)
 _GAP: Final = r"\b\s*"
-_TRANSACTION: Final = rf"(?:\s+TRANSACTION(?:{_GAP}(?!TO\b){_NAME})?)?"
+_TRANSACTION: Final = rf"(?:\s+TRANSACTION(?:{_GAP}(?!TO\b){NAME})?)?"
 _CONTROL: Final = re.compile(
     rf"(?P<begin>BEGIN)(?:\s+(?P<mode>DEFERRED|IMMEDIATE|EXCLUSIVE))?{_TRANSACTION}"
     rf"|(?P<commit>COMMIT|END){_TRANSACTION}"
-    rf"|(?P<rollback>ROLLBACK){_TRANSACTION}(?:\s+TO(?:\s+SAVEPOINT)?{_GAP}(?P<name>{_NAME}))?"
-    rf"|(?P<savepoint>SAVEPOINT){_GAP}(?P<new>{_NAME})"
-    rf"|(?P<release>RELEASE)(?:\s+SAVEPOINT)?{_GAP}(?P<old>{_NAME})",
+    rf"|(?P<rollback>ROLLBACK){_TRANSACTION}(?:\s+TO(?:\s+SAVEPOINT)?{_GAP}(?P<name>{NAME}))?"
+    rf"|(?P<savepoint>SAVEPOINT){_GAP}(?P<new>{NAME})"
+    rf"|(?P<release>RELEASE)(?:\s+SAVEPOINT)?{_GAP}(?P<old>{NAME})",
     re.IGNORECASE,
 )
 _PRAGMA: Final = re.compile(
-    rf"PRAGMA{_GAP}(?:{_NAME}\s*\.\s*)?({_NAME})\s*(?:==?\s*([^;]*?)|\(\s*([^;]*?)\s*\))?",
+    rf"PRAGMA{_GAP}(?:{NAME}\s*\.\s*)?({NAME})\s*(?:==?\s*([^;]*?)|\(\s*([^;]*?)\s*\))?",
     re.IGNORECASE,
 )
 _VACUUM: Final = re.compile(
-    rf"VACUUM(?:{_GAP}(?P<schema>{_NAME}))?"
-    rf"|PRAGMA{_GAP}(?:(?P<of>{_NAME})\s*\.\s*)?(?P<pragma>{_NAME})\s*"
-    rf"(?:==?\s*[+-]?{_NAME}|\(\s*[+-]?{_NAME}\s*\))?",
+    rf"VACUUM(?:{_GAP}(?P<schema>{NAME}))?"
+    rf"|PRAGMA{_GAP}(?:(?P<of>{NAME})\s*\.\s*)?(?P<pragma>{NAME})\s*"
+    rf"(?:==?\s*[+-]?{NAME}|\(\s*[+-]?{NAME}\s*\))?",
     re.IGNORECASE,
 )
 _TEMPORARY: Final = re.compile(
@@ -86,7 +73,7 @@ class Pragma(NamedTuple):
 
 def first_word(text: str) -> str:
     """Return the first word of a statement, in capitals."""
-    match = _FIRST_WORD.match(text)
+    match = FIRST_WORD.match(text)
     return match[1].upper() if match else ""
 
 
@@ -95,18 +82,15 @@ def verb_of(text: str) -> str:
     verb = first_word(text)
     if verb != "WITH":
         return verb
-    depth, before = 0, ""
-    for token in _tokens(text):
-        if not depth and before == ")" and token.upper() in CHANGES | QUERIES:
-            return token.upper()
-        depth += (token == "(") - (token == ")")  # noqa: S105  no password
-        before = token
+    for before, token in pairwise(tokens_of(text)):
+        if not token.depth and before.word == ")" and token.word in CHANGES | QUERIES:
+            return token.word
     return verb
 
 
 def starts_with_change(text: str) -> bool:
     """Return whether the very first word is one of `CHANGES`. Only that counts for `sqlite3`."""
-    return _CHANGE.match(text) is not None
+    return _CHANGE.match(text, skip_space(text)) is not None
 
 
 def control_of(text: str) -> Control | None:
@@ -116,7 +100,7 @@ def control_of(text: str) -> Control | None:
         return None
     if match["begin"]:
         return Control("BEGIN", (match["mode"] or "").upper())
-    name = _unquoted(match["name"] or match["new"] or match["old"] or "")
+    name = unquoted(match["name"] or match["new"] or match["old"] or "")
     if match["name"]:
         return Control("ROLLBACK TO", name)
     for verb in ("commit", "rollback", "savepoint"):
@@ -131,19 +115,19 @@ def pragma_of(text: str) -> Pragma | None:
     if match is None:
         return None
     value = match[2] if match[2] is not None else match[3]
-    return Pragma(_unquoted(match[1]).lower(), None if value is None else _unquoted(value))
+    return Pragma(unquoted(match[1]).lower(), None if value is None else unquoted(value))
 
 
 def is_vacuum(text: str) -> bool:
     """Return whether a statement is a VACUUM or an incremental one, of the main schema."""
-    first = _FIRST_WORD.match(text)
+    first = FIRST_WORD.match(text)
     if first is None or first[1].upper() not in ("VACUUM", "PRAGMA"):
         return False
     match = _VACUUM.fullmatch(_bare(text))
     return (
         match is not None
-        and _unquoted(match["schema"] or match["of"] or "main").lower() == "main"
-        and _unquoted(match["pragma"] or "incremental_vacuum").lower() == "incremental_vacuum"
+        and unquoted(match["schema"] or match["of"] or "main").lower() == "main"
+        and unquoted(match["pragma"] or "incremental_vacuum").lower() == "incremental_vacuum"
     )
 
 
@@ -158,7 +142,7 @@ def placeholders_of(text: str) -> tuple[int, dict[int, str]]:
     A name has its sign, as in `:a` and `?1`. A `?` has none.
     """
     count, names, seen = 0, dict[int, str](), set[str]()
-    for name in filter(None, _PARAMETER.findall(text)):
+    for name in placeholders_in(text):
         if name == "?":
             count += 1
         elif name not in seen:
@@ -171,50 +155,21 @@ def placeholders_of(text: str) -> tuple[int, dict[int, str]]:
 
 def names_in(text: str) -> set[str]:
     """Return all that may be a name in a statement, in small letters."""
-    return {_unquoted(token).lower() for token in _tokens(text)}
+    return {unquoted(token.text).lower() for token in tokens_of(text)}
 
 
 def functions_in(text: str) -> set[str]:
     """Return the names of the functions that a statement may call, in small letters."""
+    texts = [token.text for token in tokens_of(text.lower())]
     return {
-        _unquoted(token)
-        for token, following in pairwise((*_tokens(text.lower()), ""))
+        unquoted(token)
+        for token, following in pairwise((*texts, ""))
         if following == "(" or token in _OPERATORS
     }
 
 
-def statements_of(script: str) -> Iterator[str]:
-    """Split a script into its statements. What is left at its end may be incomplete."""
-    end = 0
-    while end < len(script):
-        start, end = end, _after_semicolon(script, end)
-        is_open = _TRIGGER.match(script, start) is not None
-        while is_open and end < len(script):
-            last, end = end, _after_semicolon(script, end)
-            is_open = _TRIGGER_END.fullmatch(script, last, end) is None
-        if not _END.fullmatch(script, start, end):
-            yield script[start:end]
-
-
-def _after_semicolon(script: str, start: int) -> int:
-    found = _UP_TO_SEMICOLON.match(script, start)
-    assert found is not None
-    return found.end()
-
-
-def _tokens(text: str) -> Iterator[str]:
-    return (found[1] for found in _TOKEN.finditer(text) if found[1])
-
-
 def _bare(text: str) -> str:
     """Return a statement without the space, the comments and the semicolons around it."""
-    start = _FIRST_WORD.match(text)
+    start = FIRST_WORD.match(text)
     rest = text[start.start(1) if start else 0 :]
-    return _QUOTED.sub(lambda part: " " if part[0][0] in "-/" else part[0], rest).strip("; \t\r\n")
-
-
-def _unquoted(name: str) -> str:
-    quote = name[:1]
-    if quote == "[":
-        return name[1:-1]
-    return name[1:-1].replace(quote * 2, quote) if quote in ("'", '"', "`") else name
+    return OPAQUE.sub(lambda part: " " if part[0][0] in "-/" else part[0], rest).strip("; \t\r\n")

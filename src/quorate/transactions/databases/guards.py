@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import dropwhile, islice, takewhile
 from typing import Final, TypeAlias
 
-from quorate.transactions.databases.tokens import Token, tokens_of
+from quorate.sql.lexer import Token, tokens_of
 
 TableName: TypeAlias = tuple[str, str]
 """A database, which is empty for the current one, and a table."""

@@ -18,9 +18,9 @@ from sqlalchemy import Connection, event
 from sqlalchemy.engine.interfaces import DBAPIConnection
 
 from quorate.errors import BranchRefused, InvalidRequest, OutcomeUnknown
+from quorate.sql.lexer import Token
 from quorate.transactions.databases.connections import ANSWER_SECONDS, IS_CUT
 from quorate.transactions.databases.guards import ends_transaction
-from quorate.transactions.databases.tokens import Token
 
 OPTION: Final = "quorate_branch"
 """The execution option by which events find the branch of their connection."""

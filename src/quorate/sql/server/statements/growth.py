@@ -5,12 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_QUOTED: Final = re.compile(
-    r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?""", re.DOTALL
-)
+from quorate.sql.lexer import OPAQUE
+
 _ADDS: Final = re.compile(r"\b(?:insert|replace\s+into|update|create|alter)\b", re.IGNORECASE)
 
 
 def may_grow(statement: str) -> bool:
     """Return whether a statement may make a database larger. Its triggers are not looked at."""
-    return _ADDS.search(_QUOTED.sub(" ", statement)) is not None
+    return _ADDS.search(OPAQUE.sub(" ", statement)) is not None

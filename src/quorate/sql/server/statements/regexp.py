@@ -8,7 +8,6 @@ such as `(?u)`, it has none.
 
 from __future__ import annotations
 
-import re
 import threading
 from collections.abc import Callable
 from typing import Any, Final
@@ -16,17 +15,12 @@ from typing import Any, Final
 import apsw
 from apsw import sqlite_extra
 
+from quorate.sql.lexer import tokens_of, unquoted
 from quorate.sql.server.statements.patterns import compiled
 
 STORING: Final = (
     "SELECT sql FROM main.sqlite_schema WHERE type IN ('table', 'index') AND sql LIKE ?"
 )
-_USES: Final = re.compile(
-    r"""'[^']*'|[(,]\s*["`\[]?regexp\b["`\]]?\s*+(?!\()|"regexp"\s*+(?!\()"""
-    r"""|(?P<use>\bregexp\b)["`\]]?[\s(]*+(?:'(?P<pattern>(?>[^']|'')*+)'(?![\s)]*\|\|))?""",
-    re.IGNORECASE,
-)
-"""Finds REGEXP, with its pattern if that is a literal. It skips texts, and columns of that name."""
 _threads: Final = threading.local()
 
 
@@ -65,11 +59,17 @@ def add_regexp(connection: apsw.Connection, both_cases: Callable[[str], str]) ->
 
 def _stores(sql: str, pattern: Any) -> bool:
     """Return whether the definition of a table or an index may give a pattern to REGEXP."""
-    return any(
-        use["pattern"] is None or use["pattern"].replace("''", "'") == pattern
-        for use in _USES.finditer(sql)
-        if use["use"]
-    )
+    texts = ["", *(token.text for token in tokens_of(sql)), ""]
+    for at, text in enumerate(texts):
+        if text.startswith("'") or unquoted(text).lower() != "regexp":
+            continue
+        is_name = texts[at - 1] in ("(", ",") or text.startswith('"')
+        if is_name and texts[at + 1] != "(":
+            continue  # a column
+        first, *rest = [each for each in texts[at + 1 :] if each not in ("(", ")")]
+        if not first.startswith("'") or rest[0] == "|" or unquoted(first) == pattern:
+            return True
+    return False
 
 
 def _by_extension(pattern: Any, text: Any) -> int | None:

@@ -6,16 +6,11 @@ around it show which.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
-_TOKEN: Final = re.compile(
-    r"""[ \t\n\f\r\ufeff]++|--[^\n]*+|/\*.*?(?:\*/|\Z)"""
-    r"""|(?P<quoted>(?>'[^']*+')++|(?>"[^"]*+")++|(?>`[^`]*+`)++|\[[^\]]*+\])"""
-    r"""|(?P<word>[\w$\x80-\U0010ffff]++)|(?P<other>[:@#][\w$\x80-\U0010ffff]*+|['"`\[].*|.)""",
-    re.DOTALL,
-)
+from quorate.sql.lexer import tokens_of
+
 _ENDS_FROM: Final = frozenset(
     ("select", "values", "where", "group", "having", "order", "limit", "returning", "set")
 )
@@ -143,13 +138,13 @@ class Tokens:
 def statements_in(text: str) -> Iterator[Tokens]:
     """Yield the tokens of each statement of a text."""
     tokens = Tokens()
-    for found in _TOKEN.finditer(text):
-        kind, part = found.lastgroup, found[0].lower()
+    for token in tokens_of(text):
+        part = token.text.lower()
         if part == ";" and not tokens.is_in_trigger:
             yield tokens
             tokens = Tokens()
-        elif kind == "quoted":
-            tokens.add(Token("", part[1:-1] or part, *found.span()))
-        elif kind is not None:
-            tokens.add(Token(part, part if kind == "word" else "", *found.span()))
+        elif token.kind in ("name", "value"):
+            tokens.add(Token("", part[1:-1] or part, token.start, token.end))
+        else:
+            tokens.add(Token(part, part if token.kind == "word" else "", token.start, token.end))
     yield tokens

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
-from quorate.transactions.databases.tokens import tokens_of
+from quorate.sql.lexer import tokens_of
 from quorate.transactions.databases.undo.changes import Change, Changes
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.tables import HOLE, Image, Row

@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 from quorate.errors import InvalidRequest
 from quorate.runtime.interpreter.caching import cached_property
-from quorate.transactions.databases.tokens import Token, tokens_of
+from quorate.sql.lexer import Token, tokens_of
 
 CACHED_LENGTH: Final = 4_000
 MODIFIERS: Final = frozenset(

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.transactions.databases.tokens import Token, tokens_of
+from quorate.sql.lexer import Token, tokens_of
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.tables import HOLE, Stamp, Table, refuse
 
