@@ -64,7 +64,7 @@ from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.applying import replica
 from quorate.sql.server.capture import tables
 from quorate.sql.server.reading import change_feed, log_limit, readers, streams
-from quorate.sql.server.statements import brief, connection, errors, patterns, private, temporary
+from quorate.sql.server.statements import brief, connection, memory, patterns, private, temporary
 from quorate.sql.server.writing import timeouts, writer
 from quorate.store import transaction_keys
 from quorate.store.port import Limits
@@ -110,7 +110,7 @@ WRITTEN: Final = {
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "nesting in a merging map": [DEPTH_MAX],
     "stored value, or result row": [ROW_BYTES_MAX],
-    "intermediate value or row, as in `group_concat`": [errors.COMPUTED_BYTES_MAX],
+    "intermediate value or row, as in `group_concat`": [memory.COMPUTED_BYTES_MAX],
     "columns": [tables.COLUMNS_MAX],
     "parameters per statement": [statements.PARAMETERS_MAX],
     "`REGEXP` pattern, with repetitions expanded": [patterns.PATTERN_MAX],

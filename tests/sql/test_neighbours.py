@@ -23,7 +23,7 @@ from quorate.sql.client.database import Transaction
 from quorate.sql.local import open_local
 from quorate.sql.server.reading import readers
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.statements import connection
+from quorate.sql.server.statements import connection, memory
 from quorate.sql.server.statements.turns import Turns
 from quorate.sql.server.writing import timeouts, writer
 
@@ -256,7 +256,7 @@ MEGABYTE = "hex(zeroblob(500000))"
 def test_a_statement_that_computes_a_huge_value_fails_alone(
     monkeypatch: pytest.MonkeyPatch, value: str
 ) -> None:
-    monkeypatch.setattr(connection, "COMPUTED_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(memory, "COMPUTED_BYTES_MAX", 2_000_000)
     query = f"{NUMBERS.format(200)} SELECT length({value})"
     with quorate.Client("memory:") as client:
         shop = client.database("shop")
@@ -277,7 +277,7 @@ def test_a_stored_value_above_that_limit_can_be_moved_and_deleted(
         shop = client.database("shop")
         shop.execute("CREATE TABLE t(x)")
         shop.execute("INSERT INTO t VALUES (zeroblob(3000000))")
-        monkeypatch.setattr(connection, "COMPUTED_BYTES_MAX", 2_000_000)
+        monkeypatch.setattr(memory, "COMPUTED_BYTES_MAX", 2_000_000)
         shop.execute("ALTER TABLE t RENAME TO u")
         shop.execute("DELETE FROM u WHERE length(x) > 2000000; INSERT INTO u VALUES (1)")
         assert list(shop.execute("SELECT x FROM u")) == [(1,)]

@@ -33,11 +33,10 @@ from quorate.sql.server.capture.recorder import Recorder
 from quorate.sql.server.capture.tables import OWN, RELOAD_SCHEMA
 from quorate.sql.server.copies.checksums import connect
 from quorate.sql.server.legacy import rowids
-from quorate.sql.server.statements import brief
+from quorate.sql.server.statements import brief, memory
 from quorate.sql.server.statements.client_settings import ClientSettings
 from quorate.sql.server.statements.counters import ChangeCounters
 from quorate.sql.server.statements.errors import (
-    COMPUTED_BYTES_MAX,
     FAILURES,
     NeedsWriterError,
     explained,
@@ -361,7 +360,7 @@ class UserConnection:
 
     def _bound_values(self) -> None:
         """Keep a user's statement from filling the node's memory with a value, until its end."""
-        most = brief.VALUE_BYTES_MAX if self.interruption.is_on_loop else COMPUTED_BYTES_MAX
+        most = brief.VALUE_BYTES_MAX if self.interruption.is_on_loop else memory.COMPUTED_BYTES_MAX
         self.sqlite.limit(apsw.SQLITE_LIMIT_LENGTH, most)
 
     def _drop_rows(self) -> None:

@@ -10,10 +10,9 @@ from quorate.errors import InvalidRequest, LimitExceeded, QuorateError, Statemen
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.sql.requests import CORRUPT, NEEDS_WRITER
+from quorate.sql.server.statements import memory
 from quorate.sql.server.statements.rules import OUTDATED
 
-COMPUTED_BYTES_MAX: Final = 128 * 1024 * 1024
-"""The most that a value or a row may have while a user's statement runs."""
 FAILURES: Final = (apsw.Error, TypeError, UnicodeError, OverflowError, KeyError)
 """What running a statement raises."""
 
@@ -35,7 +34,7 @@ def explained(error: Exception, *, denial: str, is_slow: bool) -> Exception:
     if isinstance(error, apsw.TooBigError):
         return LimitExceeded(
             f"string or blob too big: the statement needs a value or a row of over "
-            f"{COMPUTED_BYTES_MAX} bytes: compute it in parts"
+            f"{memory.COMPUTED_BYTES_MAX} bytes: compute it in parts"
         )
     if isinstance(error, UnicodeError):
         return StatementFailed(f"a text is not UTF-8: {error}")
