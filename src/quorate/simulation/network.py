@@ -2,7 +2,8 @@
 
 Streams follow TCP. Bytes of one direction arrive in order, late, or never. Bytes that a partition
 holds back arrive after it heals, unless the sender has given up. A killed process resets its
-connections; a machine without power leaves them half open.
+connections; a machine without power leaves them half open. A stalled connection delivers its bytes
+late even if the sender has aborted it, as a proxy does, or a router with a long queue.
 
 Two things are worse than TCP, to test consensus: a link between nodes can also lose, repeat and
 reorder whole writes, each of which is a whole frame. Datagrams are lost, repeated and reordered
@@ -262,7 +263,7 @@ class Stream(asyncio.Transport):
         self.lossy = False
         self._clean_writes = 1
         """The first write, the handshake, is never lost, repeated or reordered."""
-        self._last_arrival = 0
+        self._last_arrival = self._reset_after = 0
         self._in_flight = 0
         self._unread: list[bytes] = []
         self.unread_bytes = 0
@@ -309,6 +310,14 @@ class Stream(asyncio.Transport):
         self._scheduler.at(arrival, self._arrive, data)
         if self._in_flight + self.peer.unread_bytes > SOCKET_BUFFER_BYTES:
             self.apply_backpressure()
+
+    def stall(self, until: int) -> None:
+        """Let nothing that is sent from now on arrive before this time.
+
+        A reset comes later still, so that the other end has time to act on the bytes.
+        """
+        self._reset_after = max(self._reset_after, until + RETRY_NS)
+        self._last_arrival = max(self._last_arrival, until)
 
     def writelines(self, list_of_data: Any) -> None:
         """Send several pieces as one."""
@@ -479,7 +488,8 @@ class Stream(asyncio.Transport):
             if not self._network.links.blocked(self._host.name, self._remote.name):
                 self.peer.end(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
 
-        self._scheduler.after(self._network.latency(), arrive)
+        arrival = self._scheduler.now + self._network.latency()
+        self._scheduler.at(max(arrival, self._reset_after), arrive)
 
     def break_both(self) -> None:
         """Reset both ends; bytes on their way are lost."""

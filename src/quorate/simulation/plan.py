@@ -59,6 +59,7 @@ class FaultKind(enum.StrEnum):
     CLIENT_CUT = "client cut off"
     LOST_DISK = "data directory deleted"
     FLIPPED_BIT = "flipped bit"
+    LATE_BYTES = "late bytes of a client"
 
 
 LASTING: Final = frozenset(
@@ -80,12 +81,13 @@ LASTING: Final = frozenset(
         FaultKind.POWER,
         FaultKind.CLIENT_PAUSE,
         FaultKind.CLIENT_CUT,
+        FaultKind.LATE_BYTES,
     )
 )
 RARE: Final = frozenset(
     (FaultKind.POWER_ALL, FaultKind.BIT_ROT, FaultKind.MISDIRECTED, FaultKind.ROLLING)
 )
-LATER: Final = (FaultKind.LOST_DISK, FaultKind.FLIPPED_BIT)
+LATER: Final = (FaultKind.LOST_DISK, FaultKind.FLIPPED_BIT, FaultKind.LATE_BYTES)
 """Kinds with a stream of their own, so that older seeds keep the rest of their plan."""
 LEADER: Final = 0
 """The target number of the machine that leads at that time."""

@@ -5,6 +5,9 @@ the notes tell in which order the transfers of an account happened. The checker 
 of all transactions that agrees with these, with what each query saw, and with the time: a
 transaction that begins after another one has ended comes after it. And no transaction ends on the
 strength of a transfer that never happened.
+
+Other clients place bets, which only count while a balance is even. They are often quiet afterwards,
+so that no later write of theirs tells the nodes which requests have been answered.
 """
 
 from __future__ import annotations
@@ -32,11 +35,17 @@ DATABASE = "bank"
 SETUP = (
     "CREATE TABLE IF NOT EXISTS account(id INTEGER PRIMARY KEY, balance INTEGER, last INTEGER)",
     "CREATE TABLE IF NOT EXISTS moved(number, account, before, PRIMARY KEY(account, number))",
+    "CREATE TABLE IF NOT EXISTS bet(number, odd CHECK (NOT odd))",
     *(f"INSERT OR IGNORE INTO account VALUES ({each}, {BALANCE}, 0)" for each in range(ACCOUNTS)),  # noqa: S608  constants
 )
 NOTE = "INSERT INTO moved SELECT ?, id, last FROM account WHERE id = ?"
 MOVE = "UPDATE account SET balance = balance + ?, last = ? WHERE id = ?"
 LAST = "SELECT last FROM account ORDER BY id"
+BETS = (
+    "INSERT INTO bet SELECT ?, balance % 2 FROM account WHERE id = 0",
+    "INSERT INTO bet SELECT ?, 0 FROM account WHERE id = 0 AND balance % 2 = 0",
+)
+"""While the balance is odd, the first is refused, and the second changes nothing."""
 RUSH = 5
 """How many transactions a client begins at once, so that they overlap."""
 
@@ -59,12 +68,20 @@ class Transfer(msgspec.Struct):
     """What it saw before it rolled back. That may be out of date, but it has to be true."""
 
 
+class Bet(msgspec.Struct):
+    """A write that depends on a balance. FAILED means that it was answered, and has no row."""
+
+    number: int
+    outcome: Outcome = Outcome.UNKNOWN
+
+
 class FinalState(msgspec.Struct):
     """What the database has at the end. `moved` has (number, account, before) of transfers."""
 
     called: int
     balances: list[int]
     moved: list[tuple[int, int, int]]
+    bets: list[int] = []
 
 
 async def banker(context: WorkloadContext, client: AsyncClient, name: str, rng: Random) -> None:
@@ -91,6 +108,23 @@ async def banker(context: WorkloadContext, client: AsyncClient, name: str, rng: 
             continue
         steps = [_hurried_step] * RUSH if rng.random() < 0.15 else [_step]
         await asyncio.gather(*map(record, steps))
+
+
+async def gambler(context: WorkloadContext, client: AsyncClient, _name: str, rng: Random) -> None:
+    """Place bets, and go quiet after one that was held up."""
+    database, bets = client.database(DATABASE), context.history.logs(Bet)
+    while context.running():
+        bets.append(bet := Bet(len(bets) + 1))
+        called = context.scheduler.now
+        try:
+            result = await database.execute(rng.choice(BETS), (bet.number,))
+            bet.outcome = Outcome.OK if result.rowcount else Outcome.FAILED
+        except OutcomeUnknown:
+            bet.outcome = Outcome.UNKNOWN
+        except QuorateError:
+            bet.outcome = Outcome.FAILED
+        was_held_up = context.scheduler.now - called > SECOND
+        await asyncio.sleep(rng.uniform(2.0, 6.0) if was_held_up else rng.expovariate(2.0))
 
 
 async def _hurried_step(database: Database, transfer: Transfer, rng: Random) -> None:
@@ -181,14 +215,15 @@ async def auditor(context: WorkloadContext, client: AsyncClient, name: str, _: R
         called = context.scheduler.now
         try:
             await database.batch(SETUP)
-            accounts, moved = await database.batch(
-                ["SELECT balance FROM account", "SELECT number, account, before FROM moved"]
+            accounts, moved, bets = await database.batch(
+                ["SELECT balance FROM account", "SELECT * FROM moved", "SELECT number FROM bet"]
             )
         except QuorateError:
             await asyncio.sleep(0.1)
             continue
         balances = [row["balance"] for row in accounts]
-        states.append(FinalState(called, balances, [(row[0], row[1], row[2]) for row in moved]))
+        notes = [(row[0], row[1], row[2]) for row in moved]
+        states.append(FinalState(called, balances, notes, [row[0] for row in bets]))
         return
 
 
@@ -221,6 +256,16 @@ def _violations(history: RunHistory) -> Iterator[str]:
             if last and last not in moved:
                 yield f"transaction {transfer.number} has seen transfer {last}, which is lost"
     yield from _contradictions(transfers, moved)
+    yield from _repeated_bets(history.logs(Bet), state)
+
+
+def _repeated_bets(bets: Sequence[Bet], state: FinalState) -> Iterator[str]:
+    for bet in bets:
+        rows = state.bets.count(bet.number)
+        if rows > 1:
+            yield f"bet {bet.number} ran {rows} times"
+        elif rows and bet.outcome is Outcome.FAILED:
+            yield f"bet {bet.number} was answered without an effect, and took effect later"
 
 
 def _contradictions(

@@ -6,7 +6,10 @@ from typing import Final
 
 from quorate.simulation.workloads import STORE, Mix, databases, files, register, streams, znodes
 
-DATABASES: Final = Mix((*[databases.banker] * 4, databases.auditor, register), databases.check)
+DATABASES: Final = Mix(
+    (*[databases.banker] * 4, databases.auditor, register, *[databases.gambler] * 2),
+    databases.check,
+)
 """Clients of a SQL database."""
 FILES: Final = Mix((*[files.writer] * 3, files.keeper, register), files.check)
 """Clients of files."""
