@@ -8,6 +8,10 @@ from tests.conformance.kinds.kind import Kind, on_keys, restoring
 
 from quorate import AsyncClient
 from quorate.backup.backups import Backups
+from quorate.sql.client.connection import DatabaseConnection
+
+NEW = "CAST('new' AS BLOB)"
+REFUSED = f"UPDATE item SET id = iif(value = {NEW}, 1, NULL), value = x'00'"
 
 
 async def write_database(client: AsyncClient, name: str, value: bytes) -> None:
@@ -42,6 +46,14 @@ async def drop_database(client: AsyncClient, name: str) -> None:
     await client.database(name).drop()
 
 
+async def execute(text: str, client: AsyncClient, name: str) -> None:
+    await client.database(name).execute(text)
+
+
+async def run_on_connection(client: AsyncClient, name: str) -> None:
+    await DatabaseConnection(client.database(name)).run(REFUSED)
+
+
 async def list_databases(client: AsyncClient) -> list[str]:
     return [each.name for each in await client.databases()]
 
@@ -56,6 +68,12 @@ DATABASE = Kind(
     partial(on_keys, "databases/"),
     "databases",
     restoring(Backups.restore_database),
+    {
+        "empty delete": partial(execute, f"DELETE FROM item WHERE value = {NEW}"),
+        "refused update": partial(execute, REFUSED),
+        "update after WITH": partial(execute, f"WITH t AS (SELECT 1) {REFUSED}"),
+        "driver's update": run_on_connection,
+    },
     hold_database,
     lambda client, name, force: client.database(name).recover(force=force),
 )

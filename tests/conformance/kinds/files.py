@@ -45,4 +45,5 @@ FILES = Kind(
     Permission.on_directory,
     "files",
     restoring(Backups.restore_path),
+    {"rename": lambda client, name: client.files.rename(f"{name}/file", f"{name}/other")},
 )

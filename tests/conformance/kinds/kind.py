@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -30,6 +30,8 @@ class Kind:
     permission: Callable[[str, Access], Permission]
     service: str
     restore: Restore
+    conditional_writes: Mapping[str, Callable[[AsyncClient, str], Awaitable[object]]]
+    """Writes that are refused or do nothing unless the value is b"new", as far as there are any."""
     hold: Callable[[AsyncClient, str, bytes], Awaitable[object]] | None = None
     """Write in the way that makes others wait the longest, if that is not `write`."""
     recover: Callable[[AsyncClient, str, bool], Awaitable[Any]] | None = None

@@ -31,15 +31,21 @@ async def drop_map(writes: MapWrites, client: AsyncClient, name: str) -> None:
     await client.map(name, writes=writes).drop()
 
 
+async def swap_entry(client: AsyncClient, name: str) -> None:
+    await client.map(name, writes=MapWrites.SERIAL).compare_and_set(0, b"new", b"late")
+
+
 async def list_maps(client: AsyncClient) -> list[str]:
     return [each.name for each in await client.list_maps()]
 
 
 def map_kind(name: str, writes: MapWrites) -> Kind:
     calls = (partial(each, writes) for each in (write_map, read_map, scan_map, drop_map))
-    return Kind(
-        name, *calls, list_maps, partial(on_keys, "maps/"), "maps", restoring(Backups.restore_map)
-    )
+    conditional = {"removal": lambda client, name: client.map(name, writes=writes).delete(0)}
+    if writes is MapWrites.SERIAL:
+        conditional["failed comparison"] = swap_entry
+    permission, restore = partial(on_keys, "maps/"), restoring(Backups.restore_map)
+    return Kind(name, *calls, list_maps, permission, "maps", restore, conditional)
 
 
 PLAIN_MAP = map_kind("plain map", MapWrites.PLAIN)

@@ -8,6 +8,8 @@ from tests.conformance.kinds.kind import Kind, on_keys, restoring
 
 from quorate import AsyncClient
 from quorate.backup.backups import Backups
+from quorate.store.compare import value
+from quorate.store.types import Put
 
 
 async def write_key(client: AsyncClient, name: str, value: bytes) -> None:
@@ -27,6 +29,11 @@ async def delete_keys(client: AsyncClient, name: str) -> None:
     await client.store.delete_range(f"{name}/".encode(), f"{name}0".encode())
 
 
+async def swap_key(client: AsyncClient, name: str) -> None:
+    key = f"{name}/key".encode()
+    await client.store.commit(when=[value(key) == b"new"], then=[Put(key, b"late")])
+
+
 async def list_prefixes(client: AsyncClient) -> list[str]:
     keys = (await client.kv.range(prefix="")).items
     return [each.key.decode().removesuffix("/key") for each in keys if each.key.endswith(b"/key")]
@@ -42,4 +49,5 @@ STORE = Kind(
     partial(on_keys, ""),
     "store",
     restoring(Backups.restore_prefix, "/"),
+    {"failed comparison": swap_key},
 )

@@ -45,5 +45,6 @@ TOPIC = Kind(
     partial(on_keys, "topics/"),
     "streams",
     restoring(Backups.restore_topic),
+    {},
     recover=recover_topic,
 )

@@ -43,5 +43,6 @@ ZNODES = Kind(
     lambda backups, name, to, replace: Backups.restore_znode(
         backups, f"/{name}", to=f"/{to}", replace=replace
     ),
+    {"removal": lambda client, name: client.znodes.delete(f"/{name}/item")},
     recover=lambda client, _, force: client.znodes.recover(force=force),
 )
