@@ -111,6 +111,7 @@ WRITTEN: Final = {
     "nesting in a merging map": [DEPTH_MAX],
     "stored value, or result row": [ROW_BYTES_MAX],
     "intermediate value or row, as in `group_concat`": [memory.COMPUTED_BYTES_MAX],
+    "memory of all running statements per node": [memory.HEAP_BYTES_MAX],
     "columns": [tables.COLUMNS_MAX],
     "parameters per statement": [statements.PARAMETERS_MAX],
     "`REGEXP` pattern, with repetitions expanded": [patterns.PATTERN_MAX],

@@ -678,6 +678,13 @@ MUTANTS = (
         CRASHES,
     ),
     Mutant(
+        "the late copy of a write that changed nothing runs again",
+        "sql/client/sender.py",
+        "    return any(verb_of(text) not in QUERIES for text in texts)\n",
+        "    return not texts\n",
+        "late bytes of a client",
+    ),
+    Mutant(
         "a query runs before the file has what was committed",
         SQL + "service.py",
         "        if self.applied >= self._last or self.difference:\n            go_on()\n",

@@ -24,8 +24,7 @@ from quorate.runtime.transport.handshake import ANY_NODE_LOGIN, PROTOCOL_VERSION
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection
-from quorate.sql.client.database import ROLLED_BACK
-from quorate.sql.requests import BUSY
+from quorate.sql.requests import BUSY, ROLLED_BACK
 from quorate.sql.server.statements import private
 from quorate.sql.server.statements.private import SILENCE_SECONDS
 from quorate.store.accounts import Access, Permission

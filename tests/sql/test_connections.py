@@ -347,6 +347,27 @@ def test_parts_of_a_large_value_are_read_and_written(connect: Connect) -> None:
     assert connection.execute("SELECT typeof(x), length(x) FROM t").fetchone() == ("blob", 10**6)
 
 
+@pytest.mark.parametrize("by_another", [False, True])
+def test_an_open_blob_fails_once_its_value_has_changed(
+    connect: Connect, *, by_another: bool
+) -> None:
+    connection = connect()
+    with connection:
+        connection.execute("CREATE TABLE t(x)")
+        connection.execute("INSERT INTO t VALUES (CAST('old value' AS BLOB))")
+    blob, second = (connection.blobopen("t", "x", 1) for _ in range(2))
+    second.write(b"our")
+    connection.execute("INSERT INTO t VALUES (1)")
+    connection.commit()
+    assert blob.read(3) == b"our"
+    with connect() if by_another else connection as changing:
+        changing.execute("UPDATE t SET x = CAST('new thing' AS BLOB) WHERE rowid = 1")
+    for call in (blob.read, lambda: blob.write(b"!")):
+        with pytest.raises(sqlite3.OperationalError, match="has changed"):
+            call()
+    assert connection.execute("SELECT x FROM t").fetchone() == (b"new thing",)
+
+
 def test_without_autocommit_a_transaction_is_always_open(connect: Connect) -> None:
     connection, other = connect(autocommit=False), connect()
     assert connection.in_transaction

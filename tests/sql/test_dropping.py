@@ -15,7 +15,8 @@ from tests.shared_servers import SharedServers
 import quorate
 import quorate.sql
 from quorate.errors import Compacted, InvalidRequest, StatementFailed
-from quorate.sql.client.database import ROLLED_BACK, Database
+from quorate.sql.client.database import Database
+from quorate.sql.requests import ROLLED_BACK
 
 
 @pytest.fixture(params=["memory", "cluster"])
@@ -111,3 +112,34 @@ def test_a_driver_reads_and_then_creates_in_one_transaction(shared_servers: Shar
         first.commit()
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             second.execute("CREATE TABLE other(id)")
+
+
+def test_a_position_means_nothing_in_a_later_database_of_the_same_name(url: str) -> None:
+    async def fill(shop: Database, rows: int) -> None:
+        await shop.execute("CREATE TABLE item(id)")
+        for number in range(rows):
+            await shop.execute("INSERT INTO item VALUES (?)", [number])
+
+    async def body(shop: Database, other: Database) -> None:
+        before = await other.position()
+        await fill(shop, 1)
+        positions = [await other.position(), (await anext(other.watch(since=before))).position]
+        await shop.drop()
+        await fill(shop, 5)
+        for since in positions:
+            with pytest.raises(Compacted, match="earlier database"):
+                await anext(other.watch(since=since))
+
+    with_database(url, body)
+
+
+def test_positions_that_earlier_releases_gave_out_still_resume_a_watch(url: str) -> None:
+    async def body(shop: Database, _: Database) -> None:
+        await shop.execute("CREATE TABLE item(id)")
+        index, _ = await shop.position()
+        await shop.execute("INSERT INTO item VALUES (1), (2)")
+        first = await anext(shop.watch(since=(index, 1 << 62)))
+        second = await anext(shop.watch(since=(first.index, first.place)))
+        assert {first.after["id"], second.after["id"]} == {1, 2}
+
+    with_database(url, body)

@@ -10,7 +10,8 @@ import pytest
 from tests.conformance.cluster import Cluster
 
 from quorate.errors import StatementFailed, Unavailable
-from quorate.sql.client.database import ROLLED_BACK, TRIES_AFTER_CONFLICT, Transaction
+from quorate.sql.client.database import TRIES_AFTER_CONFLICT, Transaction
+from quorate.sql.requests import ROLLED_BACK
 
 pytestmark = pytest.mark.slow
 

@@ -32,10 +32,10 @@ from tests.sql.test_drawn_files import copies_of
 from quorate.errors import InvalidRequest, StatementFailed
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection
-from quorate.sql.client.database import ROLLED_BACK, Database
+from quorate.sql.client.database import Database
 from quorate.sql.client.syntax import CHANGES, CONTROLS, verb_of
 from quorate.sql.names import ROWID_NAMES
-from quorate.sql.requests import BUSY, BUSY_SNAPSHOT
+from quorate.sql.requests import BUSY, BUSY_SNAPSHOT, ROLLED_BACK
 
 Result = TypeVar("Result")
 STEPS = 100

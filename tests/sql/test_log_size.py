@@ -145,3 +145,20 @@ def test_nobody_waits_or_is_ended_in_vain_while_a_snapshot_keeps_the_log(run, tm
         assert shop.log.stat().st_size < LIMIT
 
     run(test)
+
+
+def test_readers_that_never_pause_are_ended_at_the_hard_limit(run, monkeypatch) -> None:
+    monkeypatch.setattr(log_limit, "HARD_LIMIT_FACTOR", 2)
+
+    async def read_for_ever(report: DatabaseConnection) -> None:
+        while True:
+            await report.run(COUNT)
+            await asyncio.sleep(1)
+
+    async def test(shop: Shop) -> None:
+        reading = asyncio.create_task(read_for_ever(await shop.begin()))
+        assert await shop.write(45) < 2.5 * LIMIT
+        with pytest.raises(StatementFailed, match="run it again"):
+            await reading
+
+    run(test)

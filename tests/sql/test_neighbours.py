@@ -9,21 +9,22 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.cluster import Cluster, within
+from tests.shared_servers import SharedServers
 from tests.sql.test_differences import NUMBERS
 from tests.sql.test_replacing import holders
 from tests.sql.test_service import Client
 
 import quorate
-from quorate.errors import LimitExceeded, QuorateError, StatementFailed
+from quorate.errors import LimitExceeded, QuorateError, StatementFailed, Unavailable
 from quorate.runtime.real.ports import real_ports
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND
-from quorate.sql.client.database import Transaction
+from quorate.sql.client.database import Database, Transaction
 from quorate.sql.local import open_local
 from quorate.sql.server.reading import readers
 from quorate.sql.server.service import DatabaseService
-from quorate.sql.server.statements import connection, memory
+from quorate.sql.server.statements import interruption, memory
 from quorate.sql.server.statements.turns import Turns
 from quorate.sql.server.writing import timeouts, writer
 
@@ -294,7 +295,7 @@ def test_many_slow_queries_take_turns_and_all_end(
             super()._admit()
             running.append(len(self._running))
 
-    monkeypatch.setattr(connection, "TURNS", Counted(2, now=lambda: 0.0))
+    monkeypatch.setattr(interruption, "TURNS", Counted(2, now=lambda: 0.0))
 
     async def test() -> None:
         async with service_in(tmp_path) as service:
@@ -315,3 +316,37 @@ def test_a_query_that_is_stuck_in_one_step_loses_its_turn() -> None:
     turns.take("stuck", lambda: False)
     turns.take("next", lambda: False)
     assert not list(seconds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statement", ["SELECT {}", "CREATE TABLE huge AS SELECT {}"])
+def test_a_row_of_many_huge_values_fails_before_it_fills_the_node(
+    shared_servers: SharedServers, statement: str
+) -> None:
+    values = ", ".join(f"zeroblob({100_000_000 + number}) || ''" for number in range(200))
+    with quorate.Client(shared_servers.cluster(), timeout=120) as client:
+        shop = client.database("greedy")
+        shop.execute("CREATE TABLE IF NOT EXISTS t(x)")
+        with pytest.raises(LimitExceeded, match="out of memory"):
+            shop.execute(statement.format(values))
+        assert shop.execute("INSERT INTO t VALUES (1)").rowcount == 1
+        shop.drop()
+
+
+@pytest.mark.slow
+def test_a_write_that_times_out_in_the_queue_says_so_and_never_runs() -> None:
+    async def begin(database: Database) -> None:
+        await database.transaction().execute("INSERT INTO t VALUES (2)")
+
+    async def test(cluster: Cluster) -> None:
+        shop, hurried = (cluster.client(timeout=each).database("shop") for each in (30, 3))
+        await shop.execute("CREATE TABLE t(x)")
+        for write in (hurried.execute("INSERT INTO t VALUES (1)"), begin(hurried)):
+            async with shop.transaction() as transaction:
+                await transaction.execute("INSERT INTO t VALUES (0)")
+                with within(3), pytest.raises(Unavailable, match="other transactions held"):
+                    await write
+        await asyncio.sleep(1)
+        assert list(await shop.execute("SELECT x FROM t")) == [(0,), (0,)]
+
+    Cluster().run(test)

@@ -25,7 +25,8 @@ from quorate.errors import StatementFailed
 from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client.connection import DatabaseConnection, Isolation
-from quorate.sql.client.database import ROLLED_BACK, Database, Transaction
+from quorate.sql.client.database import Database, Transaction
+from quorate.sql.requests import ROLLED_BACK
 from quorate.sql.server.writing import interactive
 from quorate.sql.server.writing.group_commit import GroupCommit
 from quorate.sql.server.writing.speculation import Speculation

@@ -12,7 +12,9 @@ from tests.shared_servers import SharedServers
 
 from quorate import Client, QuorateError
 from quorate.client.sync_database import SyncDatabase
-from quorate.errors import StatementFailed
+from quorate.errors import OutcomeUnknown, StatementFailed
+from quorate.sql.server.applying import replica
+from quorate.sql.server.writing import writer
 
 
 @pytest.fixture(params=["memory", "file", "quorate"])
@@ -93,3 +95,19 @@ def test_a_changed_schema_waits_as_well(bank: SyncDatabase) -> None:
     bank.commit_prepared("five")
     assert bank.execute("SELECT x FROM later").scalar() == 1
     bank.execute("DROP TABLE later")
+
+
+def test_a_commit_that_the_database_has_forgotten_has_an_unknown_outcome(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for module in (replica, writer):
+        monkeypatch.setattr(module, "COMMITTED_KEPT", 2)
+    with Client("memory:") as client:
+        bank = client.database("bank")
+        bank.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, x)")
+        for name in "abc":
+            prepare(bank, 1, name)
+            bank.commit_prepared(name)
+        bank.commit_prepared("b")
+        with pytest.raises(OutcomeUnknown, match="not among the last 2"):
+            bank.commit_prepared("a")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import apsw
@@ -303,3 +304,26 @@ def test_a_reader_may_take_a_snapshot_but_not_load_or_recover(file: Path, tmp_pa
                 await client.database("other").snapshot()
 
     Cluster().run(test)
+
+
+@pytest.mark.parametrize("drops", [False, True], ids=["load", "drop"])
+def test_a_database_whose_nodes_take_writes_behind_a_cut_is_not_replaced(
+    file: Path, *, drops: bool
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await old_database(client)
+            await cluster.replicated(client)
+            cut_off = (await holders(cluster, database))[:2]
+            for one, other in product(cut_off, set(cluster.nodes) - set(cut_off)):
+                cluster.world.network.links.block(one.name, other.name)
+                cluster.world.network.links.block(other.name, one.name)
+            await asyncio.sleep(5)
+            with pytest.raises(Unavailable, match="cut off"):
+                await (database.drop() if drops else database.load(file, replace=True))
+            await database.execute("INSERT INTO t VALUES ('later')")
+            cluster.world.network.links.calm()
+            await cluster.replicated(client)
+            assert await values(database) == ["later", "old"]
+
+    Cluster(7, copies=3).run(test)

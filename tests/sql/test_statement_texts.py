@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import dataclass
 from typing import Any
 
 import apsw
@@ -95,7 +96,7 @@ def test_each_statement_of_a_text_is_judged_alone() -> None:
     [
         ("SELECT 'ann' AS name; SELECT 100 AS balance", [{"balance": 100}]),
         ("SELECT 1 AS a, 2 AS b; SELECT 3 AS c WHERE 0", []),
-        ("SELECT 1 AS a; SELECT 2 AS a", [{"a": 1}, {"a": 2}]),
+        ("SELECT 1 AS a WHERE 0; SELECT 2 AS a", [{"a": 2}]),
         ("INSERT INTO t VALUES (7) RETURNING x; DELETE FROM t", [{"x": 7}]),
     ],
 )
@@ -105,3 +106,19 @@ def test_no_row_appears_under_the_columns_of_another_query(text, expected) -> No
         shop.execute("CREATE TABLE t(x)")
         result = shop.execute(text)
         assert [dict(zip(result.columns, row, strict=True)) for row in result] == expected
+
+
+def test_joining_the_rows_of_several_queries_is_deprecated() -> None:
+    with quorate.Client("memory:") as client, pytest.warns(FutureWarning, match="use batch"):
+        assert list(client.database("shop").execute("SELECT 1 AS a; SELECT 2 AS a")) == [(1,), (2,)]
+
+
+@dataclass
+class Sale:
+    id: int
+
+
+def test_of_two_columns_with_one_name_an_object_gets_the_same_as_a_row() -> None:
+    with quorate.Client("memory:") as client:
+        result = client.database("shop").execute("SELECT 100 AS id, 7 AS id")
+    assert result.into(Sale) == [Sale(result[0]["id"])] == [Sale(100)]

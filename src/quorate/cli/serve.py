@@ -35,6 +35,7 @@ from quorate.platforms import loops, processes
 from quorate.runtime.interpreter.collector import Collector
 from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
+from quorate.sql.server.statements.memory import HEAP
 
 if TYPE_CHECKING:  # for the import rules
     import quorate.gateways.console.application
@@ -127,6 +128,7 @@ def run(arguments: list[str]) -> int:
     # As other servers do: shells allow 1,024 or 256, and each client takes one.
     processes.raise_open_files_limit(OPEN_FILES)
     sys.setswitchinterval(SWITCH_SECONDS)
+    HEAP.enforce()
     if parsed.parent:
         processes.end_with_parent(parsed.parent, signal.SIGTERM)
     # Until the node runs, a signal ends the process at once, also while a large store is read.

@@ -21,11 +21,10 @@ from quorate.cli.sql_output import OutputFormat, harmless, print_rows, visible
 from quorate.client.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest, StatementFailed
 from quorate.platforms.file_names import split_words
-from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.client.legacy import is_write_in_stream
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import CONTROLS
-from quorate.sql.requests import BUSY, BUSY_SNAPSHOT
+from quorate.sql.requests import BUSY, BUSY_SNAPSHOT, ROLLED_BACK
 
 READING: Final = ("SELECT", "VALUES", "EXPLAIN")
 """Statements that surely only read."""

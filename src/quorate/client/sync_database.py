@@ -86,8 +86,8 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
     ) -> Result:
         """Run a statement. Raises StatementFailed if SQLite refuses it.
 
-        If `sql` has several queries, you get the rows of the last one, and of those directly before
-        it that have the same columns. Use `batch` to get each result separately.
+        If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
+        Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
         return self._portal.call(
             lambda: self._wrapped.execute(sql, parameters, consistency=consistency),
@@ -139,7 +139,8 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
         """Permanently delete the database and all its rows. Return False if it did not exist.
 
         Open transactions are rolled back. This works even if the database is unavailable. Raises
-        InvalidRequest while a node runs an older release.
+        InvalidRequest while a node runs an older release, and Unavailable while most of its nodes
+        run, but are cut off from the cluster.
         """
         return self._portal.call(self._wrapped.drop)
 
@@ -240,7 +241,8 @@ class SyncDatabase(DatabaseBody[SyncTransaction]):
     def commit_prepared(self, name: str) -> None:
         """Commit a transaction that was prepared with this name. Any client may do so, repeatedly.
 
-        Raises StatementFailed if there is no such transaction, and none has finished recently.
+        Raises StatementFailed if it is neither prepared nor committed, and OutcomeUnknown if it is
+        not prepared, and may be older than the last 1,000 commits that the database remembers.
         """
         self._portal.call(lambda: self._wrapped.commit_prepared(name), goes_on=True)
 

@@ -17,7 +17,7 @@ from itertools import count
 from typing import Final, NamedTuple
 from weakref import finalize
 
-from quorate.engines.cluster.pool import Retry
+from quorate.engines.cluster.pool import OnDoubt, Retry
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, Unavailable
 from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.staging import ANY_GROUP, GIVEN_UP, OVERTAKEN
@@ -120,12 +120,12 @@ class LocalLog:
 
 
 def open_local(
-    path: str, ports: Ports, on_broken: Callable[[BaseException], None]
+    path: str, ports: Ports, on_broken: Callable[[BaseException], None], group: int = 0
 ) -> DatabaseService:
     """Open the database in the file `path`. Raises ConfigurationError and StorageFailed."""
     replica = Replica(path, ports.local.sync)
     log = LocalLog(replica.index)
-    service = DatabaseService(replica, log, ports, on_broken=on_broken)
+    service = DatabaseService(replica, log, ports, on_broken=on_broken, group=group)
     log.on_entry = service.arrived
     return service
 
@@ -269,7 +269,7 @@ class Databases:
         service = self._services.get(name)
         if service is None:
             group = self._groups.get(name) or self._groups.setdefault(name, next(self._numbers))
-            service = self._services[name] = open_local(self._path(group), ports, _report)
+            service = self._services[name] = open_local(self._path(group), ports, _report, group)
         return service
 
     def _delete(self, name: str) -> None:
@@ -334,9 +334,10 @@ class LocalRouter(SqlRouter):
         retry: Retry = Retry.SAFE,
         until: float = 0.0,
         patient: bool = False,
+        on_doubt: OnDoubt = None,
     ) -> StatementsRan:
         """Return the answer of the database."""
-        del database, retry  # there is no connection to lose, and no node to find
+        del database, retry, on_doubt  # there is no connection to lose, and no node to find
         answer = await self.serve(make, self, patient=patient, until=until)
         assert isinstance(answer, StatementsRan)
         return answer

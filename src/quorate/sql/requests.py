@@ -35,7 +35,11 @@ VOTES: Final = 4
 """The version in which equal copies outvote the others in a comparison."""
 
 ANY_GROUP: Final = -1
+NO_GROUP: Final = -2
+"""The group of a database that does not exist."""
 NO_PIN: Final = -1
+PLACE_BITS: Final = 32
+"""The second number of a position has the place of a change, and above these bits its group."""
 
 CORRUPT: Final = 11
 """SQLITE_CORRUPT. Its extended codes can come from statements, and be the same in all copies."""
@@ -46,10 +50,18 @@ INTERRUPT: Final = 9
 """SQLITE_INTERRUPT"""
 BUSY_SNAPSHOT: Final = 517
 """SQLITE_BUSY_SNAPSHOT: others have changed the database since the transaction began to read."""
+ROLLED_BACK: Final = 516
+"""SQLITE_ABORT_ROLLBACK: the transaction was rolled back, and can be run again."""
 PRIVATE_GONE: Final = -1
 """In the place of a code of SQLite: the node does not have this private connection."""
 NEEDS_WRITER: Final = -2
 """The same: the statement writes, and its transaction has only read so far."""
+OTHER_GROUP: Final = -3
+"""The same: the request names a group that the database does not have, and has not run."""
+FORGOTTEN: Final = -4
+"""The same: the transaction is not prepared, and may be among the commits that are forgotten."""
+LOST: Final = b"lost"
+"""The outcome of a write that was not committed and never will be."""
 NEXT_PART: Final = "-- the next part"
 """In the place of a statement: more rows of the last one."""
 
@@ -105,6 +117,8 @@ class Rows(msgspec.Struct, array_like=True, frozen=True):
     changed_in_all: int = 0
     """How many rows were changed together with those of triggers and foreign keys."""
     aftermath: ConnectionState | None = None
+    is_joined: bool = False
+    """Whether the rows are from several queries of one text."""
 
 
 class PrivateConnectionId(msgspec.Struct, array_like=True, frozen=True):
@@ -143,6 +157,10 @@ class RunStatements(msgspec.Struct, array_like=True, frozen=True, tag=300):
     is_retry: bool = False
     stops: bool = False
     """Whether it only says that nobody waits any more for the request with these numbers."""
+    group: int = 0
+    """It may write only if the database has this group, as in `StatementsRan`. 0: in any."""
+    queue_seconds: float | None = None
+    """Without a `wait`: when it gives up the write lock, so that its client learns that in time."""
 
 
 class End(enum.IntEnum):
@@ -186,6 +204,9 @@ class RunInTransaction(msgspec.Struct, array_like=True, frozen=True, tag=301):
     """Where the transaction runs. If it has begun already, its connection becomes this one."""
     takes_provisional: bool = False
     """Whether the client takes provisional results. Nodes of earlier releases ignore the field."""
+    group: int = 0
+    """As in `RunStatements`. It matters only for the decision about a prepared transaction."""
+    queue_seconds: float | None = None
 
 
 class OpenStream(msgspec.Struct, array_like=True, frozen=True, tag=302):
@@ -397,6 +418,10 @@ class StatementsRan(msgspec.Struct, array_like=True, frozen=True, tag=300):
     is_provisional: bool = False
     """Whether they saw transactions that may still be lost. Any later answer in their transaction
     that is not provisional confirms them, also that to a rollback."""
+    has_receipt: bool = False
+    """Whether the log has the number of the request, so that no copy of it can run."""
+    group: int = 0
+    """In the answer to a query: the database's group, or `NO_GROUP`. 0 from earlier releases."""
 
 
 class StreamPart(msgspec.Struct, array_like=True, frozen=True, tag=301):
@@ -452,11 +477,13 @@ class ChangedRow(msgspec.Struct, array_like=True, frozen=True):
     """The row before the change; None if it was inserted."""
     after: dict[str, Value] | None
     """The row after the change; None if it was deleted."""
+    group: int = 0
+    """Tells its database from others that have had the same name; 0 if this is unknown."""
 
     @property
     def position(self) -> tuple[int, int]:
         """The position from which to resume after this change."""
-        return self.index, self.place
+        return self.index, self.group << PLACE_BITS | self.place
 
 
 class RowsChanged(msgspec.Struct, array_like=True, frozen=True, tag=303):
@@ -465,6 +492,8 @@ class RowsChanged(msgspec.Struct, array_like=True, frozen=True, tag=303):
     id: int
     until: int
     changes: list[ChangedRow]
+    group: int = 0
+    """As in `StatementsRan`."""
 
 
 class LoadStaged(msgspec.Struct, array_like=True, frozen=True, tag=304):

@@ -4,26 +4,32 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, MutableMapping
 from operator import index
 from types import TracebackType
 from typing import Any, Final, Self
 
 from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.sql.entry import Value
-from quorate.sql.names import quoted
+from quorate.sql.names import folded, quoted
 from quorate.sql.settings import NO_TRIGGERS
 
 SIZE_MAX: Final = (1 << 31) - 1
 """No value of SQLite is larger."""
-READ: Final = "SELECT substr(CAST(b.{column} AS BLOB), ?, ?) FROM {table} AS b WHERE b.rowid = ?"
+STAMP: Final = "hex(quorate_position()) || ' ' || total_changes()"
+"""Changes with each write that the connection sees. Until then, the value need not be hashed."""
+READ: Final = (
+    f"SELECT substr(CAST(b.{{column}} AS BLOB), ?1, ?2), {STAMP}, "  # noqa: S608  a constant
+    f"iif({STAMP} = ?4, ?5, sha1(hex(b.{{column}}))) FROM {{table}} AS b WHERE b.rowid = ?3"
+)
 SIZE: Final = (
-    "SELECT length(CAST(b.{column} AS BLOB)), typeof(b.{column}) FROM {table} AS b "
-    "WHERE b.rowid = ?"
+    "SELECT length(CAST(b.{column} AS BLOB)), typeof(b.{column}), sha1(hex(b.{column})) "
+    "FROM {table} AS b WHERE b.rowid = ?"
 )
 WRITE: Final = (
     "UPDATE {table} AS b SET {column} = CAST(substr(CAST(b.{column} AS BLOB), 1, ?1) || ?2 "
-    "|| substr(CAST(b.{column} AS BLOB), ?1 + length(?2) + 1) AS {type}) WHERE b.rowid = ?3"
+    "|| substr(CAST(b.{column} AS BLOB), ?1 + length(?2) + 1) AS {type}) "
+    "WHERE b.rowid = ?3 AND sha1(hex(b.{column})) = ?4 RETURNING sha1(hex({column}))"
 )
 INDEXED: Final = (
     "SELECT 1 FROM pragma_index_list(?1, ?3) AS i, pragma_index_info(i.name, ?3) AS c "
@@ -35,12 +41,25 @@ TRIGGERS: Final = (
 )
 
 
+CHANGED: Final = "the row has changed: open the blob again"
+
+
+class ValueVersion:
+    """The content that the open blobs of one connection expect a value to have."""
+
+    def __init__(self, digest: Value) -> None:
+        self.digest = digest
+        self.stamp: Value = None
+        """The `STAMP` at which it had that content."""
+
+
 @not_picklable
 class Blob:
     """A fixed-size value in one row, like `sqlite3.Blob`.
 
     `place` holds its schema, table and column. `run` executes a statement with extra settings, and
-    returns its rows.
+    returns its rows. The blobs of a connection share `versions`, so that each sees what the others
+    write. After any other change of the value, all calls raise OperationalError.
     """
 
     def __init__(
@@ -48,6 +67,7 @@ class Blob:
         run: Callable[[str, tuple[Value, ...], dict[str, int]], list[tuple[Value, ...]]],
         place: tuple[str, str, str],
         row: int,
+        versions: MutableMapping[object, ValueVersion],
         *,
         readonly: bool,
     ) -> None:
@@ -61,10 +81,15 @@ class Blob:
         found = run(SIZE.format(**self._place), (row,), {})
         if not found:
             raise sqlite3.OperationalError(f"no such rowid: {row}")
-        size, kind = found[0]
+        size, kind, digest = found[0]
         if kind not in ("text", "blob"):
             raise sqlite3.OperationalError(f"cannot open value of type {kind!s}")
         self._size, self._place["type"] = int(size or 0), str(kind)
+        key = (*map(folded, place), row)
+        version = versions.get(key)
+        if version is None or version.digest != digest:
+            version = versions[key] = ValueVersion(digest)
+        self._version = version
         if not readonly and run(INDEXED, (table, column, schema), {}):
             raise sqlite3.OperationalError("cannot open indexed column for writing")
         self._settings = {"ignore_check_constraints": 1}
@@ -168,16 +193,22 @@ class Blob:
     def _read(self, start: int, length: int) -> bytes:
         if not length:
             return b""
-        found = self._run(READ.format(**self._place), (start + 1, length, self._row), {})
-        if not found or len(found[0][0] or b"") != length:
-            raise sqlite3.OperationalError("the row has changed: open the blob again")
+        version = self._version
+        values = start + 1, length, self._row, version.stamp, version.digest
+        found = self._run(READ.format(**self._place), values, {})
+        if not found or found[0][2] != version.digest or len(found[0][0] or b"") != length:
+            raise sqlite3.OperationalError(CHANGED)
+        version.stamp = found[0][1]
         return bytes(found[0][0])
 
     def _write(self, start: int, data: bytes) -> None:
         if self._readonly:
             raise sqlite3.OperationalError("attempt to write a readonly database")
-        self._read(start, len(data))
-        self._run(WRITE.format(**self._place), (start, data, self._row), self._settings)
+        values = start, data, self._row, self._version.digest
+        written = self._run(WRITE.format(**self._place), values, self._settings)
+        if not written:
+            raise sqlite3.OperationalError(CHANGED)
+        self._version.digest, self._version.stamp = written[0][0], None
 
     def _place_of(self, key: Any) -> int:
         try:

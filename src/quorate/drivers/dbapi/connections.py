@@ -13,12 +13,13 @@ from importlib import import_module
 from itertools import islice
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeAlias, overload
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
 from quorate.client.blocks import guard, guarded
 from quorate.drivers.dbapi.batches import Batch
-from quorate.drivers.dbapi.blobs import Blob
+from quorate.drivers.dbapi.blobs import Blob, ValueVersion
 from quorate.drivers.dbapi.errors import translated
 from quorate.drivers.dbapi.functions import DefinedFunctions
 from quorate.drivers.dbapi.links import Link, Result, ThreadLink
@@ -137,6 +138,7 @@ class Connection:
         self._thread = threading.get_ident() if check_same_thread else 0
         self._trace: Callable[[str], object] | None = None
         self._progress: Callable[[], object] | None = None
+        self._blob_versions: WeakValueDictionary[object, ValueVersion] = WeakValueDictionary()
         self._batches: dict[int, Batch] = {}
         """By thread, what its running `executemany` has taken."""
         self._overrun: Iterator[Given] | None = None
@@ -508,7 +510,8 @@ class Connection:
             finally:
                 connection.settings, connection.changed, connection.changed_in_all = before
 
-        return Blob(run, (plain(name), plain(table), plain(column)), plain(row), readonly=readonly)
+        place = plain(name), plain(table), plain(column)
+        return Blob(run, place, plain(row), self._blob_versions, readonly=readonly)
 
     def backup(self, target: sqlite3.Connection, **named: Any) -> None:
         """Copy the committed data into a `sqlite3` connection, as `sqlite3`'s `backup` does."""

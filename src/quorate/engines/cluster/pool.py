@@ -153,6 +153,7 @@ class NodePool:
         retry: Retry = Retry.READ,
         until: float = 0.0,
         patient: bool = False,
+        on_doubt: OnDoubt = None,
     ) -> Any:
         """Return a node's answer. Raises its refusal, Unavailable, and OutcomeUnknown.
 
@@ -160,7 +161,7 @@ class NodePool:
         """
         future: asyncio.Future[Any] = self._loop.create_future()
         call = _Call(route, make, partial(_resolve, future), retry, until)
-        call.is_patient = patient
+        call.is_patient, call.on_doubt = patient, on_doubt
         self._begin(call)
         try:
             answer = await future

@@ -19,9 +19,16 @@ from quorate.backup.part import (
     run_all,
     shown,
 )
-from quorate.errors import DiskFull, InvalidRequest, QuorateError, StatementFailed, StorageFailed
+from quorate.errors import (
+    BranchLost,
+    DiskFull,
+    InvalidRequest,
+    QuorateError,
+    StorageFailed,
+)
 from quorate.runtime.disk.scratch import scratch_directory
 from quorate.runtime.ports import NO_SPACE, Ports
+from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database
 from quorate.sql.client.listing import DatabaseInfo
 from quorate.sql.client.saving import NodeDiskFull, is_fault_of_node
@@ -69,8 +76,8 @@ class Databases(Part):
         """Commit a prepared transaction before the moment. Return whether the database has it."""
         if database not in self._failed:
             async with self._missing_on_error(saving, database):
-                with suppress(StatementFailed):
-                    await self._database(database).commit_prepared(branch)
+                with suppress(BranchLost):
+                    await commit_branch(self._database(database), branch)
                     return True
         return False
 

@@ -56,7 +56,8 @@ class Channel:
         self.is_copy_old = False
         """Whether the temporary objects may have changed since they were copied."""
         self._database = database
-        self._router = database._router  # noqa: SLF001  two classes, one idea
+        self._sender = database._sender  # noqa: SLF001  two classes, one idea
+        self._router = self._sender.router
         self._copy: bytes | None = b""
         self._private = 0
         """The number of the private connection; 0 while the node has none."""
@@ -66,7 +67,7 @@ class Channel:
 
     def new_number(self) -> int:
         """Return a number for a transaction or a private connection."""
-        return self._database._randomness.bits(62) + 1  # noqa: SLF001  two classes, one idea
+        return self._sender.randomness.bits(62) + 1
 
     async def run(self, statements: Sequence[Statement], *, is_query: bool) -> list[Rows]:
         """Run statements as a transaction of their own."""
@@ -216,8 +217,8 @@ class Channel:
     # Requests.
 
     async def _session(self) -> Session:
-        database = self._database
-        return await database._current_session(database._deadline(), patient=True)  # noqa: SLF001  two classes, one idea
+        until = asyncio.get_running_loop().time() + self._database.timeout
+        return await self._sender.session(until, patient=True)
 
     def _request(
         self,
@@ -246,22 +247,27 @@ class Channel:
         def make(number: int) -> RunStatements:
             nonlocal attempts
             attempts += 1
+            group = 0 if is_query else self._sender.group
             if attempts == 1:
-                return replace(request, id=number)
+                return replace(request, id=number, group=group)
             private = request.private
             if private is not None and private.opens:
                 # The outcome of an earlier attempt must not pass for one on this connection.
                 self._private = self.new_number()
                 private = replace(private, number=self._private)
-            return replace(request, id=number, private=private, is_retry=True)
+            return replace(request, id=number, private=private, is_retry=True, group=group)
 
         def stop() -> None:
             self._notify(replace(request, statements=(), private=None, stops=True))
 
-        retry = Retry.READ if is_query else Retry.SAFE
         self._committing = None if is_query else stop
         try:
-            answer = await self._router.ask(request.database, make, retry=retry, patient=True)
+            if is_query:
+                answer = await self._router.ask(
+                    request.database, make, retry=Retry.READ, patient=True
+                )
+            else:
+                answer = await self._sender.send(make, patient=True, in_doubt=request.is_retry)
             if self.spools and len(answer.results) > LARGE_BYTES:
                 return self._noted(spooled_results(answer.results))
             return self._noted([result.content for result in results_of(answer)])

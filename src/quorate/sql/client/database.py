@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import (
+    Compacted,
     InvalidRequest,
     LimitExceeded,
     OutcomeUnknown,
@@ -30,7 +32,13 @@ from quorate.runtime.interpreter.callbacks import awaited, plain_function
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.checking import CopyCheck, check_copies
-from quorate.sql.client.listing import DatabaseInfo, ask_about, can_load, list_databases
+from quorate.sql.client.listing import (
+    DatabaseInfo,
+    ask_about,
+    can_load,
+    list_databases,
+    require_nodes_in_touch,
+)
 from quorate.sql.client.loading import (
     FOUND,
     Load,
@@ -43,13 +51,18 @@ from quorate.sql.client.recovery import DatabaseRecovery
 from quorate.sql.client.result import Result, Row
 from quorate.sql.client.router import ConnectionBrokenError, SqlRouter
 from quorate.sql.client.saving import save_file, trying_other_nodes
-from quorate.sql.client.sessions import SESSION_SECONDS, Session, sessions_of
+from quorate.sql.client.sender import Sender, waited_too_long
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.client.streams import read_parts
 from quorate.sql.client.syntax import CHANGES, verb_of
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
+    BUSY,
+    FORGOTTEN,
+    LOST,
+    PLACE_BITS,
+    ROLLED_BACK,
     AskChangedRows,
     ChangedRow,
     DeleteDatabase,
@@ -74,9 +87,8 @@ OnProgress: TypeAlias = Callable[[int, int], object]
 Position: TypeAlias = tuple[int, int]
 """A place among the changes of a database: an entry of its log, and a change of that entry."""
 LAST: Final = 1 << 62
-LOST: Final = b"lost"
-ROLLED_BACK: Final = 516
-"""SQLITE_ABORT_ROLLBACK: the transaction was rolled back, and can be run again."""
+"""In a position without a group: after all changes of the entry."""
+PLACES: Final = (1 << PLACE_BITS) - 1
 CONSTRAINT: Final = 19
 """SQLITE_CONSTRAINT, the lowest byte of its extended codes."""
 TRIES_AFTER_CONFLICT: Final = 3
@@ -89,6 +101,10 @@ CANCELLED: Final = (
 UNCONFIRMED: Final = (
     "the transaction was rolled back, and it read changes that may be lost with their node: run "
     "it again"
+)
+JOINED: Final = (
+    "this result has the rows of several queries, because their columns have the same names. A "
+    "later release will return only those of the last query: use batch(), or UNION ALL"
 )
 ROLLBACK_SECONDS: Final = 0.1
 """How long the rollback of a lost transaction is waited for: it must not take a second timeout.
@@ -113,7 +129,7 @@ class Database:
         """How long a call may take, in seconds."""
         self._router = router
         self._randomness = randomness
-        self._sessions = sessions_of(router, name)
+        self._sender = Sender(router, randomness, name)
 
     async def execute(
         self,
@@ -124,8 +140,8 @@ class Database:
     ) -> Result:
         """Run a statement. Raises StatementFailed if SQLite refuses it.
 
-        If `sql` has several queries, you get the rows of the last one, and of those directly before
-        it that have the same columns. Use `batch` to get each result separately.
+        If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
+        Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
         statement = Statement(plain(sql), (storable(parameters),))
         return (await self._run((statement,), consistency))[0]
@@ -197,15 +213,17 @@ class Database:
         """Permanently delete the database and all its rows. Return False if it did not exist.
 
         Open transactions are rolled back. This works even if the database is unavailable. Raises
-        InvalidRequest while a node runs an older release.
+        InvalidRequest while a node runs an older release, and Unavailable while most of its nodes
+        run, but are cut off from the cluster.
         """
         group = await self._group("deleting a database")
         if group is None:
             return False
+        await require_nodes_in_touch(self._router, self.name)
         await self._router.ask(self.name, partial(DeleteDatabase, database=self.name, group=group))
         # A node that has not applied this yet would still take writes into the old database.
         await ask_about(self._router, self.name)
-        self._sessions.current = None
+        self._sender.forget_session()
         return True
 
     async def set_copies(self, copies: int | None) -> None:
@@ -296,7 +314,7 @@ class Database:
             async with staged_load(self._router, self.name, self._randomness.bits(62)) as load:
                 await load.upload(copy, thread, lambda at, size: report(rows * at // size, rows))
                 await (load.publish(ANY_GROUP) if replace else self._publish_if_empty(load))
-        self._sessions.current = None
+        self._sender.forget_session()
         return rows
 
     async def _publish_if_empty(self, load: Load) -> None:
@@ -349,7 +367,7 @@ class Database:
             raise InvalidRequest(
                 f"the database {self.name} still has a majority: it needs no recovery"
             )
-        self._sessions.current = None
+        self._sender.forget_session()
         return DatabaseRecovery(self.name, found.source, found.last_write_ms, found.lost, force)
 
     async def _require_loads(self, what: str) -> None:
@@ -366,7 +384,7 @@ class Database:
     async def position(self) -> Position:
         """Return the position of the last change, for `watch`."""
         answer = await self._router.ask_changes(self.name, partial(self._ask_changed, "", -1))
-        return answer.until, LAST
+        return _after_entry(answer.until, answer.group)
 
     def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
@@ -395,7 +413,7 @@ class Database:
         since = since or await self.position()
         while True:
             try:
-                changes, since = await self.poll_changes(table, since)
+                changes, since = await self._poll(table, since, adopts_group=True)
             except (Unavailable, OutcomeUnknown):
                 continue  # there will be another leader
             if changes:
@@ -403,11 +421,31 @@ class Database:
 
     async def poll_changes(self, table: str, since: Position) -> tuple[list[ChangedRow], Position]:
         """Wait briefly for changes. Return them, and the position up to which they are complete."""
+        return await self._poll(table, since, adopts_group=False)
+
+    async def _poll(
+        self, table: str, since: Position, *, adopts_group: bool
+    ) -> tuple[list[ChangedRow], Position]:
+        """Do that. Positions name a group if `since` does, or if it `adopts_group`."""
+        index, group, place = since[0], *divmod(since[1], PLACES + 1)
+        if since[1] == LAST:
+            group, place = 0, PLACES
         # A part of this entry may be known already.
-        after = since[0] if since[1] == LAST else max(since[0] - 1, 0)
+        after = index if place == PLACES else max(index - 1, 0)
         answer = await self._router.ask_changes(self.name, partial(self._ask_changed, table, after))
-        changes = [change for change in answer.changes if change.position > since]
-        return changes, max(since, (answer.until, LAST))
+        if group and answer.group not in (0, group):
+            raise Compacted(
+                f"the position is from an earlier database named {self.name!r}: read the tables "
+                "that you need, and follow the changes from the current position on",
+                answer.until,
+            )
+        group = group or (max(answer.group, 0) if adopts_group else 0)
+        changes = [
+            replace(each, group=group)
+            for each in answer.changes
+            if (each.index, each.place) > (index, place)
+        ]
+        return changes, since if answer.until < index else _after_entry(answer.until, group)
 
     def _ask_changed(self, table: str, after: int, request: int) -> AskChangedRows:
         return AskChangedRows(request, self.name, table, after, self.timeout / 2)
@@ -438,9 +476,15 @@ class Database:
     async def commit_prepared(self, name: str) -> None:
         """Commit a transaction that was prepared with this name. Any client may do so, repeatedly.
 
-        Raises StatementFailed if there is no such transaction, and none has finished recently.
+        Raises StatementFailed if it is neither prepared nor committed, and OutcomeUnknown if it is
+        not prepared, and may be older than the last 1,000 commits that the database remembers.
         """
-        await self._ask_in_transaction(0, (), End.COMMIT_PREPARED, begins=False, name=name)
+        try:
+            await self._ask_in_transaction(0, (), End.COMMIT_PREPARED, begins=False, name=name)
+        except StatementFailed as error:
+            if error.code == FORGOTTEN:
+                raise OutcomeUnknown(str(error)) from error
+            raise
 
     async def rollback_prepared(self, name: str) -> None:
         """Roll back a transaction that was prepared with this name, if there is one."""
@@ -460,7 +504,7 @@ class Database:
         if not statements:
             return []
         until = self._deadline()
-        session = await self._current_session(until)
+        session = await self._sender.session(until)
         sequence = session.take()
 
         def make(request: int) -> RunStatements:
@@ -474,10 +518,16 @@ class Database:
                 session.start_index,
                 sequence,
                 session.acked_upto,
+                group=self._sender.group,
+                queue_seconds=self._queue_seconds(until),
             )
 
         try:
-            answer = await self._router.ask(self.name, make, until=until)
+            answer = await self._sender.send(make, until=until)
+        except StatementFailed as error:
+            if error.code == BUSY:
+                raise waited_too_long(error, self.timeout) from error
+            raise
         finally:
             session.acknowledge(sequence)
         return results_of(answer)
@@ -490,31 +540,10 @@ class Database:
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + self.timeout
 
-    async def _current_session(self, until: float, *, patient: bool = False) -> Session:
-        """Return the session for the next write."""
-        sessions, now = self._sessions, asyncio.get_running_loop().time()
-        if sessions.current is None or now > sessions.ends_at:
-            # Callers get the lock in the order of their deadlines, so none waits past its own.
-            async with sessions.beginning:
-                if sessions.current is None or now > sessions.ends_at:
-                    sessions.current = await self._begin(until, patient=patient)
-                    sessions.ends_at = now + SESSION_SECONDS
-        if sessions.current.is_full:
-            number, index = self._randomness.bits(62) + 1, sessions.current.start_index - 1
-            sessions.current = Session(number, index)
-        return sessions.current
-
-    async def _begin(self, until: float, *, patient: bool) -> Session:
-        def make(request: int) -> RunStatements:
-            seconds = self.timeout
-            return RunStatements(
-                request, self.name, (), ReadConsistency.LINEARIZABLE, seconds, 0, 0, 0, 0
-            )
-
-        answer = await self._router.ask(
-            self.name, make, retry=Retry.READ, until=until, patient=patient
-        )
-        return Session(self._randomness.bits(62) + 1, answer.index)
+    def _queue_seconds(self, until: float) -> float:
+        """Return how long a write may wait for the lock, so that the node's refusal is in time."""
+        margin = self.timeout - self._statement_seconds
+        return max(until - asyncio.get_running_loop().time() - margin, 0.0)
 
     async def _ask_in_transaction(  # noqa: PLR0913  the fields of its request
         self,
@@ -533,7 +562,7 @@ class Database:
         With `on_provisional`, the results may be provisional: it is told whether they are.
         """
         until = self._deadline()
-        session = await self._current_session(until)
+        session = await self._sender.session(until)
         sequence = session.take()
 
         def make(request: int) -> RunInTransaction:
@@ -553,14 +582,22 @@ class Database:
                 wait,
                 private,
                 on_provisional is not None,
+                self._sender.group,
+                self._queue_seconds(until),
             )
 
         is_safe = begins or end not in (End.NOT, End.ROLL_BACK, End.PREPARE)
-        retry = Retry.SAFE if is_safe else Retry.NEVER
+        send = (
+            self._sender.send
+            if is_safe
+            else partial(self._router.ask, self.name, retry=Retry.NEVER)
+        )
         try:
-            answer = await self._router.ask(
-                self.name, make, retry=retry, until=until, patient=wait is not None
-            )
+            answer = await send(make, until=until, patient=wait is not None)
+        except StatementFailed as error:
+            if error.code == BUSY and begins and wait is None:
+                raise waited_too_long(error, self.timeout) from error
+            raise
         except ConnectionBrokenError as error:
             raise StatementFailed(
                 f"the transaction was rolled back, as its node is gone: run it again ({error})",
@@ -792,6 +829,11 @@ class Transaction:
         return results
 
 
+def _after_entry(index: int, group: int) -> Position:
+    """Return the position after all changes of an entry. It names the group, if there is one."""
+    return index, group << PLACE_BITS | PLACES if group > 0 else LAST
+
+
 def _is_conflict(error: BaseException | None) -> bool:
     return isinstance(error, StatementFailed) and error.code & 0xFF == CONSTRAINT
 
@@ -818,4 +860,7 @@ def results_of(answer: StatementsRan) -> list[Result]:
     """Return the results in an answer. Raises OutcomeUnknown if the nodes did not keep them."""
     if not answer.results:
         raise OutcomeUnknown("the write happened, but its large result was not kept: read the rows")
-    return list(map(Result, decode_results(answer.results)))
+    results = decode_results(answer.results)
+    if any(rows.is_joined for rows in results):
+        warnings.warn(JOINED, FutureWarning, stacklevel=2)
+    return list(map(Result, results))

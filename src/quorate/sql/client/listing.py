@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 
-from quorate.errors import PermissionDenied
+from msgspec.structs import replace
+
+from quorate.errors import PermissionDenied, QuorateError, Unavailable
+from quorate.protocol.quorum import quorum_size
 from quorate.sql.client.router import SqlRouter
-from quorate.sql.requests import DatabaseAbout, DatabasesListed, ListDatabases
+from quorate.sql.requests import DatabaseAbout, DatabasesListed, ListDatabases, RunStatements
+from quorate.store.types import ReadConsistency
 
 
 @dataclass(frozen=True)
@@ -58,6 +64,33 @@ async def can_load(router: SqlRouter, name: str) -> bool:
         answers = await router.ask_all(lambda request: ListDatabases(request, name))
         router.is_upgraded = all(isinstance(e, DatabasesListed) and e.can_load for e in answers)
     return router.is_upgraded
+
+
+async def require_nodes_in_touch(router: SqlRouter, name: str) -> None:
+    """Raise Unavailable if a database could go on taking writes after it is replaced or dropped.
+
+    It could if most of its nodes run, but are cut off from the store. The nodes that answer here
+    have heard of a staged load, and from then on ask the store before each request.
+    """
+    reports = (await ask_about(router, name)).get(name)
+    if not reports:
+        return
+    nodes, in_touch = reports[0].nodes, sum(each.size >= 0 for each in reports)
+    if len(nodes) - in_touch < quorum_size(len(nodes)):
+        return
+
+    async def serves(node: str) -> bool:
+        stale = RunStatements(0, name, (), ReadConsistency.STALE, router.timeout, 0, 0, 0, 0)
+        with suppress(QuorateError):
+            await router.ask_node(node, lambda request: replace(stale, id=request))
+            return True
+        return False
+
+    if sum(await asyncio.gather(*map(serves, filter(None, nodes)))) > in_touch:
+        raise Unavailable(
+            f"the database {name} is unchanged: most of its nodes ({', '.join(nodes)}) are cut off "
+            "from the cluster, and would go on taking writes. Connect or stop them first"
+        )
 
 
 def _joined(reports: list[DatabaseAbout]) -> DatabaseInfo:

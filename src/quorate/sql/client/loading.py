@@ -18,6 +18,7 @@ from quorate.engines.cluster.pool import Retry
 from quorate.errors import InvalidRequest, QuorateError, Unavailable
 from quorate.protocol.quorum import quorum_size
 from quorate.runtime.ports import Background
+from quorate.sql.client.listing import require_nodes_in_touch
 from quorate.sql.client.result import Result
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.requests import ControlLoad, FinishUpload, LoadStaged, Step, Uploaded, WriteUpload
@@ -119,6 +120,8 @@ class Load:
 
     async def publish(self, replaces: int) -> None:
         """Give the group its name, unless another group than `replaces` has that."""
+        if replaces:
+            await require_nodes_in_touch(self._router, self._database)
         await self.take(Step.PUBLISH, replaces)
 
     async def take(self, step: Step, replaces: int = 0) -> LoadStaged:

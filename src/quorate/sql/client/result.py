@@ -89,10 +89,13 @@ class Result(Sequence[Row]):
     def into(self, kind: type[Item]) -> list[Item]:
         """Return the rows as objects of a class with a field for each column.
 
-        It may be a dataclass, a TypedDict or a msgspec.Struct. Raises InvalidRequest if a value
-        does not fit its field.
+        It may be a dataclass, a TypedDict or a msgspec.Struct. Of columns with the same name, the
+        first counts, as in a `Row`. Raises InvalidRequest if a value does not fit its field.
         """
-        named = [dict(zip(self.columns, row, strict=True)) for row in self._rows]
+        firsts: dict[str, int] = {}
+        for place, name in enumerate(self.columns):
+            firsts.setdefault(name, place)
+        named = [{name: row[place] for name, place in firsts.items()} for row in self._rows]
         try:
             return msgspec.convert(named, list[kind], strict=False)  # type: ignore[valid-type]  # a type at run time
         except NameError as error:

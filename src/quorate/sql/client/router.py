@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Protocol, TypeAlias
 
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
-from quorate.engines.cluster.pool import LeaderOf, NodePool, OneNode, Retry
+from quorate.engines.cluster.pool import LeaderOf, NodePool, OnDoubt, OneNode, Retry
 from quorate.engines.cluster.signs_of_life import show_life
 from quorate.errors import (
     InvalidRequest,
@@ -77,12 +77,14 @@ class SqlRouter(Protocol):
         retry: Retry = Retry.SAFE,
         until: float = 0.0,
         patient: bool = False,
+        on_doubt: OnDoubt = None,
     ) -> StatementsRan:
         """Return the answer of the node that leads the database, by the loop's time `until`.
 
         Raises its refusal, Unavailable if nothing was done, and OutcomeUnknown if a write was sent
         and not answered. With `Retry.NEVER`, a lost connection or leader raises
         ConnectionBrokenError. A `patient` request waits as long as a living node works on it.
+        `on_doubt` is called after each attempt that has failed, but may still take effect.
         """
 
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
@@ -162,11 +164,14 @@ class ClusterRouter(SqlRouter):
         retry: Retry = Retry.SAFE,
         until: float = 0.0,
         patient: bool = False,
+        on_doubt: OnDoubt = None,
     ) -> StatementsRan:
         """Return the answer of the node that leads the database."""
         try:
             route = self._routes[database]
-            answer = await self._pool.call(route, make, retry=retry, until=until, patient=patient)
+            answer = await self._pool.call(
+                route, make, retry=retry, until=until, patient=patient, on_doubt=on_doubt
+            )
         except OutcomeUnknown as error:
             if retry is Retry.NEVER and isinstance(
                 error.__cause__, TransportError | OutcomeUnknown

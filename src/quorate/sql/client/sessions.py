@@ -58,6 +58,8 @@ class Sessions:
         self.current: Session | None = None
         self.ends_at = 0.0
         """By the loop's clock."""
+        self.group = 0
+        """The database's group, as a node has last named it."""
         self.beginning = asyncio.Lock()
 
 

@@ -15,6 +15,7 @@ from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.runtime.ports import Background
 from quorate.sql.requests import (
+    NO_GROUP,
     AskChangedRows,
     DatabaseRequest,
     End,
@@ -31,6 +32,7 @@ from quorate.sql.server.reading.readers import Outcome, Query, Readers
 from quorate.sql.server.reading.streams import Streams
 from quorate.sql.server.statements.connection import EMPTY
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
+from quorate.sql.server.writing.rejections import REPLACED
 from quorate.sql.server.writing.writer import not_prepared, prepared_names, rolled_back
 
 POLL_SECONDS: Final = 0.2
@@ -93,17 +95,17 @@ class MissingDatabases:
         def answered(outcome: Outcome) -> None:
             if private is not None:
                 private.close()  # its client's next request may find a database
+            if outcome is None and request.group > 0:
+                outcome = REPLACED  # it is for the one that was dropped
             if outcome is None:
                 create()
             elif isinstance(outcome, Refusal):
                 reply(Failed(request.id, outcome))
             else:
-                reply(StatementsRan(request.id, 0, outcome))
+                reply(StatementsRan(request.id, 0, outcome, group=NO_GROUP))
 
         if request.stops:
-            self._readers.stop(owner, request)
-            for each in self._privates.of(owner):
-                each.stop(request)
+            self._stop(request, owner)
         if request.private is None or not request.statements:
             self._readers.submit(Query(request, owner, answered))
             return
@@ -113,6 +115,11 @@ class MissingDatabases:
             answered(refusal_of(error))
         else:
             private.submit(request, answered)
+
+    def _stop(self, notice: RunStatements, owner: object) -> None:
+        self._readers.stop(owner, notice)
+        for each in self._privates.of(owner):
+            each.stop(notice)
 
 
 def _empty_file() -> bytes:
@@ -127,7 +134,7 @@ def _report_changes(request: AskChangedRows, reply: Reply) -> None:
         reply(Failed(request.id, Refusal(RefusalCode.COMPACTED, message)))
     else:
         wait = 0 if request.after < 0 else min(request.seconds, POLL_SECONDS)
-        asyncio.get_running_loop().call_later(wait, reply, RowsChanged(request.id, 0, []))
+        asyncio.get_running_loop().call_later(wait, reply, RowsChanged(request.id, 0, [], NO_GROUP))
 
 
 def _end_transaction(request: RunInTransaction, reply: Reply) -> None:

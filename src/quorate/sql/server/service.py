@@ -52,8 +52,8 @@ from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
 from quorate.sql.server.writing.executor import Executor
 from quorate.sql.server.writing.log import Log
-from quorate.sql.server.writing.rejections import FULL
-from quorate.sql.server.writing.write_queue import WriteQueue
+from quorate.sql.server.writing.rejections import FULL, REPLACED
+from quorate.sql.server.writing.write_queue import DECISIONS, WriteQueue
 from quorate.sql.server.writing.writer import Writer
 from quorate.sql.server.writing.writer_thread import WriterThread, ignore
 from quorate.store.types import ReadConsistency
@@ -100,7 +100,9 @@ class DatabaseService:
         voters: Voters | None = None,
         uses_loop: bool = True,
         time: ClusterTime | None = None,
+        group: int = 0,
     ) -> None:
+        self._group = group
         self._replica = replica
         self._log = log
         self._thread = thread = WriterThread(ports.background("quorate-sql"), ports.clock)
@@ -133,7 +135,7 @@ class DatabaseService:
         """Whether committed entries wait for space on the disk."""
         self._last = self.applied = replica.index
         """The last entry that has arrived, and the last one that is in the file."""
-        self._feed = ChangeFeed(replica.path, new_thread, log, lambda: self.applied)
+        self._feed = ChangeFeed(replica.path, new_thread, log, lambda: self.applied, group)
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         """Who waits until the file has reached an entry."""
         self._closed = False
@@ -453,14 +455,28 @@ class DatabaseService:
             self._run_privately(request, reply, owner, may_write=may_write)
         elif not may_write or all(_seems_to_read(each.text) for each in request.statements):
             # Only running a statement shows whether it writes.
-            write = partial(self._writes.write, owner=owner) if may_write else refuse_write
+            write = partial(self._write, owner=owner) if may_write else refuse_write
             query = Query(request, owner, partial(self._queried, request, reply, write))
             if request.consistency is ReadConsistency.STALE or not self._is_at_rest():
                 self._when_readable(request, reply, partial(self._readers.submit, query))
             else:
                 self._query_ahead(query, reply)
         else:
-            self._writes.write(request, reply, owner)
+            self._write(request, reply, owner)
+
+    def _write(
+        self,
+        request: RunStatements,
+        reply: Reply,
+        owner: object,
+        private: PrivateConnection | None = None,
+    ) -> None:
+        if request.group in (0, self._group):
+            self._writes.write(request, reply, owner, private)
+            return
+        if private is not None and request.private is not None and request.private.opens:
+            private.close()  # the next attempt opens another
+        reply(Failed(request.id, REPLACED))
 
     def _is_at_rest(self) -> bool:
         return self._log.leads and self.applied >= self._last and self._writes.is_idle
@@ -504,7 +520,9 @@ class DatabaseService:
             self._writes.rejections.redirect(notice.id, reply)
 
     def _run_in_transaction(self, request: RunInTransaction, reply: Reply, owner: object) -> None:
-        if request.private is None or not (request.begins or request.private.opens):
+        if request.end in DECISIONS and request.group not in (0, self._group):
+            reply(Failed(request.id, REPLACED))
+        elif request.private is None or not (request.begins or request.private.opens):
             self._writes.write_in_transaction(request, reply, owner)
         elif private := self._find_private(request, reply, owner):
             self._writes.write_in_transaction(request, reply, owner, private)
@@ -519,7 +537,7 @@ class DatabaseService:
             private.close()
             reply(StatementsRan(request.id, self.applied, b""))
             return
-        write = partial(self._writes.write, owner=owner, private=private)
+        write = partial(self._write, owner=owner, private=private)
         may_have_run = request.is_retry and may_write and not wanted.in_transaction
 
         def answered(outcome: Outcome) -> None:
@@ -568,7 +586,7 @@ class DatabaseService:
                 self.is_damaged = True
             reply(Failed(request.id, outcome))
         else:
-            reply(StatementsRan(request.id, self.applied, outcome))
+            reply(StatementsRan(request.id, self.applied, outcome, group=self._group))
 
     def _when_readable(
         self,
@@ -695,6 +713,9 @@ class DatabaseService:
             self._log.hand_over()
             self._writes.dispatch()
             asyncio.get_running_loop().call_later(FULL_RETRY_SECONDS, self._retry)
+        elif isinstance(error, MemoryError):  # a user's statement has it, and fails soon
+            self._arrived = entries + self._arrived
+            asyncio.get_running_loop().call_later(GATHER_SECONDS, self._retry)
         elif (isinstance(error, CopyDiffers) or self._replica.damage) and not self._log.is_alone:
             self.notice_damage()
             self.set_aside(f"from the leader's copy since {error}")

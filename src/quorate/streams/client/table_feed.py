@@ -49,6 +49,8 @@ INFINITIES: Final = {math.inf: "Infinity", -math.inf: "-Infinity"}
 
 Step: TypeAlias = tuple[int, int, int]
 """A place in the sequence: ROWS and a count, or CHANGES and a position."""
+AFTER_ENTRY: Final = 1 << 62
+"""Makes a position that does not name its database, as followers of all releases store them."""
 FIRST: Final[Step] = (ROWS, 0, 0)
 
 logger = logging.getLogger("quorate.client")
@@ -148,8 +150,8 @@ class TableFeed:
 
     async def _start(self, before: Progress) -> None:
         """Decide that the table is read as it is now."""
-        now = await self._source.identity(), await self._source.position()
-        self._plan = Progress(before.epoch + 1, before.partitions, *now)
+        database, (index, _) = await self._source.identity(), await self._source.position()
+        self._plan = Progress(before.epoch + 1, before.partitions, database, (index, AFTER_ENTRY))
         self._steps = [FIRST] * before.partitions
         await self._write({0: (b"", FIRST)})
 

@@ -25,10 +25,11 @@ from quorate.sql.client.connections.state import (
     ClientState,
     OpenTransaction,
 )
-from quorate.sql.client.database import CONSTRAINT, ROLLED_BACK
+from quorate.sql.client.database import CONSTRAINT
 from quorate.sql.requests import (
     BUSY,
     BUSY_SNAPSHOT,
+    ROLLED_BACK,
     End,
     Rows,
     Statement,

@@ -26,17 +26,18 @@ from quorate.sql.client.connections.state import (
     OpenTransaction,
     is_from_older_node,
 )
-from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.requests import (
     BUSY_SNAPSHOT,
     NEXT_PART,
+    ROLLED_BACK,
     Rows,
     Statement,
 )
 
 STATE_LOST: Final = (
     f"{LOST}. Its node released the snapshot that it was reading, because the transaction was "
-    "idle while others wrote, or because the node or the connection to it failed"
+    "idle while others wrote, or open during very many writes, or because the node"
+    " or the connection to it failed"
 )
 
 

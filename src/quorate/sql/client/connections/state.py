@@ -15,7 +15,7 @@ from quorate.errors import (
 )
 from quorate.kv.refusals import error_of
 from quorate.sql.client.channel import Channel
-from quorate.sql.client.database import CONSTRAINT, ROLLED_BACK
+from quorate.sql.client.database import CONSTRAINT
 from quorate.sql.client.streamed_rows import StreamedRows
 from quorate.sql.client.syntax import (
     CHANGES,
@@ -24,6 +24,7 @@ from quorate.sql.client.syntax import (
 from quorate.sql.entry import Value
 from quorate.sql.names import quoted
 from quorate.sql.requests import (
+    ROLLED_BACK,
     Parameters,
     Rows,
     Statement,

@@ -24,7 +24,6 @@ from quorate.sql.client.connections.state import (
     is_from_older_node,
 )
 from quorate.sql.client.connections.transaction_control import TransactionControl
-from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.client.syntax import (
     QUERIES,
     verb_of,
@@ -32,6 +31,7 @@ from quorate.sql.client.syntax import (
 from quorate.sql.requests import (
     NEEDS_WRITER,
     NEXT_PART,
+    ROLLED_BACK,
     End,
     Rows,
     Statement,

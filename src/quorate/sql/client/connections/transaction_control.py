@@ -23,12 +23,12 @@ from quorate.sql.client.connections.state import (
     Isolation,
     OpenTransaction,
 )
-from quorate.sql.client.database import ROLLED_BACK
 from quorate.sql.client.syntax import (
     Control,
 )
 from quorate.sql.names import quoted
 from quorate.sql.requests import (
+    ROLLED_BACK,
     End,
 )
 

@@ -236,6 +236,11 @@ class Replica:
         else:
             self._spool.begin(self.state.index, index, chunk.content)
 
+    def has_receipt(self, write: Receipt) -> bool:
+        """Return whether a committed entry has the outcome of a write. Any thread may ask."""
+        known = self.sessions.get(write.session)
+        return known is not None and write.sequence in known.outcomes
+
     def recall(self, write: Receipt) -> bytes | None:
         """Return the outcome of a write that happened before, or None if it has to run.
 

@@ -374,6 +374,7 @@ class DatabaseReplica:
                 self._log,
                 host.ports,
                 time=host.time,
+                group=self.group,
                 on_broken=self._break,
                 on_damage=self._is_damaged,
                 on_difference=self._differs,

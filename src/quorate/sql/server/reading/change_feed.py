@@ -96,7 +96,9 @@ class ChangeFeed:
         new_thread: Callable[[], Background],
         log: PastEntries,
         reached: Callable[[], int],
+        group: int,
     ) -> None:
+        self._group = group
         self._path = path
         self._new_thread = new_thread
         self._log = log
@@ -240,7 +242,7 @@ class ChangeFeed:
         self._next()
 
     def _answer(self, asked: _LongPoll, until: int, changes: list[ChangedRow]) -> None:
-        asked.reply(RowsChanged(asked.request.id, until, changes))
+        asked.reply(RowsChanged(asked.request.id, until, changes, self._group))
 
     def _close_connection(self) -> None:
         if self._connection is not None:

@@ -2,7 +2,8 @@
 
 SQLite can begin its log anew only at a moment when nobody reads from it, and readers that overlap
 never leave one. So once the log is far too long, new ones wait until the others have ended, and
-silent ones are ended. Writes and quick queries go on meanwhile.
+silent ones are ended. Writes and quick queries go on meanwhile. If it still grows
+to several times its limit, the readers are ended however busy they are.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from quorate.sql.server.statements.private import PrivateConnections
 
 LOG_BYTES_MAX: Final = 96 * 1024 * 1024
 """The log is too long above this, and above the size of its file. SQLite keeps `LOG_BYTES_KEPT`."""
+HARD_LIMIT_FACTOR: Final = 10
+"""At this many times that limit, all transactions that read and all streams of rows are ended."""
 HOLD_SECONDS: Final = 5.0
 QUERY_HOLD_SECONDS: Final = 1.0
 """How long new transactions that read may wait, and how long slow queries may."""
@@ -73,9 +76,14 @@ class LogLimit:
         if now < self._looked_at + POLL_SECONDS or self._is_closed:
             return
         self._looked_at, size = now, self._replica.log_bytes
-        if size <= LOG_BYTES_MAX or size <= self._replica.disk_bytes - size:
+        limit = LOG_BYTES_MAX
+        if size <= limit or size <= (limit := max(limit, self._replica.disk_bytes - size)):
             self._next_hold_bytes = 0
         elif not any(is_held() for is_held in self._pins):
+            if size > HARD_LIMIT_FACTOR * limit:
+                self._privates.end_readers()
+                self._streams.end_readers()
+                self._next_hold_bytes = 0
             self._privates.end_silent(SILENCE_SECONDS)
             self._streams.end_silent(STREAM_SILENCE_SECONDS)
             if self._timer is None and size >= self._next_hold_bytes:

@@ -245,6 +245,12 @@ class Stream:
         if is_silent and not self._is_file:
             self._give_up(f"{seconds:g} s during heavy writes")
 
+    def end_if_query(self) -> None:
+        """End the stream if it reads rows."""
+        if not self._is_file:
+            reason = "too much was written while it was open: read the rows in several queries"
+            self.close(Refusal(RefusalCode.UNAVAILABLE, f"the stream was closed, because {reason}"))
+
     def close(self, reason: Refusal) -> None:
         """End the stream. Later requests are refused for this reason."""
         if self._end is not None:
@@ -360,6 +366,11 @@ class Streams:
         """End the streams of rows whose clients have been silent for so long."""
         for stream in self._streams.values():
             stream.end_if_silent(seconds)
+
+    def end_readers(self) -> None:
+        """End all streams of rows, because they keep SQLite's log from being truncated."""
+        for stream in self._streams.values():
+            stream.end_if_query()
 
     def left(self, owner: object) -> None:
         """End the stream of a client that is gone."""

@@ -7,6 +7,7 @@ The parts of a connection have files of their own: `rules` (what a statement may
 from __future__ import annotations
 
 import re
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -51,7 +52,6 @@ from quorate.sql.server.statements.interruption import NEVER, Interruption, Stop
 from quorate.sql.server.statements.rules import STATE_TABLE, Kind, Rules
 from quorate.sql.server.statements.scripts import ScriptResult
 from quorate.sql.server.statements.temporary import TemporaryObjects
-from quorate.sql.server.statements.turns import TURNS
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import NO_TRIGGERS
 
@@ -140,7 +140,9 @@ class UserConnection:
         self._running = ""
         """The statement that was judged last."""
         self._follows_ends = self._is_readonly = self._only_changes_rows = False
-        self._has_equal_rowids = False
+        self._has_equal_rowids = self._is_joined = False
+        memory.HEAP.add_connections(1)
+        self._release_memory = weakref.finalize(self, memory.HEAP.add_connections, -1)
 
     def are_brief(self, statements: Sequence[Statement]) -> bool:
         """Return whether statements are worth a try on the event loop."""
@@ -148,12 +150,7 @@ class UserConnection:
 
     def read_all(self, statements: Sequence[Statement], stop: Stop) -> bytes:
         """Do as `run_all`, but take turns with other slow queries. The writer must not wait so."""
-        self.interruption.shares_cores = True
-        try:
-            return self.run_all(statements, stop)
-        finally:
-            self.interruption.shares_cores = False
-            TURNS.leave(self.interruption)
+        return self.interruption.taking_turns(self.run_all, statements, stop)
 
     def run_all(self, statements: Sequence[Statement], stop: Stop = NEVER) -> bytes:
         """Run statements up to the first that fails, and return their encoded results.
@@ -196,7 +193,7 @@ class UserConnection:
         self.recorder.ran_uncaptured |= self.recorder.capture is None
         rows: list[tuple[Value, ...]] = []
         size = changed = 0
-        refusal = None
+        refusal, self._is_joined = None, False
         try:
             if NO_TRIGGERS in statement.settings:
                 sqlite.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
@@ -223,7 +220,7 @@ class UserConnection:
         ):
             self._brief.gave_up(statement.text)
             raise brief.NotBriefError
-        return Rows(self._columns, rows, changed, new_row, in_all, aftermath), size
+        return Rows(self._columns, rows, changed, new_row, in_all, aftermath, self._is_joined), size
 
     def _run(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Add a statement's rows to a list. Return their size, and how many rows it has changed."""
@@ -273,6 +270,7 @@ class UserConnection:
             self._script = None
         if script is not None and rows:
             self._columns = self._columns or script.columns
+            self._is_joined = script.is_joined and len(statement.parameters) == 1
         if lists:
             rows[:] = self._visible.without_own(text, rows)
             self._columns = tuple((restored(name), kind) for name, kind in self._columns)
@@ -460,6 +458,7 @@ class UserConnection:
         """Close the connection. An open transaction is rolled back."""
         self._end_capture()
         self.sqlite.close()
+        self._release_memory()
 
     def _explained(self, error: Exception) -> Exception:
         """Return the error to raise for one of a statement."""

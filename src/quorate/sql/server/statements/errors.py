@@ -13,7 +13,7 @@ from quorate.sql.requests import CORRUPT, NEEDS_WRITER
 from quorate.sql.server.statements import memory
 from quorate.sql.server.statements.rules import OUTDATED
 
-FAILURES: Final = (apsw.Error, TypeError, UnicodeError, OverflowError, KeyError)
+FAILURES: Final = (apsw.Error, TypeError, UnicodeError, OverflowError, KeyError, MemoryError)
 """What running a statement raises."""
 
 
@@ -31,17 +31,26 @@ def explained(error: Exception, *, denial: str, is_slow: bool) -> Exception:
         return NeedsWriterError() if denial == OUTDATED else InvalidRequest(denial or str(error))
     if isinstance(error, apsw.InterruptError):
         return TooSlowError() if is_slow else stopped()
-    if isinstance(error, apsw.TooBigError):
-        return LimitExceeded(
-            f"string or blob too big: the statement needs a value or a row of over "
-            f"{memory.COMPUTED_BYTES_MAX} bytes: compute it in parts"
-        )
+    if isinstance(error, apsw.TooBigError | apsw.NoMemError | MemoryError):
+        return _too_much_memory(is_one_value=isinstance(error, apsw.TooBigError))
     if isinstance(error, UnicodeError):
         return StatementFailed(f"a text is not UTF-8: {error}")
     if isinstance(error, apsw.Error) and not isinstance(error, apsw.BindingsError):
         return error
     reason = f"there is no value for :{error.args[0]}" if isinstance(error, KeyError) else error
     return InvalidRequest(f"a parameter does not fit the statement: {reason}")
+
+
+def _too_much_memory(*, is_one_value: bool) -> LimitExceeded:
+    if is_one_value:
+        return LimitExceeded(
+            f"string or blob too big: the statement needs a value or a row of over "
+            f"{memory.COMPUTED_BYTES_MAX} bytes: compute it in parts"
+        )
+    return LimitExceeded(
+        f"out of memory: the statements on this node need over {memory.HEAP_BYTES_MAX} bytes "
+        "together: compute fewer large values in one row"
+    )
 
 
 def refusal_of_sql(error: BaseException) -> Refusal:

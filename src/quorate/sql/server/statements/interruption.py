@@ -35,7 +35,7 @@ class Interruption:
         self._rules = rules
         self.stop: Stop | None = None
         """That of the request which runs now."""
-        self.shares_cores = False
+        self._shares_cores = False
         """Whether a slow statement takes turns with the other slow queries."""
         self.is_slow = False
         """Whether a statement has exceeded the `limit`."""
@@ -70,6 +70,15 @@ class Interruption:
         if self._steps_left <= 0 or PAGES.is_exceeded:  # the function has handled the error
             raise brief.NotBriefError
         return result
+
+    def taking_turns(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Call a function whose slow statements share the cores with the other slow queries."""
+        self._shares_cores = True
+        try:
+            return function(*arguments)
+        finally:
+            self._shares_cores = False
+            TURNS.leave(self)
 
     def limit(self, steps: int) -> None:
         """Let a statement raise TooSlowError after this many steps of SQLite (0: never)."""
@@ -107,7 +116,7 @@ class Interruption:
 
     def _check(self) -> bool:
         self.steps += CHECK_STEPS
-        if self.shares_cores:
+        if self._shares_cores:
             TURNS.take(self, self._is_stopped)
         return self._is_stopped()
 

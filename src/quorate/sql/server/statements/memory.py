@@ -7,7 +7,7 @@ moment is tried again.
 
 from __future__ import annotations
 
-from threading import Lock
+from threading import RLock
 from typing import Final
 
 import apsw
@@ -24,7 +24,7 @@ class HeapLimit:
     """The limit of SQLite's heap. Any thread may use it."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        self._lock = RLock()  # the garbage collector may close a connection at any point
         self._connections = 0
         self._is_enforced = False
 

@@ -232,6 +232,11 @@ class PrivateConnections:
         for each in [each for each in self._all if each.silent_seconds >= seconds]:
             each.close()
 
+    def end_readers(self) -> None:
+        """Close the connections that are reading."""
+        for each in [each for each in self._all if each.is_reading]:
+            each.close()
+
     def find(self, owner: object, wanted: PrivateConnectionId) -> PrivateConnection:
         """Return a client's connection, or a new one. Raises LimitExceeded and StatementFailed."""
         key = owner, wanted.number

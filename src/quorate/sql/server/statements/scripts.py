@@ -15,6 +15,8 @@ class ScriptResult:
         self._rows = rows
         self.columns: tuple[Any, ...] = ()
         """The names and types of the last query's columns."""
+        self.is_joined = False
+        """Whether it has kept the rows of an earlier query."""
 
     def begin_statement(self, columns: tuple[Any, ...]) -> None:
         """Note the columns of the statement that runs next."""
@@ -22,4 +24,4 @@ class ScriptResult:
             return
         if [name for name, _ in columns] != [name for name, _ in self.columns]:
             self._rows.clear()
-        self.columns = columns
+        self.columns, self.is_joined = columns, bool(self._rows)

@@ -136,12 +136,13 @@ class GroupCommit:
         self._lock.rejections.reject_all(batch, NOT_LEADER)
 
     def _answer(self, batch: Sequence[QueuedWrite], result: BatchResult) -> None:
-        index = self._executor.last_index()
+        index, writer = self._executor.last_index(), self._executor.writer
         for each, outcome in zip(batch, result.outcomes, strict=True):
             if isinstance(outcome, Refusal):
                 each.reply(Failed(each.request_id, outcome))
             else:
-                each.reply(StatementsRan(each.request_id, index, outcome))
+                has_receipt = bool(result.entry) or writer.has_receipt(each.write.number)
+                each.reply(StatementsRan(each.request_id, index, outcome, has_receipt=has_receipt))
 
     def _fail(self, batch: Sequence[QueuedWrite], refusal: Refusal) -> None:
         self._executor.roll_back()

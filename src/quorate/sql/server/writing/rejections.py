@@ -12,7 +12,7 @@ from quorate.errors import DiskFull
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.host.journal import REFUSE_AFTER_SECONDS
-from quorate.sql.requests import BUSY, Reply
+from quorate.sql.requests import BUSY, OTHER_GROUP, Reply
 from quorate.sql.server.statements.errors import refusal_of_sql
 from quorate.sql.server.writing.log import Log
 from quorate.sql.server.writing.waiters import InteractiveTransaction, QueuedWrite
@@ -22,6 +22,9 @@ STILL_THERE: Final = Refusal(RefusalCode.UNAVAILABLE, "another transaction has h
 """Makes a client send the beginning of its transaction again, which a frozen one does not."""
 LOCKED: Final = Refusal(
     RefusalCode.STATEMENT_FAILED, "database is locked: another transaction is writing", BUSY
+)
+REPLACED: Final = Refusal(
+    RefusalCode.STATEMENT_FAILED, "the write is for another database of this name", OTHER_GROUP
 )
 STOPPED: Final = Refusal(RefusalCode.STATEMENT_FAILED, "interrupted", apsw.SQLITE_INTERRUPT)
 FULL: Final = Refusal(

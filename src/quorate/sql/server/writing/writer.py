@@ -37,6 +37,8 @@ from quorate.sql.entry import (
     entry_format,
 )
 from quorate.sql.requests import (
+    FORGOTTEN,
+    LOST,
     End,
     Rows,
     RunInTransaction,
@@ -45,7 +47,7 @@ from quorate.sql.requests import (
     encode_results,
 )
 from quorate.sql.server.applying.effects import read_sequences
-from quorate.sql.server.applying.replica import Replica, explained
+from quorate.sql.server.applying.replica import COMMITTED_KEPT, Replica, explained
 from quorate.sql.server.capture.capture import Capture, StateCapture, statistics
 from quorate.sql.server.capture.tables import Layouts
 from quorate.sql.server.copies.checksums import PageDamaged
@@ -69,8 +71,6 @@ CAREFUL_BATCHES: Final = 100
 is faster, and the batch of one that fails runs again without it."""
 BATCH_STEPS: Final = 2_000_000
 """After so many steps of SQLite's machine a batch ends early, so that other clients get a turn."""
-LOST: Final = b"lost"
-"""The outcome of a transaction that was not committed and never will be."""
 NO_RESULTS: Final = encode_results([])
 
 
@@ -360,6 +360,8 @@ class Writer:
         if request.end is End.LIST_PREPARED:
             return BatchResult([prepared_names([] if prepared is None else [prepared.name])], b"")
         self._check_position(after)
+        if (known := self._replica.recall(number)) is not None:
+            return BatchResult([known], b"")
         commits = request.end is End.COMMIT_PREPARED
         if prepared is not None and prepared.name == name:
             effects = prepared.parts if commits else ()
@@ -367,7 +369,8 @@ class Writer:
                 Decided(name, commits), effects, prepared_names([]), number, wall_ms
             )
         if commits and name not in self._replica.committed:
-            return BatchResult([not_prepared(name)], b"")
+            has_forgotten = len(self._replica.committed) >= COMMITTED_KEPT
+            return BatchResult([_forgotten(name) if has_forgotten else not_prepared(name)], b"")
         return BatchResult([prepared_names([])], b"")
 
     def _closed_entry(
@@ -381,6 +384,10 @@ class Writer:
         """Return an entry that this node applies like all others."""
         _, encoded = self._encoded((*effects, last), (_receipt(number, outcome),), wall_ms)
         return BatchResult([outcome], encoded, is_open=False)
+
+    def has_receipt(self, number: Receipt) -> bool:
+        """Return whether the file remembers a write. Any thread may ask."""
+        return self._replica.has_receipt(number)
 
     def is_prepared(self, after: int) -> bool:
         """Return whether the file has reached an entry, and a transaction is prepared there."""
@@ -420,7 +427,7 @@ class Writer:
             self._connection.own("COMMIT")
             self.roll_back()
             self._replica.shorten_log()
-        except (apsw.Error, OSError) as error:
+        except (apsw.Error, OSError, MemoryError) as error:
             if self._private is not None:
                 self._private.is_spoiled = True  # the entry is applied without its temporary rows
             self.roll_back()
@@ -615,6 +622,14 @@ def rolled_back(reason: str) -> Refusal:
         f"the transaction was rolled back, because {reason}: run it again",
         apsw.SQLITE_ABORT_ROLLBACK,
     )
+
+
+def _forgotten(name: str) -> Refusal:
+    message = (
+        f"no transaction {name!r} is prepared, and it is not among the last {COMMITTED_KEPT} that "
+        "were committed: read to find out whether it was committed before those"
+    )
+    return Refusal(RefusalCode.STATEMENT_FAILED, message, FORGOTTEN)
 
 
 def not_prepared(name: str) -> Refusal:
