@@ -13,7 +13,7 @@ import itertools
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, overload
@@ -59,6 +59,7 @@ from quorate.transactions.enlisting.undoable import UndoableBranches
 from quorate.transactions.messages.consumed import Consumed
 from quorate.transactions.messages.messages import Messages, message_to
 from quorate.transactions.messages.outbox import Outbox
+from quorate.transactions.savepoints import Effects
 from quorate.transactions.steps.caller import (
     DEFAULT_RETRY,
     ONCE,
@@ -94,6 +95,7 @@ VOTE_SECONDS: Final = 60.0
 COMPLETION_TIMEOUT_SECONDS: Final = 10.0
 """How long the end of the body waits until all parts are committed or undone. Then it goes on in
 the background."""
+CANCELLED_MESSAGE: Final = Part(PartKind.MESSAGE, PartState.ENDED)
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -175,6 +177,12 @@ class DistributedTransaction:
             self._open_branch,
             partial(context.undoable.share, self.id),
         )
+        self._effects = Effects(self._enlistments.savepoints)
+        self._stranded = ""
+        """What was used inside a savepoint that was rolled back, and can't be cancelled alone."""
+        self._failed: list[int] = []
+        """The steps that are undone however the transaction ends."""
+        self._undoing = asyncio.Lock()
 
     @property
     def id(self) -> str:
@@ -242,15 +250,44 @@ class DistributedTransaction:
         retry = retry or (DEFAULT_RETRY if isinstance(action, str) else ONCE)
         call = Call(self.id, self._next_number(), Purpose.ACT)
 
-        def act() -> Awaitable[object]:
-            return self._context.caller.act(action, arguments, call, timeout, retry, running)
+        async def act() -> object:
+            with nullcontext() if undo is None else self._enlistments.step_with_undo(self.id):
+                return await self._context.caller.act(
+                    action, arguments, call, timeout, retry, running
+                )
 
         with running.counted():
             async with self._in_time():
                 if ends:
+                    await self._undo_failed_before(part)
+                    self._effects.tie(partial(self._fail_step, call.part))
                     return await self._recorded(call.part, part, running, act)
                 await self._ledger.check_owned()  # nothing could take this step back
                 return await act()
+
+    async def _undo_failed_before(self, part: Part) -> None:
+        """Undo the failed steps that a new one repeats: later, their undos could revert it."""
+        self._effects.cancel_rolled_back()
+        async with self._undoing:
+            for number in sorted(self._failed, reverse=True):
+                failed = self._ledger.parts[number]
+                if not failed.undo or (failed.undo != part.undo and failed.action != part.action):
+                    continue
+                if failed.arguments == part.arguments:
+                    await self._coordinator.undo_early(self._ledger, number)
+                elif not self._ledger.actions[number].is_running:
+                    with suppress(Exception):  # it is about something else, and is tried at the end
+                        await self._coordinator.undo_early(self._ledger, number)
+                if self._ledger.parts[number].state is PartState.ENDED:
+                    self._failed.remove(number)
+
+    def _fail_step(self, number: int) -> None:
+        part = self._ledger.parts.get(number)
+        if part is not None and part.state is PartState.DONE:
+            reason = "its savepoint was rolled back"
+            failed = msgspec.structs.replace(part, state=PartState.FAILED, error=reason)
+            self._ledger.note(number, failed)
+            self._failed.append(number)
 
     @asynccontextmanager
     async def _in_time(self) -> AsyncIterator[None]:
@@ -286,6 +323,7 @@ class DistributedTransaction:
         except BaseException as error:
             reason = described(error, *part.targets)
             self._ran(number, msgspec.structs.replace(part, state=PartState.FAILED, error=reason))
+            self._failed.append(number)
             raise
         if self._ledger.parts[number] is not part:
             self._ledger.note(number, part)
@@ -361,6 +399,8 @@ class DistributedTransaction:
             await self._context.branches.end(Call(self.id, number, Purpose.UNDO), part)
             self._check_open()
         self._ledger.note(number, part)
+        if self._timeout is None:
+            self._context.branches.limit_lock_waits(self.id)
         if len(self._ledger.parts) > 1:
             # It must be on record before it is prepared, and the program need not wait until then.
             recording = self._scope.spawn(self._record_soon(), name=f"transaction-{self.id}")
@@ -382,6 +422,8 @@ class DistributedTransaction:
         self._check_open()
         if not self.name:
             raise InvalidRequest("only a named transaction can have a result: give it a name")
+        self._effects.cancel_rolled_back()
+        self._effects.tie(partial(self._ledger.summarize, result=self._ledger.summary.result))
         self._ledger.summarize(result=results.encode_body(result))
 
     def send(
@@ -407,17 +449,31 @@ class DistributedTransaction:
                 raise InvalidRequest("a message for a topic can't have its own timeout")
             number = self._next_number()
             self._outbox.add(number, target.destination, arguments, (key, headers), order)
+            self._effects.tie(partial(self._outbox.remove, number))
             return
         if key is not None or headers is not None:
             raise InvalidRequest("only a message for a topic can have a key and headers")
         message = self._ledger.checked(message_to(target, arguments, order, timeout))
         self._outbox.note_receiver(order)
-        self._note_message(self._next_number(), self._context.caller.services.marked(message))
+        number = self._next_number()
+        self._note_message(number, self._context.caller.services.marked(message))
+        self._effects.tie(partial(self._ledger.note, number, CANCELLED_MESSAGE))
 
     def _note_message(self, number: int, message: Part) -> None:
         self._ledger.note(number, message)
         if message.order:
-            self._changes.append(Put(lane_key(message.order, self.id, number), b""))
+            self._change(Put(lane_key(message.order, self.id, number), b""))
+
+    def _change(self, change: Operation) -> None:
+        def cancel() -> None:
+            self._changes = [each for each in self._changes if each is not change]
+
+        self._changes.append(change)
+        self._effects.tie(cancel)
+
+    def _tie_whole(self, what: str) -> None:
+        """Keep the transaction from committing if one of the caller's savepoints is rolled back."""
+        self._effects.tie(partial(setattr, self, "_stranded", what))
 
     def consume(self, messages: Message[Any] | Sequence[Message[Any]]) -> None:
         """Mark a message, or a list from `batches()`, as consumed, atomically with the commit.
@@ -427,16 +483,17 @@ class DistributedTransaction:
         """
         self._check_open()
         self._consumed.add(messages)
+        self._tie_whole("tx.consume")
 
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the commit."""
         self._check_open()
-        self._changes.append(Put(_as_bytes(key), _as_bytes(value)))
+        self._change(Put(_as_bytes(key), _as_bytes(value)))
 
     def delete(self, key: bytes | str) -> None:
         """Delete a key of `client.kv`, atomically with the commit."""
         self._check_open()
-        self._changes.append(Delete(_as_bytes(key)))
+        self._change(Delete(_as_bytes(key)))
 
     @property
     def files(self) -> lazy.FileTransaction:
@@ -447,11 +504,16 @@ class DistributedTransaction:
         self._check_open()
         if self._files is None:
             self._files = self._context.files().open_transaction()
+            self._files._on_change = partial(self._tie_whole, "tx.files")  # noqa: SLF001  programs never need it
         return self._files
 
     def add(self, counter: Counter, amount: int = 1) -> None:
         """Add to a shared counter, atomically with the commit."""
         self._check_open()
+        self._add(counter, amount)
+        self._effects.tie(partial(self._add, counter, -amount))
+
+    def _add(self, counter: Counter, amount: int) -> None:
         self._counters[counter] = self._counters.get(counter, 0) + amount
 
     def require(self, *conditions: Compare) -> None:
@@ -764,6 +826,12 @@ class DistributedTransaction:
             return self._timeout_error()
         if self._refused:
             return TransactionConflict(f"the transaction {shown} was undone: a nested block failed")
+        self._effects.cancel_rolled_back()
+        if self._stranded:
+            return InvalidRequest(
+                f"the transaction {shown} was undone: it has used {self._stranded} inside a "
+                "savepoint that was rolled back. Use it outside of that block"
+            )
         if self._steps or self._unfinished:
             return InvalidRequest(
                 f"a part of the transaction {shown} is still running at the end of the block: "

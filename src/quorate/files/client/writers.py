@@ -208,6 +208,8 @@ class FileTransaction:
         self._writers: list[FileWriter] = []
         self._operations: list[Operation] = []
         self._directories: list[Path] = []
+        self._on_change: Callable[[], None] = lambda: None
+        """Tells a transaction around this one of each change."""
 
     async def write(
         self,
@@ -233,19 +235,23 @@ class FileTransaction:
         """Return a writer for a file of any size. Only call its `write`."""
         wanted = PublishTarget(parse_path(path), new, expected, attributes or {})
         self._writers.append(FileWriter(self._tree, self._begin, wanted))
+        self._on_change()
         return self._writers[-1]
 
     def make_directory(self, path: str) -> None:
         """Create a directory and its missing parents, atomically with the files."""
         self._directories.append(parse_path(path))
+        self._on_change()
 
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the files."""
         self._operations.append(Put(_as_bytes(key), _as_bytes(value)))
+        self._on_change()
 
     def delete(self, key: bytes | str) -> None:
         """Delete a key of `client.kv`, atomically with the files."""
         self._operations.append(Delete(_as_bytes(key)))
+        self._on_change()
 
     async def publish(self, publish: Publish | None = None) -> None:
         """Publish all files, or none. Raises the same errors as `Files.write`.

@@ -55,6 +55,7 @@ from quorate.store.types import Operation as Change
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.coordination.names import holder_of
 from quorate.transactions.coordination.turns import Doubt, PartitionTurns
+from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import COMPLETION_RETRY, pause_after
 
@@ -335,6 +336,31 @@ class Coordinator:
         if ledger.was_lost_open:
             ledger.was_lost_open = False
             await self._after_loss(ledger)
+
+    async def undo_early(self, ledger: Ledger, number: int) -> None:
+        """Undo a failed step of an open transaction, with one try. Raises the undo's error."""
+
+        async def undo() -> bool | Exception:
+            enter(None)  # an undo must not join its transaction
+            action = ledger.actions[number]
+            await self._await_action(ledger, number, action)
+            part, call = ledger.parts[number], Call(ledger.id, number, Operation.UNDO)
+            try:
+                await self._enders[part.kind](call, part, *(() if part.result else action.unrecorded))
+            except Exception as error:  # noqa: BLE001  the caller raises it
+                return error
+            ledger.note(number, replace(part, state=PartState.ENDED))
+            return True
+
+        # In a task of its own, since sessions may be scoped by the task.
+        task = self._scope.spawn(undo(), name=f"transaction-{ledger.id}-{number}")
+        try:
+            outcome = await self._scope.wait(task)
+        finally:
+            task.cancel()
+        if isinstance(outcome, Exception):
+            raise outcome
+        await self.record(ledger)  # or a worker would undo it again, after later steps
 
     async def finish(self, ledger: Ledger) -> None:
         """Delete the records of a decided transaction, and leave its outcome."""

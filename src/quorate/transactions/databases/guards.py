@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import dropwhile, islice, takewhile
+from itertools import chain, dropwhile, islice, pairwise, takewhile
 from typing import Final, TypeAlias
 
+from quorate.transactions.current import check_may_write, is_step_with_undo
 from quorate.transactions.databases.tokens import Token, tokens_of
+from quorate.transactions.savepoints import Savepoints
 
 TableName: TypeAlias = tuple[str, str]
 """A database, which is empty for the current one, and a table."""
 CHANGES: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD"})
+WITHOUT_WRITES: Final = frozenset(
+    {"", "SELECT", "VALUES", "TABLE", "(", "SHOW", "DESCRIBE", "EXPLAIN", "SET", "PRAGMA", "LOCK"}
+    | {"SAVEPOINT", "RELEASE", "ROLLBACK", "DECLARE", "FETCH", "CLOSE", "DEALLOCATE"}
+)
+"""How the statements begin that change no rows, unless they call a function that does."""
 MODIFIERS: Final = frozenset(
     {"LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "QUICK", "IGNORE", "INTO", "HISTORY"}
 )
@@ -50,6 +57,30 @@ def ends_transaction(statement: Iterator[Token]) -> bool:
     if first == "PREPARE":
         return rest[:1] == ["TRANSACTION"]
     return first in {"COMMIT", "END", "ABORT", "START", "XA"}
+
+
+def may_write(statement: Iterator[Token]) -> bool:
+    """Return whether a statement says that it changes something."""
+    words = (token.word for token in _runnable(statement))
+    if (first := next(words, "")) != "WITH":
+        return first not in WITHOUT_WRITES
+    changes = {"INSERT", "UPDATE", "DELETE", "MERGE"}
+    return any(word in changes and last in {"(", ")"} for last, word in pairwise(words))
+
+
+def follow(statement: Iterator[Token], branch: str, savepoints: Savepoints) -> None:
+    """Note what a branch's statement does to savepoints. Raises what `check_may_write` raises."""
+    head = list(islice(statement, 5))
+    if is_step_with_undo(branch) and may_write(chain(head, statement)):
+        check_may_write(branch)
+    words = [token for token in head if token.word != ";"]
+    actions = {
+        "SAVEPOINT": savepoints.begin,
+        "RELEASE": savepoints.release,
+        "ROLLBACK": savepoints.roll_back_to,
+    }
+    if words and words[0].word in actions:
+        actions[words[0].word](words[-1].name.lower())
 
 
 def changed_tables(statement: Iterator[Token]) -> list[TableName]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -22,6 +22,7 @@ from sqlalchemy import Connection
 from quorate.errors import BranchInUse, BranchLost, ConfigurationError, InvalidRequest
 from quorate.transactions.databases.guards import changed_tables, statements_in
 from quorate.transactions.databases.participant import Participant, Setup, Vote, driver_connection
+from quorate.transactions.databases.tokens import Token, tokens_of
 
 READ_TABLE: Final = "SELECT 1 FROM quorate_branches LIMIT 1"
 CREATE_TABLE: Final = (
@@ -84,9 +85,15 @@ class MySqlParticipant(Participant):
         self._setup = setup
         self._xid = _xid(name, setup.database)
 
-    def _check(self, connection: Connection, statement: str) -> None:
+    def has_written(self, connection: Connection) -> bool:
+        """Return whether the session may have changed a row."""
+        return _has_written(connection)
+
+    def _statements_in(self, text: str) -> Iterable[Iterator[Token]]:
         # Only the first statement is read for an end: in a branch, the server refuses any.
-        self._refuse_end(next(statements_in(statement, "mysql", backslashes=True)), statement)
+        return [tokens_of(text, "mysql", percent=False, backslashes=True)]
+
+    def _check(self, connection: Connection, statement: str) -> None:
         is_unclear = "\\" in statement and ";" in statement
         backslashes = not is_unclear or bool(_control(connection, BACKSLASHES)[0][0])
         for each in statements_in(statement, "mysql", backslashes=backslashes):

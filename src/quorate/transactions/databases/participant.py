@@ -9,18 +9,21 @@ from __future__ import annotations
 
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import tee
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Connection, event
 from sqlalchemy.engine.interfaces import DBAPIConnection
 
 from quorate.errors import BranchRefused, InvalidRequest, OutcomeUnknown
+from quorate.transactions.databases import raw_statements
 from quorate.transactions.databases.connections import ANSWER_SECONDS, IS_CUT
-from quorate.transactions.databases.guards import ends_transaction
+from quorate.transactions.databases.guards import ends_transaction, follow
 from quorate.transactions.databases.tokens import Token
+from quorate.transactions.savepoints import Savepoints, savepoints_of
 
 OPTION: Final = "quorate_branch"
 """The execution option by which events find the branch of their connection."""
@@ -76,6 +79,11 @@ class Participant(ABC):
         self.state = State.ACTIVE
         self.may_be_prepared = False
         """Until then, the server rolls the branch back by itself when its connection ends."""
+        self.limits_lock_waits = False
+        """Whether it may be in a deadlock that spans databases, which nothing else would end."""
+        self._savepoints = Savepoints()
+        self._observed: str | None = None
+        """The statement that is on its way from SQLAlchemy or Django to the driver."""
 
     def open(self, connection: Connection) -> None:
         """Begin the branch."""
@@ -89,6 +97,9 @@ class Participant(ABC):
         if not connection.in_transaction():
             connection.begin()
         connection.execution_options(**{OPTION: self})
+        self._savepoints = savepoints_of(connection)
+        raw = connection.connection.driver_connection
+        raw_statements.watch(raw, connection.dialect.driver, self._observe_raw)
 
     def prepare(self, connection: Connection, seconds: float) -> Vote:
         """Make the branch ready for either end. Raises BranchRefused if it can't be committed.
@@ -158,13 +169,31 @@ class Participant(ABC):
                 f"the branch {self.name} has ended: nothing more can run in this transaction"
             )
         self._check(connection, statement)
+        self._check_text(statement)
+        self._observed = statement
 
-    def _refuse_end(self, tokens: Iterator[Token], statement: str) -> None:
+    def _observe_raw(self, statement: str) -> None:
+        observed, self._observed = self._observed, None
+        if self.state is State.ACTIVE and statement != observed:
+            self._check_text(statement)
+
+    def has_written(self, connection: Connection) -> bool:
+        """Return whether a function that a query has called may have changed a row."""
+        del connection
+        return False
+
+    def _check_text(self, statement: str) -> None:
+        for each in self._statements_in(statement):
+            self._check_tokens(each, statement)
+
+    def _check_tokens(self, tokens: Iterator[Token], statement: str) -> None:
+        tokens, again = tee(tokens)
         if ends_transaction(tokens):
             raise InvalidRequest(
                 f"{' '.join(statement[:400].split())[:40]!r} is not possible in a branch of a "
                 "transaction: it ends together with the others"
             )
+        follow(again, self.name, self._savepoints)
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         """Return False if the driver reports that the branch's transaction has ended."""
@@ -189,8 +218,12 @@ class Participant(ABC):
     @abstractmethod
     def _begin(self, connection: Connection) -> None: ...
 
+    def _check(self, connection: Connection, statement: str) -> None:
+        """Do what needs the server before a statement of SQLAlchemy or Django."""
+        del connection, statement
+
     @abstractmethod
-    def _check(self, connection: Connection, statement: str) -> None: ...
+    def _statements_in(self, text: str) -> Iterable[Iterator[Token]]: ...
 
     @abstractmethod
     def _prepare(self, connection: Connection, seconds: float) -> Vote: ...

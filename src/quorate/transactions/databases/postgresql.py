@@ -14,7 +14,7 @@ import logging
 import math
 import struct
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -29,8 +29,9 @@ from quorate.errors import (
     InvalidRequest,
 )
 from quorate.transactions.databases.guards import statements_in
-from quorate.transactions.databases.participant import Participant, Setup, Vote, is_state
+from quorate.transactions.databases.participant import Participant, Setup, State, Vote, is_state
 from quorate.transactions.databases.postgresql_drivers import Driver, driver_of
+from quorate.transactions.databases.tokens import Token
 
 CREATE_TABLE: Final = (
     "CREATE TABLE IF NOT EXISTS quorate_branches "
@@ -43,6 +44,9 @@ FIND_TABLE: Final = (
     "AND has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'DELETE') "
     "AND NOT pg_is_in_recovery() ORDER BY c.oid LIMIT 1"
 )
+ASYNCHRONOUS_STANDBY: Final = (
+    "SELECT 1 FROM pg_stat_replication WHERE current_setting('synchronous_standby_names') = ''"
+)
 STARTED: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint::text"
 POOLED_LOCK_SECONDS: Final = 30
 """How long a branch behind a pooler waits for a lock, unless the server sets a limit.
@@ -50,6 +54,8 @@ POOLED_LOCK_SECONDS: Final = 30
 Those who wait for a prepared branch can hold all of the pooler's sessions. If that branch has lost
 its own, it can end only after one of them has given up.
 """
+DEADLOCK_SECONDS: Final = 50
+"""The same in a transaction with several branches and no timeout. It is MariaDB's default."""
 POOLED_SECONDS: Final = 150.0
 """Longer than PgBouncer lets a client wait for a session, by default."""
 SLOW_SECONDS: Final = 0.05
@@ -110,10 +116,26 @@ class PostgresParticipant(Participant):
             driver.execute("; ".join(statements))
         self._guard_commit(connection)
 
+    def has_written(self, connection: Connection) -> bool:
+        """Return whether the branch has changed or locked a row."""
+        return bool(self._driver.row("SELECT pg_current_xact_id_if_assigned()::text")[0])
+
+    def _statements_in(self, text: str) -> Iterable[Iterator[Token]]:
+        backslashes = "\\" in text and self._driver.reads_backslashes
+        return statements_in(text, "postgresql", backslashes=backslashes)
+
     def _check(self, connection: Connection, statement: str) -> None:
-        backslashes = "\\" in statement and self._driver.reads_backslashes
-        for each in statements_in(statement, "postgresql", backslashes=backslashes):
-            self._refuse_end(each, statement)
+        if not self.limits_lock_waits or self.state is not State.ACTIVE:
+            return
+        first = next(next(iter(self._statements_in(statement))), None)
+        # No query may come before SET TRANSACTION, and none runs in a failed transaction.
+        if first is not None and first.word not in {"SET", "ROLLBACK"}:
+            with suppress(Exception):  # the statement itself reports it
+                self._driver.execute(
+                    f"SELECT set_config('lock_timeout', '{DEADLOCK_SECONDS}s', true) "
+                    "WHERE current_setting('lock_timeout') = '0'"
+                )
+                self.limits_lock_waits = False
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         return self._driver.is_in_transaction
@@ -226,6 +248,11 @@ def check_server(connection: Connection) -> Setup:
             "%s can neither use nor create the table quorate_branches: if PostgreSQL restarts "
             "during a commit, its transaction may be parked. Grant the user CREATE on a schema",
             user,
+        )
+    if driver.row(ASYNCHRONOUS_STANDBY):
+        logger.warning(
+            "PostgreSQL replicates asynchronously, so a failover can lose its branch of a "
+            "committed transaction: set synchronous_standby_names"
         )
     table, schema = found or (0, "")
     setup = PostgresSetup(role=role, user=user, is_standby=is_standby, table=table, schema=schema)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from sqlalchemy import Connection
 
 from quorate.transactions.databases.guards import statements_in
 from quorate.transactions.databases.participant import Participant, Setup, Vote, driver_connection
+from quorate.transactions.databases.tokens import Token
 
 
 class QuorateSetup(Setup):
@@ -26,8 +27,8 @@ class QuorateParticipant(Participant):
         _driver(connection).begin("IMMEDIATE")
         self._guard_commit(connection)
 
-    def _check(self, connection: Connection, statement: str) -> None:
-        self._refuse_end(next(statements_in(statement, "sqlite", backslashes=False)), statement)
+    def _statements_in(self, text: str) -> Iterable[Iterator[Token]]:
+        return [next(statements_in(text, "sqlite", backslashes=False))]
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         return bool(_driver(connection).in_transaction)

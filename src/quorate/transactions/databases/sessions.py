@@ -6,12 +6,12 @@ connection nothing before its first flush.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, Function, TextClause, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import (
     AsyncConnection,
@@ -21,15 +21,20 @@ from sqlalchemy.ext.asyncio import (
     async_session,
     async_sessionmaker,
 )
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, scoped_session, sessionmaker
+from sqlalchemy.sql import visitors
 
 from quorate.errors import BranchRefused, InvalidRequest
+from quorate.transactions.current import UNDONE_TWICE, as_step_with_undo, check_may_write
 from quorate.transactions.databases.connections import (
     AnyConnection,
     AnyEngine,
     sync_connection,
     sync_engine,
 )
+from quorate.transactions.databases.participant import find_participant
+from quorate.transactions.databases.unsaved import unsaved
+from quorate.transactions.savepoints import Savepoints
 
 OPTION: Final = "quorate_sessions"
 """The execution option by which a session finds the `Sessions` of its connection."""
@@ -42,6 +47,10 @@ WITHOUT_EVENTS: Final = (
     "connection",
 )
 """The methods of a session by which a program can write unnoticed."""
+BLOCK_FAILED: Final = (
+    "a `with` block of a session failed after it had written: put what may fail into "
+    "session.begin_nested()"
+)
 AnySession: TypeAlias = Session | AsyncSession
 
 
@@ -73,13 +82,17 @@ class Sessions:
         self._engine = sync_engine(engine)
         self._connection = connection
         self._is_two_phase = is_two_phase
-        self._found: dict[Session, None] = {}
+        self._found: dict[Session, Savepoints] = {}
+        """Each with its own savepoints: it tells the connection of one only with a statement."""
         self._restores: dict[Session, Callable[[], None]] = {}
         """For the sessions that were enlisted themselves, what binds them to their engine again."""
         self._made: list[Session] = []
         self._written: set[Session] = set()
+        self._queries: dict[Session, list[Any]] = {}
+        self._before_step: set[object] | None = None
+        """While a step with an undo runs in the body's task, what the body has not flushed."""
         self._cleanups: list[Callable[[], object]] = []
-        self._failure: BaseException | None = None
+        self._failure: tuple[str, BaseException | None] | None = None
         sync_connection(connection).execution_options(**{OPTION: self})
 
     def __bool__(self) -> bool:
@@ -106,7 +119,7 @@ class Sessions:
         """Flush a session at the end of the body, or when the program closes it before."""
         if session in self._found:
             return
-        self._found[session] = None
+        self._found[session] = Savepoints()
         if not self._is_two_phase and session not in self._restores:
             return  # it commits and rolls back as it always does
         vars(session)[OWNER] = self
@@ -120,6 +133,64 @@ class Sessions:
             self._cleanups.append(partial(event.remove, session, name, self._note_write))
         if session in self._restores:  # only the whole transaction's commit counts
             self._cleanups.append(_mute(session))
+
+    @property
+    def savepoints(self) -> list[Savepoints]:
+        """Those of each session."""
+        return list(self._found.values())
+
+    def on_begin(self, session: Session, transaction: SessionTransaction) -> None:
+        """Note a session's transaction or savepoint."""
+        self.add(session)
+        if transaction.nested or transaction.parent is None:
+            self._found[session].begin(id(transaction))
+
+    def on_end(self, session: Session, transaction: SessionTransaction) -> None:
+        """Note that it has ended."""
+        if session in self._found:
+            self._found[session].release(id(transaction))
+
+    def on_rollback(self, session: Session) -> None:
+        """Note that the innermost one is rolled back, unless that only ends the session's reads."""
+        transaction = session.get_nested_transaction() or session.get_transaction()
+        if transaction is not None and session in self._found:
+            is_block = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
+            if is_block or unsaved(session):
+                self._found[session].roll_back_to(id(transaction))
+
+    @contextmanager
+    def during_step(self) -> Iterator[None]:
+        """Raise InvalidRequest if a step with an undo leaves changes for the body to flush."""
+        self._before_step = {each for session in self._found for each in unsaved(session)}
+        try:
+            yield
+        finally:
+            if any(map(self._has_changes_of_step, self._found)):
+                self._failure = UNDONE_TWICE, None
+            self._before_step = None
+        if self._failure == (UNDONE_TWICE, None):
+            raise InvalidRequest(UNDONE_TWICE)
+
+    def _has_changes_of_step(self, session: Session) -> bool:
+        return not unsaved(session) <= (self._before_step or set())
+
+    @contextmanager
+    def flushing(self, session: Session) -> Iterator[None]:
+        """Let a step's query flush what the body has changed, but not what the step has."""
+        if self._before_step is None:
+            yield
+            return
+        if self._has_changes_of_step(session):
+            raise InvalidRequest(UNDONE_TWICE)
+        flushed = unsaved(session)
+        with as_step_with_undo(""):
+            yield
+        self._before_step -= flushed
+
+    def before_commit(self) -> None:
+        """Refuse the commit of a step with an undo: its queries may have called what writes."""
+        if (participant := find_participant(sync_connection(self._connection))) is not None:
+            check_may_write(participant.name)
 
     def bind_for(self, session: Session, chosen: Engine | Connection) -> Engine | Connection:
         """Return the connection in place of the engine that a session's own `get_bind` chose."""
@@ -141,12 +212,25 @@ class Sessions:
 
     def block_failed(self, session: Session, error: BaseException) -> None:
         """Drop what a session holds. With two phases, what it has written can't be dropped."""
-        if self._is_two_phase and session in self._written:
-            self._failure = error
+        if self._is_two_phase and (session in self._written or self._has_written_by_query(session)):
+            self._failure = BLOCK_FAILED, error
         if self._is_two_phase:
+            self.on_rollback(session)
             session.expunge_all()
         else:
             session.rollback()
+
+    def _has_written_by_query(self, session: Session) -> bool:
+        parts = (part for each in self._queries.get(session, ()) for part in visitors.iterate(each))
+        # The functions that SQLAlchemy knows have subclasses, and only read.
+        if not any(type(x) in {Function, TextClause} or getattr(x, "is_dml", 0) for x in parts):
+            return False
+        connection = sync_connection(self._connection)
+        participant = find_participant(connection)
+        try:
+            return participant is not None and participant.has_written(connection)
+        except Exception:  # noqa: BLE001  the branch has failed, with an error of its driver
+            return True
 
     def may_write(self, session: Session) -> None:
         """Note that a session writes in a way that has no event."""
@@ -157,14 +241,13 @@ class Sessions:
             self._written.add(about)
         elif not about.is_select:
             self._written.add(about.session)
+        elif about.session not in self._written:
+            self._queries.setdefault(about.session, []).append(about.statement)
 
     def flush(self) -> None:
         """Write what the sessions still hold. Raises BranchRefused, and the database's errors."""
         if self._failure is not None:
-            raise BranchRefused(
-                "a `with` block of a session failed after it had written: put what may fail into "
-                "session.begin_nested()"
-            ) from self._failure
+            raise BranchRefused(self._failure[0]) from self._failure[1]
         for session in list(self._found):
             transaction: Any = session.get_transaction()
             if transaction is None:
@@ -228,6 +311,14 @@ def _watched(kind: Any) -> Any:
     def get_bind(session: Session, *arguments: Any, **named: Any) -> Any:
         return vars(session)[OWNER].bind_for(session, kind.get_bind(session, *arguments, **named))
 
+    def flush(session: Session, *arguments: Any, **named: Any) -> None:
+        with vars(session)[OWNER].flushing(session):
+            kind.flush(session, *arguments, **named)
+
+    def commit(session: Session) -> None:
+        vars(session)[OWNER].before_commit()
+        kind.commit(session)
+
     def writing(name: str) -> Callable[..., Any]:
         def method(session: Session, *arguments: Any, **named: Any) -> Any:
             vars(session)[OWNER].may_write(session)
@@ -236,6 +327,7 @@ def _watched(kind: Any) -> Any:
         return method
 
     blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
+    blocking |= {"flush": flush, "commit": commit}
     blocking |= {name: writing(name) for name in WITHOUT_EVENTS}
     methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
@@ -298,12 +390,29 @@ def _binds(session: Session) -> Any:
     return getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # before 2.1
 
 
+def _owners(session: Session) -> set[Sessions]:
+    binds = (session.bind, *_binds(session).values())
+    connections = (each for each in binds if isinstance(each, Connection | AsyncConnection))
+    options = (sync_connection(each).get_execution_options() for each in connections)
+    return {each[OPTION] for each in options if OPTION in each}
+
+
 @event.listens_for(Session, "after_transaction_create")
-def _on_begin(session: Session, _: SessionTransaction) -> None:
-    for bind in (session.bind, *_binds(session).values()):
-        if isinstance(bind, Connection | AsyncConnection):
-            with suppress(KeyError):
-                sync_connection(bind).get_execution_options()[OPTION].add(session)
+def _on_begin(session: Session, transaction: SessionTransaction) -> None:
+    for owner in _owners(session):
+        owner.on_begin(session, transaction)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _on_end(session: Session, transaction: SessionTransaction) -> None:
+    for owner in _owners(session):
+        owner.on_end(session, transaction)
+
+
+@event.listens_for(Session, "after_rollback")
+def _on_rollback(session: Session) -> None:
+    for owner in _owners(session):
+        owner.on_rollback(session)
 
 
 @event.listens_for(Session, "after_begin")

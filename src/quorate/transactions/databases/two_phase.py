@@ -126,6 +126,10 @@ class Branch:
         if self._work.may_be_prepared and self._work.state is not State.ENDED:
             await rollback_branch(self._engine, self._work.name)
 
+    def limit_lock_waits(self) -> None:
+        """Let its further statements give up waiting for a lock, unless the server has a limit."""
+        self._work.limits_lock_waits = True
+
     def cut_if_open(self) -> None:
         """Cut the connection, unless the branch is being prepared or was."""
         if self._work.state is State.ACTIVE:

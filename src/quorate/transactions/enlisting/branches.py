@@ -70,6 +70,13 @@ class Branches:
         self._open.setdefault(transaction, {})[part] = branch
         return branch
 
+    def limit_lock_waits(self, transaction: str) -> None:
+        """Bound the waits of a transaction with several branches: no server sees its deadlocks."""
+        branches = self._open.get(transaction, {})
+        for branch in branches.values() if len(branches) > 1 else ():
+            if not isinstance(branch, DatabaseBranch):
+                branch.limit_lock_waits()
+
     async def prepare(self, transaction: str, part: int, seconds: float) -> str | None:
         """Prepare a branch of this process. Return its mark, or None if it has nothing to commit.
 

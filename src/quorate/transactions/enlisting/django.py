@@ -82,6 +82,7 @@ class LentConnection:
             # Old undo records are deleted meanwhile, and SQLite fails a reader that must wait.
             wrapper.transaction_mode = vars(wrapper).get("transaction_mode") or "IMMEDIATE"
             wrapper._set_autocommit = lambda _: None  # noqa: SLF001  the driver must never commit
+            wrapper.set_autocommit = self._set_autocommit
             wrapper.run_and_clear_commit_hooks = self._keep_hooks
             wrapper.on_commit = self._on_commit
             wrapper.commit = self._commit
@@ -132,6 +133,11 @@ class LentConnection:
     def _keep_hooks(self) -> None:
         self._hooks += self.wrapper.run_on_commit
         self.wrapper.run_on_commit = []
+
+    def _set_autocommit(self, autocommit: bool, *arguments: Any, **named: Any) -> None:  # noqa: FBT001  Django's arguments
+        type(self.wrapper).set_autocommit(self.wrapper, autocommit, *arguments, **named)
+        if not autocommit:
+            self.wrapper.connection.begin_block()
 
     def _commit(self) -> None:
         try:

@@ -9,13 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.errors import InvalidRequest
 from quorate.runtime.concurrency.tasks import TaskScope, current_owner
 from quorate.sql.client.database import Database
+from quorate.transactions.current import as_step_with_undo
 from quorate.transactions.enlisting.engines import Engines, django_support
+from quorate.transactions.savepoints import Savepoints, is_used_here, savepoints_of
 from quorate.transactions.steps.caller import find_call
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
@@ -136,6 +139,24 @@ class Enlistments:
         found = self._aliases.get((alias, find_call()))
         return None if found is None or found.django is None else found.django.wrapper
 
+    def savepoints(self) -> Iterator[Savepoints]:
+        """Give those of the caller's connections and sessions. Other tasks have their own."""
+        for each in self._all:
+            blocking = getattr(each.connection, "sync_connection", each.connection)
+            for found in (savepoints_of(blocking), *(each.sessions.savepoints if each.sessions else ())):
+                if each.owner is current_owner() or is_used_here(found):
+                    yield found
+
+    @contextmanager
+    def step_with_undo(self, transaction: str) -> Iterator[None]:
+        """Keep the body, which is a step with an undo, from writing to the enlisted databases."""
+        with as_step_with_undo(transaction), ExitStack() as stack:
+            for each in self._all:
+                # Other tasks may change their sessions meanwhile.
+                if each.sessions is not None and each.owner is current_owner():
+                    stack.enter_context(each.sessions.during_step())
+            yield
+
     async def leave(self, error: BaseException | None, end: Callable[..., Awaitable[None]]) -> None:
         """Flush the ORMs, `end` the transaction as `__aexit__` does, and tell them the outcome.
 
@@ -225,7 +246,7 @@ class Enlistments:
             if each.database == name and each.undo == undo:
                 return each.connection
         connection = await self._open_branch(database, name, undo)
-        self._all.append(_Enlisted(name, database, undo, None, connection))
+        self._all.append(_Enlisted(name, database, undo, current_owner(), connection))
         return connection
 
     async def _django(self, alias: str, *, undo: bool) -> Any:

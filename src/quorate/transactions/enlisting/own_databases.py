@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from quorate.errors import PermissionDenied, QuorateError
 from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database, Transaction
+from quorate.transactions.databases.guards import follow, statements_in
+from quorate.transactions.savepoints import savepoints_of
 
 
 class Vote(NamedTuple):
@@ -25,6 +29,27 @@ class DatabaseBranch:
         self._database = database
         self._name = name
         self._may_be_prepared = False
+        methods = vars(self.connection)
+        for method in ("execute", "executemany"):
+            methods[method] = partial(self._execute, getattr(self.connection, method))
+        methods["batch"] = partial(self._batch, self.connection.batch)
+
+    async def _execute(
+        self, execute: Callable[..., Awaitable[Any]], sql: str, *arguments: Any, **named: Any
+    ) -> Any:
+        self._follow(sql)
+        return await execute(sql, *arguments, **named)
+
+    async def _batch(self, batch: Callable[..., Awaitable[Any]], statements: Iterable[Any]) -> Any:
+        statements = list(statements)
+        for each in statements:
+            self._follow(each[0] if isinstance(each, tuple | list) else each)
+        return await batch(statements)
+
+    def _follow(self, sql: object) -> None:
+        if isinstance(sql, str):  # the database's client refuses anything else
+            statement = next(statements_in(sql, "sqlite", backslashes=False))
+            follow(statement, self._name, savepoints_of(self.connection))
 
     async def prepare(self, seconds: float) -> Vote:
         """Let the branch wait for the decision. It waits for no lock, so it needs no deadline."""

@@ -44,7 +44,7 @@ class Outbox:
     def __init__(self, store: Store, identifier: str) -> None:
         self._store = store
         self._id = identifier
-        self._pending: list[_Pending] = []
+        self._pending: dict[int, _Pending] = {}
         self._runs: dict[str, tuple[int, str]] = {}
 
     def add(
@@ -71,7 +71,11 @@ class Outbox:
                 f"the message is {message[5]} bytes, but the limit in a transaction is {limit}"
             )
         run = self.note_receiver(order, destination.name)
-        self._pending.append(_Pending(number, destination, message, order, run))
+        self._pending[number] = _Pending(number, destination, message, order, run)
+
+    def remove(self, number: int) -> None:
+        """Drop a message."""
+        del self._pending[number]
 
     def note_receiver(self, order: str, topic: str = "") -> int:
         """Note who gets the next message of an order, and return the number of its run."""
@@ -83,7 +87,7 @@ class Outbox:
     async def parts(self) -> dict[int, Part]:
         """Return the parts by their numbers. Missing topics are created. Raises QuorateError."""
         topics: dict[str, TopicRecord] = {}
-        for each in self._pending:
+        for each in self._pending.values():
             if each.destination.name not in topics:
                 # Not from the cache: after the decision, it is too late for a refusal.
                 topics[each.destination.name], _ = await each.destination.create()
@@ -105,7 +109,7 @@ class Outbox:
         batches: list[_Batch] = []
         last: dict[str, _Batch] = {}
         room = min(BATCH_BYTES, self._store.limits_value_bytes - 2 * PART_RESERVE_BYTES)
-        for each in self._pending:
+        for each in self._pending.values():
             key, value, headers, time, _, size = each.message
             topic = topics[each.destination.name]
             index = partition_of(self._id.encode() if key is None else key, len(topic.shards))

@@ -36,7 +36,7 @@ from quorate.transactions.steps.functions import (
     wants_result,
 )
 from quorate.transactions.steps.outages import is_outage
-from quorate.transactions.steps.own_sessions import own_app_context, remove_thread_sessions
+from quorate.transactions.steps.own_sessions import own_app_context, own_thread_sessions
 from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
@@ -292,11 +292,8 @@ async def _run(
     action: Action | None,
 ) -> object:
     def blocking() -> object:
-        try:
-            with own_app_context():
-                return function(*arguments, **named)
-        finally:
-            remove_thread_sessions(function)
+        with own_thread_sessions(function), own_app_context():
+            return function(*arguments, **named)
 
     with entered(call), span(call, shown(function)):
         if inspect.iscoroutinefunction(function):

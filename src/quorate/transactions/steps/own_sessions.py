@@ -7,12 +7,14 @@ shared session, its commit would also commit what a failed body or an earlier tr
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from types import ModuleType
 from typing import Any, Final
+
+from quorate.errors import InvalidRequest
 
 _app: Final[ContextVar[Any]] = ContextVar("quorate.transactions.flask", default=None)
 
@@ -37,16 +39,45 @@ def own_app_context() -> Iterator[None]:
     vars(context.g).update(
         {key: each for key, each in [*given.items()] if not hasattr(each, "close")}
     )
-    with context:
+    scoped = getattr(app.extensions.get("sqlalchemy"), "session", None)
+    with context, _committing(lambda: [] if scoped is None else [scoped]):
         yield
 
 
-def remove_thread_sessions(function: object) -> None:
-    """Remove this thread's sessions from the `scoped_session`s that a function's module knows."""
-    if "sqlalchemy.orm" in sys.modules:
-        for scoped in _scoped_by_thread(sys.modules.get(getattr(function, "__module__", ""))):
+@contextmanager
+def own_thread_sessions(function: object) -> Iterator[None]:
+    """Remove this thread's sessions from the `scoped_session`s that a function's module knows.
+
+    That is done after the body. Raises InvalidRequest if it would drop what the body has changed.
+    """
+
+    def known() -> list[Any]:
+        module = sys.modules.get(getattr(function, "__module__", ""))
+        return _scoped_by_thread(module) if "sqlalchemy.orm" in sys.modules else []
+
+    try:
+        with _committing(known):
+            yield
+    finally:
+        for scoped in known():
             with suppress(Exception):  # its connection is broken
                 scoped.remove()
+
+
+@contextmanager
+def _committing(scoped_sessions: Callable[[], list[Any]]) -> Iterator[None]:
+    """Raise InvalidRequest if the body ends with uncommitted changes in one of these."""
+    if "sqlalchemy.orm" not in sys.modules:
+        yield
+        return
+    from quorate.transactions.databases.unsaved import has_uncommitted
+
+    yield
+    if any(each.registry.has() and has_uncommitted(each()) for each in scoped_sessions()):
+        raise InvalidRequest(
+            "the function has returned with changes in its session, which would be lost: call "
+            "commit() or rollback() in it"
+        )
 
 
 @lru_cache(maxsize=1024)

@@ -37,6 +37,7 @@ from quorate.transactions.databases.connections import (
 from quorate.transactions.databases.undo import driver, records, restore, triggers
 from quorate.transactions.databases.undo.queries import DIALECTS, Catalog, Queries, batches
 from quorate.transactions.databases.undo.session import Begin, Session
+from quorate.transactions.savepoints import savepoints_of
 
 Claim = Callable[[int, Sequence[str]], Awaitable[None]]
 """Keeps the rows of a local commit from other transactions. Raises if another one has any."""
@@ -127,7 +128,8 @@ async def open_undoable(engine: AnyEngine, transaction: str, claim: Claim) -> Un
     try:
         blocking = sync_connection(connection)
         _check_transactional(blocking)
-        session = Session(Queries(blocking, catalog), transaction, _beginner(engine, claim))
+        queries, begin = Queries(blocking, catalog), _beginner(engine, claim)
+        session = Session(queries, transaction, begin, savepoints_of(blocking))
         driver.record(blocking, session)
     except BaseException:
         await discard(connection)

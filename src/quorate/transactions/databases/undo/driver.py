@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NoReturn, Self
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, event
 
 from quorate.errors import InvalidRequest
 from quorate.transactions.databases.undo.executions import Outcome
@@ -46,6 +46,13 @@ def record(connection: Connection, session: Session) -> None:
     own["_dbapi_connection"] = PooledProxy(connection.connection, session)
     # SQLAlchemy would replace a lost connection with one that nobody records.
     own["_revalidate_connection"] = _refuse_reconnection
+
+    def on_rollback(rolled_back: Connection) -> None:
+        is_block = rolled_back._trans_context_manager is not None  # noqa: SLF001  nothing public tells
+        session.begin_local(is_unit=is_block)
+
+    event.listen(connection, "begin", lambda _: session.begin_local())
+    event.listen(connection, "rollback", on_rollback)
 
 
 def _refuse_reconnection() -> NoReturn:
@@ -103,6 +110,10 @@ class ConnectionProxy(_Proxy):
         """Return a cursor whose changes are recorded."""
         self._session.check_open()
         return CursorProxy(self._real.cursor(*arguments, **named), self._session)
+
+    def begin_block(self) -> None:
+        """Note that the program begins a block which commits or rolls back as a whole."""
+        self._session.begin_local(is_unit=True)
 
     def commit(self) -> None:
         """Commit, together with the record by which the changes can be undone."""

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorate.errors import InvalidRequest, TransactionConflict
+from quorate.transactions.current import check_may_write
 from quorate.transactions.databases.roles import as_role
 from quorate.transactions.databases.undo import (
     given_keys,
@@ -25,6 +26,7 @@ from quorate.transactions.databases.undo.functions import Functions
 from quorate.transactions.databases.undo.queries import NO_LIMIT, Queries, sqlstate
 from quorate.transactions.databases.undo.statements import Kind, Statement, analyse
 from quorate.transactions.databases.undo.tables import Reference, Table, refuse
+from quorate.transactions.savepoints import Savepoints
 
 Begin: TypeAlias = Callable[[Any, int, Sequence[str]], Callable[[], None]]
 """Begins to claim the rows of a local commit, and returns what waits for the end of that."""
@@ -35,6 +37,8 @@ ABOUT_THE_LAST: Final = {
     "sqlite": ({"CHANGES"}, set[str]()),
 }
 """The functions, and the words of SHOW and of variables, that tell about the last change."""
+LOCAL: Final = None
+"""The name of the local transaction among its savepoints."""
 LOCK_TIMEOUT: Final = 1205
 ROLLED_BACK: Final = (1213, 1206, 1020)
 """InnoDB's errors for a deadlock, too many locks, and a row that is newer than the snapshot."""
@@ -61,7 +65,13 @@ def _asks_about_the_last(statement: Statement) -> bool:
 class Session:
     """The local transactions of one connection."""
 
-    def __init__(self, queries: Queries, transaction: str, claim: Begin) -> None:
+    def __init__(
+        self, queries: Queries, transaction: str, claim: Begin, savepoints: Savepoints
+    ) -> None:
+        self._savepoints = savepoints
+        self._is_unit = False
+        """Whether the local transaction is a block of the program, or has tried to write. The
+        rollback of any other only ends its reads, and cancels no message."""
         self.queries = queries
         self.number = 0
         """How many local transactions have changed something, or have tried to."""
@@ -83,6 +93,18 @@ class Session:
         self._references: dict[Table, list[Reference]] = {}
         self._is_fresh = True
         """Whether nothing has run yet, so that a rollback loses nothing."""
+
+    def begin_local(self, *, is_unit: bool = False) -> None:
+        """Note that a local transaction is open, with which messages and keys are rolled back."""
+        self._is_unit |= is_unit
+        if not self._savepoints.open:
+            self._savepoints.begin(LOCAL)
+
+    def _end_local(self, *, is_committed: bool) -> None:
+        if self._is_unit and not is_committed:
+            self._savepoints.roll_back_to(LOCAL)
+        self._savepoints.release(LOCAL)
+        self._is_unit = False
 
     @property
     def has_work(self) -> bool:
@@ -116,7 +138,9 @@ class Session:
         execution = Execution(self.queries, self.changes, statement, cursor, parameters)
         try:
             why = self._needs_triggers(statement)
+            self.begin_local(is_unit=bool(why) or statement.kind in CHANGING)
             if why or statement.kind in CHANGING:
+                check_may_write(self._transaction)
                 self._begin()
                 self._change(execution, why)
                 return execution.outcome
@@ -160,6 +184,8 @@ class Session:
         if not why and statement.kind is Kind.READ:
             yield
             return
+        check_may_write(self._transaction)
+        self.begin_local(is_unit=True)
         self._begin()
         with triggers.recording(self.queries, self.changes, statement, why or "it is streamed"):
             yield
@@ -172,16 +198,19 @@ class Session:
         try:
             self._record(changes)
         except BaseException:
+            self._end_local(is_committed=False)
             # At once: nobody should wait for the local locks while this one waits for others.
             with suppress(self.queries.error):
                 self.queries.driver.rollback()
             raise
         self.queries.driver.commit()
+        self._end_local(is_committed=True)
 
     def rollback(self) -> None:
         """Roll back the local transaction."""
         if not self.is_closed:
             self.reset()
+            self._end_local(is_committed=False)
             self.queries.driver.rollback()
 
     def _record(self, changes: Changes) -> None:
@@ -245,10 +274,13 @@ class Session:
         as_it_is()
         if statement.kind is Kind.SAVEPOINT:
             changes.savepoint(name)
+            self._savepoints.begin(name)
         elif statement.kind is Kind.RELEASE:
             changes.release(name)
+            self._savepoints.release(name)
         elif statement.kind is Kind.ROLLBACK:
             changes.roll_back_to(name)
+            self._savepoints.roll_back_to(name)
         if (
             statement.kind is Kind.ROLLBACK
             or "set_config" in statement.names
@@ -392,6 +424,7 @@ class Session:
             self.changes.failure = f"a statement failed halfway ({error!r})"
         if isinstance(error, self.queries.error) and self._was_rolled_back(error):
             self.reset()
+            self._savepoints.roll_back_to(LOCAL)
 
     def _was_rolled_back(self, error: Exception) -> bool:
         """Return whether the database has ended the whole transaction, as after a deadlock."""

@@ -1,0 +1,100 @@
+"""Ties what a transaction is asked to do to the savepoints that are open meanwhile.
+
+A message or a key is like a row on the connections that its caller uses: it is rolled back with
+their savepoints. It does no I/O: connections and sessions report what they do.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Hashable, Iterable
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Final
+
+ATTRIBUTE: Final = "quorate_savepoints"
+
+_used: Final[ContextVar[tuple[weakref.ref[Savepoints], ...]]] = ContextVar(
+    "quorate.transactions.savepoints", default=()
+)
+"""Those in which this task or thread, or the one that started it, has begun a savepoint."""
+
+
+@dataclass
+class _Effect:
+    is_rolled_back: bool = False
+
+
+@dataclass
+class _Savepoint:
+    name: Hashable
+    effects: list[_Effect] = field(default_factory=list)
+
+
+class Savepoints:
+    """The open savepoints of one connection or session. Unknown names are ignored."""
+
+    def __init__(self) -> None:
+        self.open: list[_Savepoint] = []
+
+    def begin(self, name: Hashable) -> None:
+        """Note a savepoint."""
+        self.open.append(_Savepoint(name))
+        if weakref.ref(self) not in (used := _used.get()):
+            _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
+
+    def release(self, name: Hashable) -> None:
+        """End a savepoint and all later ones. The one around them gets their effects."""
+        ended = self._take(name)
+        if self.open:
+            self.open[-1].effects += (effect for each in ended for effect in each.effects)
+
+    def roll_back_to(self, name: Hashable) -> None:
+        """Roll back the effects since a savepoint, which stays open."""
+        if ended := self._take(name):
+            self.open.append(_Savepoint(name))
+        for each in ended:
+            for effect in each.effects:
+                effect.is_rolled_back = True
+
+    def _take(self, name: Hashable) -> list[_Savepoint]:
+        for index in reversed(range(len(self.open))):
+            if self.open[index].name == name:
+                self.open, ended = self.open[:index], self.open[index:]
+                return ended
+        return []
+
+
+def savepoints_of(holder: object) -> Savepoints:
+    """Return the savepoints of a blocking connection or session."""
+    found: Savepoints = vars(holder).get(ATTRIBUTE) or vars(holder).setdefault(
+        ATTRIBUTE, Savepoints()
+    )
+    return found
+
+
+def is_used_here(savepoints: Savepoints) -> bool:
+    """Return whether the caller has begun one of these savepoints, or was started inside one."""
+    return weakref.ref(savepoints) in _used.get()
+
+
+class Effects:
+    """What one transaction was asked to do inside of savepoints."""
+
+    def __init__(self, of_caller: Callable[[], Iterable[Savepoints]]) -> None:
+        self._of_caller = of_caller
+        self._tied: list[tuple[_Effect, Callable[[], object]]] = []
+
+    def tie(self, cancel: Callable[[], object]) -> None:
+        """Let `cancel_rolled_back` call a function if a savepoint of the caller is rolled back."""
+        if innermost := [last for each in self._of_caller() for last in each.open[-1:]]:
+            effect = _Effect()
+            self._tied.append((effect, cancel))
+            for savepoint in innermost:
+                savepoint.effects.append(effect)
+
+    def cancel_rolled_back(self) -> None:
+        """Cancel what was rolled back since the last call, the latest first."""
+        for index in reversed(range(len(self._tied))):
+            if self._tied[index][0].is_rolled_back:
+                self._tied.pop(index)[1]()
