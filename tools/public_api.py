@@ -14,7 +14,7 @@ MODULES: Final = (
     *(f"quorate.discovery.{name}" for name in ("aiohttp", "grpc", "httpx")),
     *("quorate.sql", "quorate.transactions", "quorate.testing", "quorate.testing.contract"),
     *(f"quorate.transactions.{name}" for name in ("participant", "headers", "logs")),
-    *(f"quorate.transactions.{name}" for name in ("grpc", "celery")),
+    *(f"quorate.transactions.{name}" for name in ("grpc", "celery", "alembic")),
 )
 """What programs import from."""
 LOW_LEVEL: Final = (

@@ -227,7 +227,7 @@ def test_each_store_ends_only_the_branches_that_it_owns(
             engines = client.transactions._engines
             part = Part(PartKind.TWO_PHASE, PartState.DONE, action="bank")
             known = await left_by_the_dead(client, Phase.OPEN, part) if is_recorded else None
-            name = await engines.part_name(known or uuid4().hex[:26], 1)
+            name = await engines.part_name(known or client.transaction().id, 1)
         with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             for statement in ("BEGIN", f"PREPARE TRANSACTION '{name}'"):
                 connection.exec_driver_sql(statement)

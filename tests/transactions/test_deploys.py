@@ -56,6 +56,8 @@ UNFIT = {
     "@dataclass\nclass Order:\n total: int = 0": "no longer exists, and total may be its new name",
     "@dataclass\nclass Order:\n total: int = 0\n def __post_init__(self): ...": "no longer exists",
     "class Address(BaseModel):\n town: str = ''": "city no longer exists",
+    "class Address(BaseModel): ...": "has no field city",
+    "@dataclass\nclass Order: ...": "has no field amount",
 }
 FIT = [
     "async def ship(n, by, address, fast=False): ...",
@@ -63,7 +65,6 @@ FIT = [
     "async def ship(number: float, carrier: str | None, to: Address): ...",
     "async def receipt(order, result): ...",
     "@dataclass\nclass Order:\n amount: int\n tax: int = 0",
-    "class Address(BaseModel): ...",
 ]
 
 
@@ -208,3 +209,45 @@ def test_an_end_needs_the_headers_that_its_process_had(tmp_path, monkeypatch, ca
 
     with suppress(LookupError):
         asyncio.run(main())
+
+
+CLASSES = {
+    "dataclass": "@dataclass\nclass Refund:",
+    "slots": "@dataclass(slots=True)\nclass Refund:",
+    "attrs": "import attrs\n@attrs.define\nclass Refund:",
+    "pydantic": "class Refund(BaseModel):",
+    "msgspec": "import msgspec\nclass Refund(msgspec.Struct):",
+    "named tuple": "from typing import NamedTuple\nclass Refund(NamedTuple):",
+    "typed dict": "from typing import TypedDict\nclass Refund(TypedDict):",
+}
+
+
+@pytest.mark.parametrize("kind", CLASSES)
+def test_an_old_worker_leaves_a_new_field_to_others(release, kind: str) -> None:
+    old = f"async def pay(refunds): ...\n{CLASSES[kind]}\n order: int\n"
+    typed = "pay.__annotations__['refunds'] = dict[str, list[Refund | None]]"
+
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            shop, plan = release(f"{old} percent: int\n{typed}"), Plan()
+            plan.step(shop.pay, {"kim": [None, shop.Refund(order=7, percent=10)]})
+            await client.transactions.start(plan, here=False)
+            assert await client.transactions.check() == []
+            release(old + typed)
+            (misfit,) = await client.transactions.check()
+            assert "percent" in misfit.reason
+
+    asyncio.run(main())
+
+
+def test_the_results_of_finished_transactions_are_checked(release) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            async with client.transaction("order") as tx:
+                tx.set_result(release("").Order(3))
+            assert await client.transactions.check() == []
+            release("del Order")
+            (misfit,) = await client.transactions.check()
+            assert (misfit.name, misfit.phase) == ("order", "committed")
+
+    asyncio.run(main())

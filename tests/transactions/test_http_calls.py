@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 import traceback
@@ -15,12 +16,17 @@ from itertools import count
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
+import aiohttp
+import httpx
 import pytest
+import requests
 from pydantic import BaseModel, Field
 
 from quorate import Client
 from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
-from quorate.transactions import Service
+from quorate.transactions import Call, Operation, Service
+from quorate.transactions.headers import transaction_auth, transaction_client_middleware
+from quorate.transactions.steps.caller import entered
 
 
 class Got(NamedTuple):
@@ -149,3 +155,25 @@ def test_errors_show_no_password_and_no_query(client, server, rest: str) -> None
     with pytest.raises((ServiceRefused, ServiceFailed)) as caught, client.transaction() as tx:
         tx.run(url)
     assert secret not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", ["httpx", "async httpx", "requests", "aiohttp"])
+def test_a_request_that_equals_a_successful_one_is_refused(server, library: str) -> None:
+    async def send(method: str, url: str) -> None:
+        if library == "aiohttp":
+            async with aiohttp.ClientSession(middlewares=[transaction_client_middleware]) as own:
+                (await own.request(method, url, json=1)).close()
+        elif library == "async httpx":
+            async with httpx.AsyncClient(auth=transaction_auth, verify=False) as own:
+                await own.request(method, url, json=1)
+        else:
+            module = httpx if library == "httpx" else requests
+            module.request(method, url, json=1, auth=transaction_auth, verify=False, timeout=60)
+
+    with entered(Call("t", 1, Operation.ACT)):
+        for method, query in [("GET", ""), ("POST", "?status=503")] * 2 + [("POST", "")]:
+            asyncio.run(send(method, f"{server.url}/line{query}"))
+        with pytest.raises(InvalidRequest, match="two equal requests"):
+            asyncio.run(send("POST", f"{server.url}/line"))
+    assert len(server.got) == 5

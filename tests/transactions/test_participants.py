@@ -18,7 +18,7 @@ import pytest
 from pydantic import BaseModel, Field
 from sqlalchemy import Connection, Engine, create_engine, text
 
-from quorate.errors import ServiceRefused
+from quorate.errors import ServiceFailed, ServiceRefused
 from quorate.transactions import Operation, current_call
 from quorate.transactions.call import Call
 from quorate.transactions.databases.barrier import Barrier
@@ -301,3 +301,72 @@ def test_each_participant_keeps_its_calls_for_its_own_time(engine: Engine) -> No
     with engine.connect() as connection:
         names = set(connection.scalars(text("SELECT name FROM quorate_calls")))
     assert names == {"long", "short too"}
+
+
+def test_a_second_call_with_equal_arguments_in_one_request_is_refused(engine: Engine) -> None:
+    give, booking = participant(engine, undo=cancel)(book), Booking(owner="kim", amount=1)
+    for _ in range(2):
+        with serving(headers_of("t", "act")):
+            give(booking)
+            with pytest.raises(ServiceRefused, match="equal arguments"):
+                give(booking)
+    with serving(headers_of("t", "undo")):
+        give(booking)
+        give(booking)
+    assert balances(engine) == {}
+
+
+@pytest.mark.parametrize("operation", ["act", "confirm", "undo"])
+def test_a_late_copy_of_a_call_that_has_failed_does_not_run(engine, operation: str) -> None:
+    errors: list[Exception] = []
+
+    def book_if_in_stock(connection: Connection, booking: Booking) -> None:
+        book(connection, booking)
+        if errors:
+            raise errors.pop()
+
+    give = participant(engine, undo=book_if_in_stock, confirm=book_if_in_stock)(book_if_in_stock)
+
+    def deliver(operation: str, sent_at: int) -> None:
+        with serving({**headers_of("t", operation), "quorate-sent": str(sent_at)}):
+            give(Booking(owner="kim", amount=1))
+
+    if operation != "act":
+        deliver("act", 1)
+    before = balances(engine).get("kim", 0)
+    errors += [LookupError("sold out"), ConnectionError()]
+    for kind in (ConnectionError, LookupError):  # after an outage, the same try may come again
+        with pytest.raises(kind):
+            deliver(operation, 3)
+    for late in (2, 3):
+        with pytest.raises(ServiceFailed, match="already failed"):
+            deliver(operation, late)
+    assert balances(engine).get("kim", 0) == before
+    deliver(operation, 4)
+    assert balances(engine) == {"kim": before + 1}
+
+
+def test_a_moved_participant_neither_acts_again_nor_skips_its_undo(engine: Engine) -> None:
+    booking = Booking(owner="kim", amount=1)
+    with serving(headers_of("t", "act", "route-0.body")):
+        participant(engine, name="then:book")(book)(booking)
+    with engine.begin() as connection:
+        connection.execute(text("UPDATE quorate_calls SET result = replace(result, 'then', 'old')"))
+    for operation, request in (("act", "route-0.body"), ("undo", "other-0.body")):
+        with (
+            serving(headers_of("t", operation, request)),
+            pytest.raises(ServiceRefused, match="name='old:book'"),
+        ):
+            participant(engine, undo=cancel, name="now:book")(book)(booking)
+
+
+def test_an_undo_does_not_end_the_action_for_another_item(engine: Engine) -> None:
+    undone: list[str] = []
+    hold = participant(engine, undo=lambda _, line: undone.append(line["item"]))(lambda *_: None)
+    with serving(headers_of("t", "act", "hold-0.a")):
+        hold({"item": "tea", "count": 2})
+    with serving(headers_of("t", "undo", "free-0.b")), pytest.raises(ServiceRefused):
+        hold({"item": "milk"})
+    with serving(headers_of("t", "undo", "free-1.c")):
+        hold({"item": "tea"})
+    assert undone == ["tea"]

@@ -25,7 +25,7 @@ from quorate.errors import ServiceRefused
 from quorate.transactions import Operation, current_call
 from quorate.transactions.call import Call
 from quorate.transactions.celery import follow
-from quorate.transactions.grpc import CLIENT, ServerInterceptor
+from quorate.transactions.grpc import ASYNC_CLIENT, CLIENT, ServerInterceptor
 from quorate.transactions.headers import (
     TransactionMiddleware,
     WsgiTransactionMiddleware,
@@ -202,9 +202,42 @@ def test_async_functions_join_with_async_engines(tmp_path: Path) -> None:
         return int((await connection.execute(text("SELECT count(*) FROM t"))).scalar_one())
 
     async def body() -> None:
-        with entered(Call("0123", 1, Operation.ACT)):
-            assert [await count(), await count()] == [1, 1]
+        for _ in range(2):
+            with entered(Call("0123", 1, Operation.ACT)):
+                assert await count() == 1
         assert await count() == 2
         await engine.dispose()
 
     asyncio.run(body())
+
+
+def test_a_participant_refuses_the_second_of_two_equal_grpc_requests(tmp_path: Path) -> None:
+    from concurrent.futures import ThreadPoolExecutor
+
+    engine = create_engine(f"sqlite:///{tmp_path}/lines")
+    add = participant(engine)(lambda *_: None)
+    methods: dict[str, Any] = {
+        "Add": grpc.unary_unary_rpc_method_handler(lambda *_: add() or b""),
+        "Poll": grpc.unary_unary_rpc_method_handler(lambda *_: b""),
+    }
+    server = grpc.server(ThreadPoolExecutor(1), interceptors=[ServerInterceptor()])
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Lines", methods)])
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+
+    async def ask_twice() -> None:
+        async with grpc.aio.insecure_channel(address, interceptors=ASYNC_CLIENT) as channel:
+            with entered(Call("async", 1, Operation.ACT)):
+                await channel.unary_unary("/Lines/Add")(b"")
+                await channel.unary_unary("/Lines/Add")(b"")
+
+    with grpc.insecure_channel(address) as channel, entered(Call("t", 1, Operation.ACT)):
+        method = grpc.intercept_channel(channel, CLIENT).unary_unary
+        for name in ("Poll", "Poll", "Add"):
+            method(f"/Lines/{name}")(b"")
+        with pytest.raises(grpc.RpcError, match="equal arguments"):
+            method("/Lines/Add")(b"")
+    with pytest.raises(grpc.RpcError, match="equal arguments"):
+        asyncio.run(ask_twice())
+    server.stop(None)
+    engine.dispose()

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from tests.conformance.cluster import ROOT, Cluster, until
+from tests.transactions.working import parked
 
 from quorate import Access, AsyncClient, Client, Credentials, Permission
 from quorate.errors import (
@@ -403,19 +404,17 @@ def test_a_worker_sends_the_rest_and_nothing_twice() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_created_again", [False, True])
-def test_messages_are_deleted_with_their_topic_unless_it_exists_again(
-    *, is_created_again: bool
-) -> None:
+def test_messages_for_a_deleted_topic_are_parked_until_it_exists_again() -> None:
     async def test(cluster: Cluster) -> None:
         await abandon(cluster, "orders", [b"1", b"2"], writes=0)
         async with cluster.client() as client:
             await client.topic("orders").delete()
-            if is_created_again:
-                await client.topic("orders").create()
             working = asyncio.ensure_future(client.transactions.work())
-            assert (await values_of(client, "orders"))[-1:] == [b"2"] * is_created_again
-            assert len(await client.topics()) == is_created_again
+            stuck = await parked(client)
+            assert ("was deleted" in stuck.parked, await client.topics()) == (True, [])
+            await client.topic("orders").create()
+            await client.transactions.retry(stuck.id)
+            assert (await values_of(client, "orders"))[-1:] == [b"2"]
             working.cancel()
 
     Cluster().run(test)

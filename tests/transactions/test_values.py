@@ -229,3 +229,9 @@ def test_a_value_is_shown_without_its_classes_and_its_secrets() -> None:
         values.shown(stored)
         == "[{'Slotted': {'content': {'Decimal': '9.5'}}}, {'SecretStr': '***'}]"
     )
+
+
+def test_an_attribute_that_the_program_has_added_is_no_unknown_field() -> None:
+    basket, parcel = Basket(2), Parcel(weight=1).model_copy(update={"note": "fragile"})
+    basket.note = "gift"
+    assert [vars(each) for each in again([basket, parcel])] == [vars(basket), vars(parcel)]

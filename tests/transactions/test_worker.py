@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 from sqlalchemy import create_engine
 from tests.transactions.working import all_ended, eventually, left_by_the_dead, parked, worker
 
-from quorate import AsyncClient, InvalidRequest
+from quorate import AsyncClient, InvalidRequest, TransactionExists
 from quorate.ledger import records
 from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
@@ -271,3 +272,52 @@ def test_a_database_that_it_has_never_reached_is_left_to_others(tmp_path: Path) 
             assert "stock can't be used" in misfit.reason
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("outcome", ["committed", "undone"])
+def test_a_plan_that_has_acted_is_forgotten_only_with_its_outcome(outcome: str) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, worker(client):
+            await left_by_the_dead(client, Phase.OPEN, call("gone:x"), name="plan", planned=True)
+            await parked(client)
+            with pytest.raises(InvalidRequest, match="give the outcome"):
+                await client.transactions.forget("plan")
+            await client.transactions.forget("plan", outcome=outcome)
+            assert (await client.transactions.info("plan")).phase == outcome
+            assert await client.transactions.was_committed("plan") == (outcome == "committed")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("outcome", [None, "undone"])
+def test_a_forgotten_name_is_free_only_if_its_steps_are_undone(outcome: str | None) -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, worker(client):
+            await left_by_the_dead(client, Phase.OPEN, call("gone:x"), name="trip")
+            await parked(client)
+            with pytest.raises(InvalidRequest, match="already decided"):
+                await client.transactions.forget("trip", outcome="committed")
+            await client.transactions.forget("trip", outcome=outcome)
+            with suppress(TransactionExists):
+                async with client.transaction("trip"):
+                    sent.append("again")
+
+    asyncio.run(main())
+    assert sent == ["again"] * bool(outcome)
+
+
+async def book_flakily(room: str) -> None:
+    sent.append("book")
+    if len(sent) == 1:
+        raise LookupError(room)
+
+
+def test_a_caught_step_is_undone_before_it_is_repeated() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, client.transaction() as tx:
+            for _ in range(2):
+                with suppress(LookupError):
+                    await tx.run(book_flakily, "cancel", undo=note)
+
+    asyncio.run(main())
+    assert sent == ["book", "cancel", "book"]

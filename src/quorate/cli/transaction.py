@@ -81,6 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
         "check",
         "list the unfinished transactions that a worker with these modules could not finish",
         about="Run it with the code of a new release before you deploy. It changes nothing.\n"
+        "It also lists finished ones whose results this code could not read.\n"
         "Exits with 1 if there are any.",
         example="quorate transaction check shop.orders",
     )
@@ -98,6 +99,12 @@ def build_parser() -> argparse.ArgumentParser:
             )
         if name == "skip":
             command.add_argument("part", type=int, help="the part's number")
+        if name == "forget":
+            command.add_argument(
+                "--outcome",
+                choices=["committed", "undone"],
+                help="how you have resolved it; only `undone` frees its name for a retry",
+            )
         add_connection(command)
     add_former_name(commands, "show", "info")
     return parser
@@ -220,7 +227,7 @@ async def _decide(
     elif arguments.command == "skip":
         await transactions.skip(found.id, arguments.part)
     elif arguments.command == "forget":
-        await transactions.forget(found.id)
+        await transactions.forget(found.id, outcome=arguments.outcome)
     else:
         await transactions.decide(found.id, commit=arguments.command == "commit")
     if arguments.json:

@@ -14,8 +14,9 @@ from typing import Final
 
 from quorate.errors import InvalidRequest, PermissionDenied, QuorateError
 from quorate.ledger import legacy, records
+from quorate.ledger.branches import is_own
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Finished, Named, encode
+from quorate.ledger.records import Finished, Named, PartKind, encode
 from quorate.ledger.redaction import redacted
 from quorate.protocol.commit import Phase
 from quorate.store import transaction_keys
@@ -54,17 +55,25 @@ def keep_ms(seconds: float, *, may_be_zero: bool) -> int:
     return max(int(seconds * 1000), 1) if seconds else 0
 
 
+def decisions_kept_ms(store: Store) -> int:
+    """Return for how long the commit of a branch in another system is on record at least."""
+    # ZooKeeper reads a whole directory for each range, so it must stay small.
+    return UNNAMED_KEPT_MS if store.capabilities.range_deletes else 0
+
+
 def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> list[Operation]:
     """Return the changes that go with the end of a transaction's records."""
     name, identifier, summary = ledger.transaction.name, ledger.id, ledger.summary
     kept = summary.keep_ms
     if kept is None:
-        # ZooKeeper reads a whole directory for each range, so it must stay small.
-        unnamed = UNNAMED_KEPT_MS if store.capabilities.range_deletes else 0
-        kept = NAMED_KEPT_MS if name else unnamed
+        kept = NAMED_KEPT_MS if name else decisions_kept_ms(store)
+    committed, until = phase is Phase.COMMITTING, now_ms + kept
+    branches = (each for each in ledger.parts.values() if each.kind is PartKind.TWO_PHASE)
+    # After a failover the branch may be prepared again. Only the sweep of branches sees it then.
+    if committed and not all(is_own(each.action) for each in branches):
+        kept = max(kept, decisions_kept_ms(store))
     if not ledger.begun or not kept:
         return []
-    committed, until = phase is Phase.COMMITTING, now_ms + kept
     parts = islice(ledger.parts.items(), STEPS_KEPT)
     finished = Finished(
         committed,
@@ -79,7 +88,7 @@ def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> li
     changes: list[Operation] = [
         Put(records.outcome_key(name, identifier), encode(finished)),
         Put(transaction_keys.BY_ID + identifier.encode(), name.encode()),
-        Put(records.expiry_key(until, identifier), name.encode()),
+        Put(records.expiry_key(now_ms + kept, identifier), name.encode()),
     ]
     if name:
         key = records.name_key(name) if committed else records.undone_key(name)

@@ -12,6 +12,10 @@ MESSAGE: Final = "Quorate-Message"
 REQUEST: Final = "Quorate-Request"
 ONLY_REQUEST: Final = "only"
 """Its value for a step that is a URL: there are no other requests."""
+SENT: Final = "Quorate-Sent"
+"""When a try was sent, in Unix microseconds. It tells a late copy from a retry."""
+REPEATED: Final = "Quorate-Repeated"
+"""Set if an equal request has already succeeded in the same attempt, so that it is no retry."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 
 

@@ -17,7 +17,9 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
+from quorate.transactions.call import REPEATED, REQUEST
 from quorate.transactions.headers import serving, transaction_headers
+from quorate.transactions.steps.attempt import find_attempt
 
 KINDS: Final = {
     "unary_unary": "UnaryUnary",
@@ -29,15 +31,22 @@ KINDS: Final = {
 
 
 def _send(_: object, continuation: Callable[..., Any], details: Any, request: Any) -> Any:
-    metadata = [*(details.metadata or ()), *_metadata(details, request)]
-    return continuation(details._replace(metadata=metadata), request)
+    own, on_code = _metadata(details, request)
+    call = continuation(details._replace(metadata=[*(details.metadata or ()), *own]), request)
+    if own:
+        call.add_done_callback(lambda done: on_code(done.code()))
+    return call
 
 
 async def _send_async(
     _: object, continuation: Callable[..., Any], details: Any, request: Any
 ) -> Any:
-    metadata = grpc.aio.Metadata(*(details.metadata or ()), *_metadata(details, request))
-    return await continuation(details._replace(metadata=metadata), request)
+    own, on_code = _metadata(details, request)
+    metadata = grpc.aio.Metadata(*(details.metadata or ()), *own)
+    call = await continuation(details._replace(metadata=metadata), request)
+    if own and isinstance(call, grpc.aio.UnaryUnaryCall):  # a stream ends only once it is read
+        on_code(await call.code())
+    return call
 
 
 CLIENT: Final[Any] = type(
@@ -73,12 +82,24 @@ class AsyncServerInterceptor(grpc.aio.ServerInterceptor):
         return _serving(await continuation(details), details)
 
 
-def _metadata(details: Any, request: Any) -> list[tuple[str, str]]:
+def _metadata(details: Any, request: Any) -> tuple[list[tuple[str, str]], Callable[[Any], None]]:
+    """Return a request's metadata, and what takes its status code.
+
+    An equal request after a success may be a poll, so only a participant can refuse it.
+    """
     content = request if isinstance(request, bytes) else None
     if hasattr(request, "SerializeToString"):
         content = request.SerializeToString(deterministic=True)
     method = details.method.decode() if isinstance(details.method, bytes) else details.method
-    return [(name.lower(), value) for name, value in transaction_headers(method, content).items()]
+    attempt, headers = find_attempt(), transaction_headers(method, content)
+    if attempt is not None and attempt.repeats(headers[REQUEST]):
+        headers[REPEATED] = "1"
+
+    def on_code(code: Any) -> None:
+        if attempt is not None and code is grpc.StatusCode.OK:
+            attempt.succeeded.add(headers[REQUEST])
+
+    return [(name.lower(), value) for name, value in headers.items()], on_code
 
 
 def _serving(handler: Any, details: Any) -> Any:

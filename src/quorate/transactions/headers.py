@@ -7,7 +7,16 @@ functions. In a service, `current_call()` returns the call while the request is 
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
+import sys
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterable,
+    Mapping,
+    MutableMapping,
+)
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from urllib.parse import urlsplit
@@ -18,13 +27,15 @@ from quorate.transactions.call import (
     MESSAGE,
     OPERATION,
     PART,
+    REPEATED,
     REQUEST,
+    SENT,
     TRANSACTION,
     Call,
     DetailedCall,
     Operation,
 )
-from quorate.transactions.steps.attempt import attempting, find_attempt
+from quorate.transactions.steps.attempt import attempting, find_attempt, sent_header
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Application: TypeAlias = Callable[[Scope, Any, Any], Awaitable[None]]
@@ -33,6 +44,9 @@ WsgiApplication: TypeAlias = Callable[[Environment, Any], Iterable[bytes]]
 HEADERS: Final = (TRANSACTION, PART, OPERATION)
 BYTES_MAX: Final = 255
 PART_DIGITS_MAX: Final = 9
+SENT_DIGITS_MAX: Final = 18
+REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
+"""The methods that mean the same however often they are sent."""
 PLAIN_TEXT: Final = "text/plain; charset=utf-8"
 
 
@@ -64,21 +78,47 @@ def transaction_headers(route: str = "", content: bytes | None = b"") -> dict[st
     attempt = find_attempt()
     if attempt is None:
         return {}
-    return attempt.headers(route, content) if route else attempt.call.headers
+    return attempt.headers(route, content) if route else attempt.call.headers | sent_header()
 
 
-def transaction_auth(request: AnyRequest) -> AnyRequest:
-    """Add the headers to a request: an `auth` for requests and httpx (both clients)."""
-    request.headers.update(_headers_for(request))
-    return request
+class _Auth:
+    """Adds the headers to a request: an `auth` for requests and httpx (both clients).
+
+    Raises InvalidRequest for a request that equals one which has succeeded in the same attempt.
+    """
+
+    @property  # type: ignore[misc]  # it is never set
+    def __class__(self) -> Any:
+        """Pass for an `Auth` of httpx without importing it. Only that sees the responses."""
+        return getattr(sys.modules.get("httpx"), "Auth", _Auth)
+
+    def __call__(self, request: AnyRequest) -> AnyRequest:
+        on_status = _identify(request)
+        if (register := getattr(request, "register_hook", None)) is not None:  # of requests
+            register("response", lambda response, **_: on_status(response.status_code))
+        return request
+
+    def sync_auth_flow(self, request: Any) -> Generator[Any, Any, None]:
+        on_status = _identify(request)
+        on_status((yield request).status_code)
+
+    async def async_auth_flow(self, request: Any) -> AsyncGenerator[Any, Any]:
+        on_status = _identify(request)
+        on_status((yield request).status_code)
+
+
+transaction_auth: Final[Any] = _Auth()
+"""Adds the headers to a request: an `auth` for requests and httpx (both clients)."""
 
 
 async def transaction_client_middleware(
     request: AnyRequest, send: Callable[[AnyRequest], Awaitable[Response]]
 ) -> Response:
     """Add the headers to a request: a middleware for aiohttp's ClientSession (3.12 or later)."""
-    request.headers.update(_headers_for(request))
-    return await send(request)
+    on_status = _identify(request)
+    response = await send(request)
+    on_status(getattr(response, "status", 0))
+    return response
 
 
 def call_in(headers: Mapping[str, str]) -> Call | None:
@@ -151,7 +191,40 @@ def serving(headers: Mapping[str, str]) -> AbstractContextManager[None]:
     headers.
     """
     call = call_in(headers)
-    return nullcontext() if call is None else attempting(call, headers.get(REQUEST.lower(), ""))
+    if call is None:
+        return nullcontext()
+    request, sent = headers.get(REQUEST.lower(), ""), headers.get(SENT.lower(), "0")
+    if not sent.isdecimal() or len(sent) > SENT_DIGITS_MAX:
+        raise InvalidRequest(f"the header {SENT} must be a time in microseconds, not {sent[:40]!r}")
+    return attempting(call, request, int(sent), is_repeated=REPEATED.lower() in headers)
+
+
+def _identify(request: Any) -> Callable[[int], None]:
+    """Add the headers to a request, and return what takes the status of its response.
+
+    Both raise InvalidRequest if an equal request has succeeded, which has the same key.
+    """
+    attempt, headers = find_attempt(), _headers_for(request)
+    request.headers.update(headers)
+    if attempt is None or REQUEST not in headers or request.method in REPEATABLE:
+        return lambda _: None
+    url = urlsplit(str(request.url))
+    key = url.hostname, url.port, headers[REQUEST]
+
+    def check() -> None:
+        if attempt.repeats(key):
+            raise InvalidRequest(
+                f"the step has sent two equal requests to {url.path}, which count as one: make "
+                "them distinct, for example with a line number"
+            )
+
+    def on_status(status: int) -> None:
+        if 200 <= status < 300:
+            check()  # both may have been in flight at the same time
+            attempt.succeeded.add(key)
+
+    check()
+    return on_status
 
 
 def _headers_for(request: Any) -> dict[str, str]:

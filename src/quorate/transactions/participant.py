@@ -1,7 +1,8 @@
 """`@participant` lets a service's function take part in its callers' transactions.
 
 The function changes the service's own database. A table in the same database records its calls, so
-that a retry has no effect, and an action that arrives after its undo is refused.
+that a retry has no effect, and neither has an action that arrives after its undo, nor a late copy
+of a call that has failed.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import json
 import logging
 import re
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Final, TypeAlias, TypeVar
@@ -23,7 +24,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only
 
-from quorate.errors import InvalidRequest, ServiceRefused
+from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused
 from quorate.runtime.interpreter.callbacks import awaited, plain_function, refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of
 from quorate.transactions.call import Operation
@@ -36,6 +37,7 @@ from quorate.transactions.steps import deduplication
 from quorate.transactions.steps.attempt import Attempt, digest, find_attempt
 from quorate.transactions.steps.deduplication import Run
 from quorate.transactions.steps.functions import shown
+from quorate.transactions.steps.outages import is_outage
 
 Functions: TypeAlias = Mapping[Operation, Callable[..., Any] | None]
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -73,8 +75,9 @@ def participant(
 
     You call the decorated function without the connection, in the same way for all three:
     `current_call()` determines which one runs. A retry returns the first result again, so the
-    result must be JSON serializable. An action that arrives after its undo raises ServiceRefused.
-    Outside of a transaction, the function simply runs.
+    result must be JSON serializable. An action that arrives after its undo raises ServiceRefused,
+    and so does a second call with equal arguments in one request. Outside of a transaction, the
+    function simply runs.
 
     Calls are remembered for the duration `keep`, under `name` or the function's import path.
     """
@@ -112,7 +115,7 @@ class _Participant:
     def current(self) -> Callable[..., Any] | None:
         """The function for the call that runs now."""
         attempt = find_attempt()
-        return self._functions[_operation_of(attempt)]
+        return self._functions[Operation.ACT if attempt is None else attempt.operation]
 
     def maintain(self, connection: Connection) -> None:
         """Create the table, and delete old calls now and then."""
@@ -128,15 +131,19 @@ class _Participant:
                 logger.warning("can't delete old rows in quorate_calls: %s", error)
 
     def serve(
-        self, connection: Connection, invoke: Invoke, arguments: tuple[Any, ...], named: Any
+        self,
+        connection: Connection,
+        invoke: Invoke,
+        run: Run | None,
+        arguments: tuple[Any, ...],
+        named: Any,
     ) -> Any:
         """Run the function that the call asks for, unless it has run."""
         attempt, function = find_attempt(), self.current
-        if attempt is None:
+        if attempt is None or run is None:
             assert function is not None
             return invoke(function, arguments, named)
-        call, run, own_role = attempt.call, self._run(attempt, arguments, named), _role(connection)
-        operation = _operation_of(attempt)
+        call, operation, own_role = attempt.call, attempt.operation, _role(connection)
         rows = BARRIER.lock(connection, call.transaction, call.part)
         with _refusing(attempt):
             if not rows:
@@ -146,7 +153,9 @@ class _Participant:
             if operation is Operation.ACT:
                 earlier = deduplication.earlier_result(rows, run, _names)
                 if earlier is not None:
+                    self._check_is_retry(attempt, run)
                     return None if earlier[0] is None else from_json(earlier[0], _returns(function))
+            self._check_not_late(connection, attempt, run)
         if operation is not Operation.ACT:
             ending, result = deduplication.ending(rows, run, operation, _names), None
             for kept in ending.arguments if function is not None else ():
@@ -165,9 +174,49 @@ class _Participant:
             if text is not None and not rows:
                 BARRIER.keep(connection, call.transaction, call.part, text)
             BARRIER.note(connection, call.transaction, call.part, new, self._keep - KEPT)
+        attempt.succeeded.add(run.slot)
         return result
 
-    def _run(self, attempt: Attempt, arguments: tuple[Any, ...], named: Any) -> Run:
+    def _check_is_retry(self, attempt: Attempt, run: Run) -> None:
+        if attempt.is_repeated or attempt.repeats(run.slot):
+            raise ServiceRefused(
+                f"{self._name} was called twice with equal arguments, which count as one call: "
+                "make them distinct, for example with a line number"
+            )
+        attempt.succeeded.add(run.slot)
+
+    def _check_not_late(self, connection: Connection, attempt: Attempt, run: Run) -> None:
+        """Refuse a copy of a try that was answered with a failure, or of one before it."""
+        call, row = attempt.call, _fence_row(attempt, run)
+        if attempt.sent and run.slot not in attempt.admitted:  # a route may try again by itself
+            if attempt.sent < BARRIER.fence(connection, call.transaction, call.part, row):
+                # No refusal: a retry from a machine whose clock is behind succeeds later.
+                raise ServiceFailed(f"{self._name} has already failed for this request")
+            attempt.admitted.add(run.slot)
+
+    def note_failure(self, connection: Connection, run: Run | None, error: Exception) -> None:
+        """Keep late copies of a call from running, after its local transaction was rolled back.
+
+        Raises ServiceFailed if one has run meanwhile, so that the caller asks again.
+        """
+        attempt = find_attempt()
+        if attempt is None or run is None or run.slot not in attempt.admitted:
+            return
+        # After an outage, a proxy or an HTTP library may send the very same try again.
+        call, first_allowed = attempt.call, attempt.sent + (not is_outage(error))
+        with suppress(SQLAlchemyError) if is_outage(error) else nullcontext():
+            with connection.begin():
+                row = _fence_row(attempt, run)
+                rows = BARRIER.raise_fence(
+                    connection, call.transaction, call.part, row, first_allowed
+                )
+            if f"{attempt.operation}:{run.slot}" in rows and not attempt.refusal:
+                raise ServiceFailed(f"{self._name} has failed, but another try has not") from error
+
+    def run_of(self, arguments: tuple[Any, ...], named: Any) -> Run | None:
+        """Return what identifies a call with these arguments. None outside of a transaction."""
+        if (attempt := find_attempt()) is None:
+            return None
         plain, rows, others = {}, [], []
         for key, value in (*enumerate(arguments), *named.items()):
             try:
@@ -217,11 +266,8 @@ def _role(connection: Connection) -> AbstractContextManager[None]:
     return as_role(connection.info["quorate_role"], value_of)
 
 
-def _operation_of(attempt: Attempt | None) -> Operation:
-    """Return what a call asks for. A message confirms its transaction, but is new to a service."""
-    if attempt is None or getattr(attempt.call, "is_message", False):
-        return Operation.ACT
-    return attempt.call.operation
+def _fence_row(attempt: Attempt, run: Run) -> str:
+    return f"failed:{attempt.operation}:{run.slot}"
 
 
 def _serve(database: Engine | str, work: _Participant) -> Callable[..., Any]:
@@ -233,17 +279,22 @@ def _serve(database: Engine | str, work: _Participant) -> Callable[..., Any]:
             return None if function is None else _call(running[1], function, arguments, named)
         is_django = isinstance(database, str)
         engine: Any = django_support().engine_of(database) if is_django else database
+        run = work.run_of(arguments, named)
         with engine.connect() as connection:
             work.maintain(connection)
-            if not is_django:
-                with connection.begin(), _as_running(database, connection) as invoke:
-                    return work.serve(connection, invoke, arguments, named)
-            with (
-                connection.begin(),
-                django_support().serving(database, connection) as lent,
-                _as_running(database, lent.wrapper) as invoke,
-            ):
-                result = work.serve(connection, invoke, arguments, named)
+            try:
+                if not is_django:
+                    with connection.begin(), _as_running(database, connection) as invoke:
+                        return work.serve(connection, invoke, run, arguments, named)
+                with (
+                    connection.begin(),
+                    django_support().serving(database, connection) as lent,
+                    _as_running(database, lent.wrapper) as invoke,
+                ):
+                    result = work.serve(connection, invoke, run, arguments, named)
+            except Exception as error:
+                work.note_failure(connection, run, error)
+                raise
         lent.run_commit_hooks()
         return result
 
@@ -256,12 +307,17 @@ def _serve_async(engine: AsyncEngine, work: _Participant) -> Callable[..., Any]:
         if running is not None and running[0] is engine:
             function = work.current
             return None if function is None else await function(running[1], *arguments, **named)
+        run = work.run_of(arguments, named)
         async with engine.connect() as connection:
             await connection.run_sync(work.maintain)
-            async with connection.begin():
-                with _as_running(engine, connection):
-                    invoke = functools.partial(_await, connection)
-                    return await connection.run_sync(work.serve, invoke, arguments, named)
+            try:
+                async with connection.begin():
+                    with _as_running(engine, connection):
+                        invoke = functools.partial(_await, connection)
+                        return await connection.run_sync(work.serve, invoke, run, arguments, named)
+            except Exception as error:
+                await connection.run_sync(work.note_failure, run, error)
+                raise
 
     return serve
 

@@ -151,7 +151,7 @@ class DistributedTransaction:
         self._changes: list[Operation] = []
         self._files: lazy.FileTransaction | None = None
         self._counters: dict[Counter, int] = {}
-        self._outbox = Outbox(context.store, self._ledger.id)
+        self._outbox = Outbox(context.store, self._ledger, context.messages.topics.producers)
         self._consumed = Consumed()
         self._timeout = timeout
         self._has_connections = False

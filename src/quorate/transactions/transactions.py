@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Literal
 
 from quorate.errors import InvalidRequest, QuorateError, Unavailable, UnsupportedByEngine
 from quorate.ledger import history
@@ -101,7 +101,7 @@ class Transactions:
         self._fit = Fit(context.store, engines, messages.topics, self._services)
         self._recovery = Recovery(self._context, self._planned, owner, self._fit)
         self._inspection = Inspection(context.store)
-        self._repairs = Repairs(context.store, coordinator, self._inspection)
+        self._repairs = Repairs(context.store, coordinator, self._inspection, branches)
 
     def begin(
         self, name: str, *, timeout: float | None, join: bool, keep: float | None = None
@@ -222,6 +222,8 @@ class Transactions:
     async def check(self) -> list[Misfit]:
         """Return the unfinished transactions that `work` could not finish in this process.
 
+        Finished ones are included if this process could not read their results.
+
         Call it with the code of a new release, before you deploy. It imports the functions and
         classes that the records refer to, but calls no step and changes nothing.
         """
@@ -275,7 +277,7 @@ class Transactions:
     async def skip(self, identifier: str, part: int) -> None:
         """Mark a part of a parked transaction as finished, after you have resolved it manually.
 
-        Raises TransactionMissing.
+        Raises TransactionMissing, and InvalidRequest for a branch that still has to be committed.
         """
         await self._repairs.skip(identifier, part)
 
@@ -287,13 +289,18 @@ class Transactions:
         """
         await self._repairs.decide(identifier, commit=commit)
 
-    async def forget(self, identifier: str) -> None:
+    async def forget(
+        self, identifier: str, *, outcome: Literal["committed", "undone"] | None = None
+    ) -> None:
         """Delete the records of a parked transaction: its parts stay as they are.
 
-        Raises TransactionMissing, and InvalidRequest while a database still has to commit a branch
-        of it.
+        `outcome` says how you have resolved it. A plan whose steps have run needs one. Without it,
+        another transaction whose steps are not undone keeps its name for as long as it is kept.
+
+        Raises TransactionMissing, and InvalidRequest if the outcome is missing or contradicts the
+        decision, or while a database still has to commit a branch of it.
         """
-        await self._repairs.forget(identifier)
+        await self._repairs.forget(identifier, outcome)
 
     async def close(self) -> None:
         """Leave running plans to workers, let transactions end, and close the connections."""

@@ -6,10 +6,13 @@ import asyncio
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from tests.gateways.kafka.secured import secured
 from tests.gateways.kafka.wire import Wire, batch
+from tests.transactions.test_topics import stall_after_writes
+from tests.transactions.working import all_ended, worker
 
 from quorate import AsyncClient, Client
 from quorate.cli.local_cluster import LocalCluster, free_ports
@@ -65,6 +68,30 @@ def test_a_transaction_sends_with_an_id_and_a_table_is_not_followed(
     assert client.consumer_groups()[0].lag == 0
     with pytest.raises(UnsupportedByEngine, match=r"follow\(\)"):
         target.follow(client.database("shop"), "item")
+
+
+def test_a_transactions_batches_are_appended_once_whoever_repeats_them(
+    client: Client, address: str, name: str, tmp_path: Path
+) -> None:
+    values = [b"%d" % number for number in range(10)]
+
+    async def main() -> None:
+        options = {"streams": f"kafka://{address}", "timeout": 60}
+        async with AsyncClient(f"memory:{tmp_path}", **options) as living:
+            async with AsyncClient(f"memory:{tmp_path}", **options) as dying:
+                for some in (values[:1], values[1:2], values[2:]):
+                    await all_ended(dying)
+                    stalled = stall_after_writes(dying, 7) if len(some) > 1 else None
+                    async with dying.transaction() as tx:
+                        for value in some:  # each order has a batch of its own
+                            tx.send(dying.topic(name), value, order=value.decode())
+                await stalled.wait()
+            async with worker(living):
+                await all_ended(living)
+
+    with mock.patch("quorate.transactions.coordination.coordinator.CLOSE_SECONDS", 0):
+        asyncio.run(main())
+    assert [each.value for each in client.topic(name).consume(wait=False)] == values
 
 
 def test_a_worker_leaves_batches_for_other_topics_than_its_own() -> None:

@@ -15,11 +15,21 @@ from sqlalchemy.orm import Session
 from tests.transactions.databases.accounts import RAISE, balances, execute, use
 from tests.transactions.databases.relay import Relay
 from tests.transactions.databases.servers import MariaDb, PgBouncer, PostgreSql
+from tests.transactions.working import left_by_the_dead
 from tests.waiting import until
 
 from quorate import AsyncClient, Client
 from quorate.cli.local_cluster import LocalCluster
-from quorate.errors import BranchLost, BranchRefused, InvalidRequest, OutcomeUnknown
+from quorate.errors import (
+    BranchLost,
+    BranchRefused,
+    ConfigurationError,
+    InvalidRequest,
+    OutcomeUnknown,
+)
+from quorate.ledger.ledger import Ledger
+from quorate.ledger.records import Part, PartKind
+from quorate.protocol.commit import PartState, Phase
 from quorate.transactions import Retry, transaction
 from quorate.transactions.coordination import coordinator
 from quorate.transactions.databases import postgresql, two_phase
@@ -734,7 +744,9 @@ def test_a_sweep_leaves_time_to_the_branch_of_a_copy_of_the_store(bank, monkeypa
     async def body() -> None:
         async with AsyncClient("memory:") as client:
             context = client.transactions._context
-            branch = await open_branch(engine, await context.engines.part_name("0" * 26, 1))
+            branch = await open_branch(
+                engine, await context.engines.part_name(client.transaction().id, 1)
+            )
             await execute(branch.connection, RAISE)
             await branch.prepare(20)
             sweeping = asyncio.create_task(context.branches.end_orphans("bank", engine))
@@ -742,5 +754,74 @@ def test_a_sweep_leaves_time_to_the_branch_of_a_copy_of_the_store(bank, monkeypa
             await branch.commit()
             sweeping.cancel()
         assert await balances(engine) == [1, 0]
+
+    use(engine, body)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_an_engine_in_the_pool_of_the_store_is_refused(pooled, driver) -> None:
+    async def body() -> None:
+        async with AsyncClient(pooled.set(drivername="postgresql").render_as_string()) as client:
+            same, other = (
+                engine_for(url, driver, poolclass=NullPool, connect_args=UNPREPARED[driver])
+                for url in (pooled, pooled.set(username=APP))
+            )
+            async with client.transaction() as tx:
+                with pytest.raises(ConfigurationError, match="share one pool"):
+                    await tx.enlist(same)
+                await tx.enlist(other)
+
+    asyncio.run(body())
+
+
+async def prepare_again(client, engine, transaction_id: str) -> str:
+    """Leave a transaction's first branch prepared, as a standby has it that missed its end."""
+    name = await client.transactions._engines.part_name(transaction_id, 1)
+    branch = await open_branch(engine, name)
+    await execute(branch.connection, RAISE)
+    await branch.prepare(20)
+    await branch.abandon()
+    return name
+
+
+def test_a_sweep_never_rolls_back_what_may_have_been_committed(bank, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(branches, "STRANGER_SECONDS", 0)
+    engine = create_engine(bank)
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            sweep = client.transactions._context.branches.end_orphans
+            async with client.transaction(keep=0) as tx:
+                await execute(await tx.enlist(engine), RAISE)
+                tx.put("last", tx.id)
+            sql(bank, "DELETE FROM quorate_branches")
+            await prepare_again(client, engine, tx.id)
+            await sweep("bank", engine)
+            assert await balances(engine) == [2, 0]
+            forgotten = await prepare_again(client, engine, "0" * 26)
+            await sweep("bank", engine)
+            await commit_branch(engine, forgotten, "")
+        assert await balances(engine) == [3, 0]
+
+    use(engine, body)
+    assert "needs manual resolution" in caplog.text
+
+
+def test_a_committed_branch_is_not_skipped_while_it_is_prepared(bank) -> None:
+    engine = create_engine(bank)
+
+    async def body() -> None:
+        async with AsyncClient("memory:") as client:
+            part = Part(PartKind.TWO_PHASE, PartState.DONE, action="bank")
+            stuck = await left_by_the_dead(client, Phase.COMMITTING, part)
+            await client.transactions._coordinator.park(await Ledger.read(client.store, stuck), "x")
+            client.transactions.add(engine, "bank")
+            name = await prepare_again(client, engine, stuck)
+            try:
+                with pytest.raises(InvalidRequest, match="still prepared"):
+                    await client.transactions.skip(stuck, 1)
+            finally:
+                await commit_branch(engine, name, "")
+            await client.transactions.skip(stuck, 1)
 
     use(engine, body)

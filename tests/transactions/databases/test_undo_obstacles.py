@@ -342,3 +342,27 @@ def test_a_type_counts_by_its_affinity(engine: Engine, kind: str, *, is_same: bo
     with suppress(RowChanged):
         undo()
     assert rows(engine) == [(1, 10 if is_same else "0")]
+
+
+@mariadb
+def test_a_delete_is_refused_if_its_cascades_may_be_hidden(engine: Engine) -> None:
+    commit(engine)  # which creates the table of records
+    user, own = new_user(engine)
+    run(engine, BAG.replace("(id))", "(id) ON DELETE CASCADE)"), "INSERT INTO bag VALUES (1, 1)")
+    run(engine, f"GRANT ALL ON quorate_undo TO {user}", f"GRANT ALL ON seat TO {user}")
+    with pytest.raises(InvalidRequest, match="may be hidden"):
+        commit(own, "DELETE FROM seat")
+    run(engine, f"GRANT SELECT, DELETE ON * TO {user}")
+    with pytest.raises(InvalidRequest, match="cascade"):
+        commit(own, "DELETE FROM seat")
+    assert rows(engine, "bag") == [(1, 1)]
+
+
+@mariadb
+def test_a_trigger_is_found_without_the_privilege_for_triggers(engine: Engine) -> None:
+    commit(engine)
+    user, own = new_user(engine)
+    run(engine, "CREATE TRIGGER t BEFORE UPDATE ON seat FOR EACH ROW SET NEW.fee = 1")
+    run(engine, f"GRANT SELECT, INSERT, UPDATE, DELETE ON * TO {user}")
+    with pytest.raises(InvalidRequest, match="triggers"):
+        commit(own, "UPDATE seat SET fee = 0")

@@ -73,6 +73,22 @@ def atomic_blocks_roll_back_alone() -> None:
     assert names() == ["kim"]
 
 
+def an_atomic_block_takes_its_keys_along() -> None:
+    with client.transaction() as tx:
+        tx.enlist("default", undo=UNDO)
+        for key, name in (("first", "kim"), ("second", "kim")):
+            with suppress(IntegrityError), transaction.atomic():
+                tx.put(f"{key} {tx.id}", "")
+                with transaction.atomic():
+                    tx.put(f"inner {key} {tx.id}", "")
+                Customer.objects.create(name=name)
+        with transaction.atomic():
+            tx.put(f"unwanted {tx.id}", "")
+            transaction.set_rollback(True)
+    keys = ("first", "inner first", "second", "inner second", "unwanted")
+    assert [key for key in keys if client.kv.get(f"{key} {tx.id}")] == ["first", "inner first"]
+
+
 def a_failed_query_is_not_committed_as_half() -> None:
     with suppress(BranchRefused), client.transaction() as tx:
         tx.enlist("default", undo=UNDO)
@@ -285,6 +301,7 @@ def a_view_is_a_participant() -> None:
 SCENARIOS = [
     all_changes_are_committed_or_undone,
     atomic_blocks_roll_back_alone,
+    an_atomic_block_takes_its_keys_along,
     a_failed_query_is_not_committed_as_half,
     others_see_changes_at_once_only_with_undo,
     hooks_wait_for_the_whole_transaction,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import math
 import os
 import re
@@ -61,6 +62,14 @@ class Address:
     def parameters(self, server: int) -> dict[str, str]:
         """Return libpq's parameters for one of the servers. They may hold a password."""
         return dict(self._servers[server])
+
+    def login(self, server: int) -> tuple[str, str, str, str]:
+        """Return the host, port, database and user for a server, with libpq's defaults."""
+        given = self._servers[server]
+        user = given.get("user") or os.environ.get("PGUSER") or getpass.getuser()
+        database = given.get("dbname") or os.environ.get("PGDATABASE") or user
+        host = given.get("host") or given.get("hostaddr", "")
+        return host, given.get("port") or "5432", database, user
 
     def _parse(self, url: str) -> tuple[dict[str, str], dict[str, str]]:
         """Return libpq's parameters, and our own options."""

@@ -100,6 +100,11 @@ class PostgreSqlStore:
         return self._servers.state
 
     @property
+    def logins(self) -> list[tuple[str, str, str, str]]:
+        """The host, port, database and user for each server. They select a pooler's pool."""
+        return [self._address.login(server) for server in range(len(self._address))]
+
+    @property
     def capabilities(self) -> Capabilities:
         """The features of this engine: all."""
         return CAPABILITIES

@@ -9,7 +9,8 @@ class TopicCapabilities(msgspec.Struct, frozen=True, kw_only=True):
     """What the topics of an engine offer beyond sending, consuming, groups and their settings."""
 
     exactly_once_sends: bool = False
-    """`tx.send` appends once. Otherwise copies of a message have the same header `quorate-id`."""
+    """`tx.send` appends once, however late it is retried. Otherwise it does while the broker
+    remembers its producer, and later copies of a message have the same header `quorate-id`."""
     follow: bool = False
     """`follow()` appends the changes of a table. Otherwise it raises `UnsupportedByEngine`."""
     sizes: bool = False

@@ -1,7 +1,7 @@
 """`KafkaBroker`: our producers and consumers on the topics of a Kafka, from 2.4 on.
 
-Batches pass as they are. Groups stay in the store. Kafka has no keys `once`, so a transaction's
-batch may be appended twice, and it has no cursors.
+Batches pass as they are. Groups stay in the store. Kafka has no cursors and no keys `once`: it
+recognizes a transaction's batch by its producer.
 """
 
 from __future__ import annotations

@@ -346,7 +346,9 @@ class Coordinator:
             await self._await_action(ledger, number, action)
             part, call = ledger.parts[number], Call(ledger.id, number, Operation.UNDO)
             try:
-                await self._enders[part.kind](call, part, *(() if part.result else action.unrecorded))
+                await self._enders[part.kind](
+                    call, part, *(() if part.result else action.unrecorded)
+                )
             except Exception as error:  # noqa: BLE001  the caller raises it
                 return error
             ledger.note(number, replace(part, state=PartState.ENDED))
@@ -362,9 +364,14 @@ class Coordinator:
             raise outcome
         await self.record(ledger)  # or a worker would undo it again, after later steps
 
-    async def finish(self, ledger: Ledger) -> None:
-        """Delete the records of a decided transaction, and leave its outcome."""
+    async def finish(self, ledger: Ledger, *, keeps_name: bool = False) -> None:
+        """Delete the records of a decided transaction, and leave its outcome.
+
+        With `keeps_name`, the name of an undone one stays reserved until that outcome expires.
+        """
         changes = await self._final(ledger, ledger.transaction.phase)
+        if keeps_name:
+            changes = [each for each in changes if not isinstance(each, Delete)]
         try:
             await ledger.end(then=changes)
         except QuotaExceeded:

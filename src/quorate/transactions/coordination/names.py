@@ -36,7 +36,8 @@ async def holder_of(store: Store, name: str, now_ms: int) -> TransactionExists |
             if ledger is not None and ledger.transaction.phase is Phase.COMMITTING:
                 planned = ledger.transaction.planned
                 return _committed(name, named.id, ledger.summary.result, planned=planned)
-            return TransactionExists(f"a transaction {name!r} is still open", identifier=named.id)
+            state = "is still open" if ledger else "was forgotten before its steps were undone"
+            return TransactionExists(f"a transaction {name!r} {state}", identifier=named.id)
     return None
 
 

@@ -183,6 +183,22 @@ class Barrier:
             lock = self._row(transaction, part, ACT)
             connection.execute(update(self._table).where(*lock).values(called=called))
 
+    def fence(self, connection: Connection, transaction: str, part: int, row: str) -> int:
+        """Return the number in a row of a part that is locked, or 0 if there is none."""
+        found = select(self._table.c.result).where(*self._row(transaction, part, row))
+        return int(connection.scalar(found) or 0)
+
+    def raise_fence(
+        self, connection: Connection, transaction: str, part: int, row: str, number: int
+    ) -> dict[str, str | None]:
+        """Raise the number in a row, and return what `lock` does. The action's place stays free."""
+        rows = self.lock(connection, transaction, part)
+        number = max(number, self.fence(connection, transaction, part, row))
+        for each in (row,) if rows else (row, ACT):
+            connection.execute(delete(self._table).where(*self._row(transaction, part, each)))
+        self.note(connection, transaction, part, {row: str(number)}, timedelta(0))
+        return rows
+
     def expire(self, connection: Connection, age: timedelta, limit: int) -> None:
         """Delete some transactions whose calls are all older than `age`."""
         columns, oldest = self._table.c, int(database_time(connection) - age.total_seconds())

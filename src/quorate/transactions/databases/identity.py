@@ -6,6 +6,7 @@ SQLite file may be relative.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -19,6 +20,8 @@ from quorate.transactions.databases.connections import (
     release,
     run_within,
 )
+from quorate.transactions.databases.postgresql import is_pooled
+from quorate.transactions.databases.postgresql_drivers import DRIVERS, Login, driver_of
 
 DEFAULT_PORTS: Final = {"postgresql": 5432, "mysql": 3306, "mariadb": 3306}
 POSTGRESQL: Final = "SELECT current_database(), current_schema(), pg_postmaster_start_time()::text"
@@ -34,9 +37,13 @@ class Identity(NamedTuple):
     """The same for all addresses of it, but only until its server restarts."""
     store_id: str = ""
     """For a database of Quorate, the id of its store. `instance` is its name there."""
+    shares_pool: bool = False
+    """Whether it has one of the store's logins, at a pooler."""
 
 
-async def identify(engine: AnyEngine, name_by_url: str) -> Identity:
+async def identify(
+    engine: AnyEngine, name_by_url: str, of_store: Collection[Login] = ()
+) -> Identity:
     """Ask the database of an engine. Raises the errors of its driver."""
     if engine.dialect.name not in {*DEFAULT_PORTS, "sqlite"}:
         return Identity(name_by_url, (name_by_url,))
@@ -44,12 +51,12 @@ async def identify(engine: AnyEngine, name_by_url: str) -> Identity:
         return Identity(name_by_url, (id(engine.pool),))
     connection = await connect(engine)
     try:
-        return await run_within(ANSWER_SECONDS, connection, _identify, name_by_url)
+        return await run_within(ANSWER_SECONDS, connection, _identify, name_by_url, of_store)
     finally:
         await release(connection)
 
 
-def _identify(connection: Connection, name_by_url: str) -> Identity:
+def _identify(connection: Connection, name_by_url: str, of_store: Collection[Login]) -> Identity:
     url, dialect = connection.engine.url, connection.dialect.name
     if is_quorate(connection.engine):
         driver: Any = connection.connection.dbapi_connection
@@ -64,7 +71,17 @@ def _identify(connection: Connection, name_by_url: str) -> Identity:
     name = f"{url.get_backend_name()}://{_address(connection, url)}/{database or ''}"
     if schema not in {None, "public"}:
         name += f"?schema={quote(schema)}"
-    return Identity(name, (server, database, schema))
+    shares_pool = False
+    if of_store and connection.dialect.driver in DRIVERS:
+        own = driver_of(connection)
+        shares_pool = _canonical(own.login) in map(_canonical, of_store) and is_pooled(own)
+    return Identity(name, (server, database, schema), shares_pool=shares_pool)
+
+
+def _canonical(login: Login) -> Login:
+    """A pooler has one pool for each database and user, on all its local addresses."""
+    host, *rest = login
+    return ("" if host in {"localhost", "127.0.0.1", "::1"} or host[:1] == "/" else host, *rest)
 
 
 def _address(connection: Connection, url: URL) -> str:

@@ -257,7 +257,7 @@ def check_server(connection: Connection) -> Setup:
     table, schema = found or (0, "")
     setup = PostgresSetup(role=role, user=user, is_standby=is_standby, table=table, schema=schema)
     setup.has_lock_timeout = lock_timeout != "0"
-    if _is_pooled(driver):
+    if is_pooled(driver):
         setup.is_pooled, setup.begin_seconds = True, POOLED_SECONDS
     return setup
 
@@ -345,7 +345,7 @@ def _end_prepared(driver: Driver, verb: str, name: str) -> None:
             "SELECT current_setting('role'), "
             f"(SELECT owner::text FROM pg_prepared_xacts WHERE gid = '{name}')"
         )
-        if owner and _is_pooled(driver):
+        if owner and is_pooled(driver):
             raise InvalidRequest(
                 f"only the role {owner} may end the prepared transaction {name}, and behind a "
                 "pooler a role would stay for other clients: connect as that role, or directly"
@@ -419,7 +419,7 @@ def _doubt_by_id(driver: Driver, xid: str) -> str:
     return "" if status == "committed" else f"its transaction {xid} is {status}"
 
 
-def _is_pooled(driver: Driver) -> bool:
+def is_pooled(driver: Driver) -> bool:
     """Return whether a pooler stands between the connection and the server's sessions."""
     pids = {driver.row("SELECT pg_backend_pid()")[0] for _ in range(2)}
     return pids != {driver.announced_pid}

@@ -13,12 +13,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from sqlalchemy import Connection
 
 from quorate.errors import BranchRefused, ConfigurationError
 
+Login: TypeAlias = tuple[str, ...]
+"""A host, a port, a database and a user."""
+DRIVERS: Final = frozenset({"psycopg", "psycopg_async", "psycopg2", "asyncpg"})
 IDLE: Final = 0
 """The state of a connection without a transaction, in libpq."""
 COMMAND_OK: Final = 1
@@ -74,6 +77,12 @@ class Driver(ABC):
     def is_in_transaction(self) -> bool:
         """Whether the server has said that a transaction is open."""
         return bool(self._raw.info.transaction_status != IDLE)
+
+    @property
+    def login(self) -> Login:
+        """What the driver has connected with."""
+        info = self._raw.info
+        return info.host, str(info.port), info.dbname, info.user
 
     @property
     def announced_pid(self) -> int:
@@ -230,6 +239,12 @@ class _Asyncpg(Driver):
     @property
     def is_in_transaction(self) -> bool:
         return bool(self._raw.is_in_transaction())
+
+    @property
+    def login(self) -> Login:
+        address, given = self._raw._addr, self._raw._params  # noqa: SLF001  nothing public tells
+        host, port = address.rsplit(".", 1) if isinstance(address, str) else address[:2]
+        return host, str(port), given.database, given.user
 
     @property
     def announced_pid(self) -> int:

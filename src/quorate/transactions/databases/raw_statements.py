@@ -37,7 +37,8 @@ def watch(raw: Any, driver: str, listener: Callable[[str], None]) -> None:
             factory = raw.cursor_factory or sys.modules["psycopg2.extensions"].cursor
             raw.cursor_factory = _watching(factory, ("execute", "executemany"), is_cursor=True)
         if methods := METHODS.get("quorate" if driver.startswith("quorate") else driver):
-            raw.__class__ = _watching(type(raw), methods, is_cursor=False)
+            kind: Any = type(raw)
+            raw.__class__ = _watching(kind, methods, is_cursor=False)
 
 
 @cache

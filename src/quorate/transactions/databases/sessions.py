@@ -21,7 +21,13 @@ from sqlalchemy.ext.asyncio import (
     async_session,
     async_sessionmaker,
 )
-from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, scoped_session, sessionmaker
+from sqlalchemy.orm import (
+    Session,
+    SessionTransaction,
+    SessionTransactionOrigin,
+    scoped_session,
+    sessionmaker,
+)
 from sqlalchemy.sql import visitors
 
 from quorate.errors import BranchRefused, InvalidRequest
@@ -319,18 +325,19 @@ def _watched(kind: Any) -> Any:
         vars(session)[OWNER].before_commit()
         kind.commit(session)
 
-    def writing(name: str) -> Callable[..., Any]:
-        def method(session: Session, *arguments: Any, **named: Any) -> Any:
-            vars(session)[OWNER].may_write(session)
-            return getattr(kind, name)(session, *arguments, **named)
-
-        return method
-
     blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
     blocking |= {"flush": flush, "commit": commit}
-    blocking |= {name: writing(name) for name in WITHOUT_EVENTS}
+    blocking |= {name: _writing(kind, name) for name in WITHOUT_EVENTS}
     methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
+
+
+def _writing(kind: Any, name: str) -> Callable[..., Any]:
+    def method(session: Session, *arguments: Any, **named: Any) -> Any:
+        vars(session)[OWNER].may_write(session)
+        return getattr(kind, name)(session, *arguments, **named)
+
+    return method
 
 
 def _keep_while_enlisted(scoped: Any) -> None:

@@ -36,6 +36,10 @@ _AS_TEXT: Final = (
 )
 
 
+_EXTRAS: Final = "_quorate_extras"
+"""Names the attributes that a program has put on an instance, beside those of its class."""
+
+
 class _Kind(NamedTuple):
     """How the instances of some classes are taken apart and built again."""
 
@@ -221,7 +225,24 @@ def _attributes(value: Any) -> dict[str, Any]:
     fields = {
         name: getattr(value, name) for name in _field_names(type(value)) if hasattr(value, name)
     }
-    return fields | getattr(value, "__dict__", {})
+    state = fields | getattr(value, "__dict__", {})
+    return state | _extras(type(value), state, fields)
+
+
+def _model_state(value: Any) -> dict[str, Any]:
+    state: dict[str, Any] = value.__getstate__()
+    return state | _extras(type(value), state["__dict__"], type(value).model_fields)
+
+
+def _extras(cls: Any, names: Collection[str], fields: Collection[str]) -> dict[str, list[str]]:
+    """Return what tells a reader that some attributes are no fields of a later release."""
+    extras = [name for name in _unknown(cls, names, fields) if name != _EXTRAS]
+    return {_EXTRAS: extras} if extras else {}
+
+
+def _unknown(cls: Any, names: Collection[str], fields: Collection[str]) -> list[str]:
+    unknown = [name for name in names if name not in fields and not hasattr(cls, name)]
+    return unknown and sorted({*unknown} - _set_after_init(cls))
 
 
 def _struct(cls: Any, state: dict[str, Any]) -> Any:
@@ -234,6 +255,7 @@ def _struct(cls: Any, state: dict[str, Any]) -> Any:
 
 def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     """Build an instance without `__init__`, which may change the values a second time."""
+    extras = state.pop(_EXTRAS, ())
     value, stored = object.__new__(cls), len(state)
     for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
         # A later release may have added it.
@@ -248,8 +270,7 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     for attribute in getattr(cls, "__attrs_attrs__", ()):
         if attribute.name not in state and (attribute.init or _has_default(attribute)):
             state[attribute.name] = _default_of(attribute)
-    if len(state) > stored:
-        _check_not_renamed(cls, {*_field_names(cls), *_set_after_init(cls)}, state, stored)
+    _check_known(cls, [*_field_names(cls), *extras], state, stored)
     for name, each in state.items():
         object.__setattr__(value, name, each)
     return value
@@ -265,17 +286,15 @@ def _set_after_init(cls: Any) -> set[object]:
     return {name for code in filter(None, codes) for name in (*code.co_names, *code.co_consts)}
 
 
-def _check_not_renamed(
-    cls: Any, fields: Collection[object], state: dict[str, Any], stored: int
-) -> None:
-    """Raise TypeError if one field has gone and another has come: its default would be wrong.
+def _check_known(cls: Any, fields: Collection[str], state: dict[str, Any], stored: int) -> None:
+    """Raise TypeError for a field that the class lacks: this code would ignore its value.
 
     The first `stored` entries of `state` are from the record, and the others are defaults.
     """
-    for new in list(state)[stored : stored + 1]:
-        for name in state:
-            if name not in fields and not hasattr(cls, name) and not name.startswith("_"):
-                raise TypeError(f"the field {name} no longer exists, and {new} may be its new name")
+    for name in _unknown(cls, state, fields):
+        for new in list(state)[stored:]:
+            raise TypeError(f"the field {name} no longer exists, and {new} may be its new name")
+        raise TypeError(f"it has no field {name}, which another release has stored")
 
 
 def _has_default(attribute: Any) -> bool:
@@ -299,7 +318,7 @@ def _model(cls: Any, state: dict[str, Any]) -> Any:
             if field.is_required():
                 raise TypeError(f"the field {name} has no default")
             state["__dict__"][name] = field.get_default(call_default_factory=True)
-    _check_not_renamed(cls, cls.model_fields, state["__dict__"], stored)
+    _check_known(cls, [*cls.model_fields, *state.pop(_EXTRAS, ())], state["__dict__"], stored)
     private = state.get("__pydantic_private__") or {}
     for name, attribute in cls.__private_attributes__.items():
         if name not in private:
@@ -368,7 +387,7 @@ _KINDS: Final = (
         _attributes,
         _with_attributes,
     ),
-    _Kind(_of_pydantic("BaseModel"), lambda value: value.__getstate__(), _model),
+    _Kind(_of_pydantic("BaseModel"), _model_state, _model),
     _Kind(_of_pydantic("AnyUrl"), str),
     _Kind(_of_pydantic("SecretStr", "SecretBytes"), lambda value: value.get_secret_value()),
 )

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakValueDictionary
 
+from quorate.errors import Unavailable
+from quorate.ledger.branches import is_own
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
@@ -163,7 +166,10 @@ class Branches:
         """End the branches that `sweep` ends. Errors are logged."""
         try:
             names = await self._prepared(engine)
-            decisions = {name: await self._engines.decision_about(name) for name in names}
+            decide = partial(
+                self._engines.decision_about, is_own_database=isinstance(engine, Database)
+            )
+            decisions = {name: await decide(name) for name in names}
             if False in decisions.values():
                 # It may be of a copy with the same id, which an earlier release has made.
                 await asyncio.sleep(STRANGER_SECONDS)
@@ -175,6 +181,19 @@ class Branches:
                     logger.warning("%s still had the branch %s: it is %s", database, name, end)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't look for old branches in %s: %s", database, error)
+
+    async def is_prepared(self, ledger: Ledger, number: int) -> bool:
+        """Return whether a branch is still prepared. False if its database is out of reach."""
+        database = ledger.parts[number].action
+        if database not in self._engines:
+            return False
+        name = await self._engines.part_name(ledger.id, number, ledger.summary.origin)
+        try:
+            return name in await self._prepared(self._engines.of(database))
+        except Exception as error:  # drivers have errors of their own
+            if isinstance(error, Unavailable) and is_own(database):
+                raise  # its nodes would roll the branch back
+            return False
 
     async def _prepared(self, engine: AnyEngine | Database) -> list[str]:
         """Return the names of the prepared branches that belong to this store."""

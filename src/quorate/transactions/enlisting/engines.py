@@ -19,10 +19,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from quorate.errors import InvalidRequest, PermissionDenied
+from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied
 from quorate.handover.copies import new_id
 from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
-from quorate.ledger.history import read_outcome
+from quorate.ledger.history import decisions_kept_ms, read_outcome
 from quorate.ledger.records import (
     SUMMARY,
     decode_part,
@@ -34,6 +34,7 @@ from quorate.protocol.commit import Phase
 from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Randomness
 from quorate.sql.client.database import Database
+from quorate.store.clock import store_time
 from quorate.store.compare import version
 from quorate.store.ownership import current_ownership
 from quorate.store.port import Store
@@ -70,6 +71,8 @@ class _Registration:
     refusal: InvalidRequest | None = None
     failure: str = ""
     """Why it could not be asked."""
+    shares_pool: bool = False
+    """Whether it gets its sessions from the same pool of a pooler as the store."""
 
     @property
     def name(self) -> str:
@@ -92,6 +95,8 @@ class Engines:
         self._own_database = own_database
         self._known: dict[object, _Registration] = {}
         self._store_id = ""
+        self._undecided: set[str] = set()
+        """The branches that were reported as left to a person."""
 
     def add(self, engine: AnyEngine | Database | str, name: str = "") -> str:
         """Use an engine for a database, and return the database's name as far as it is known.
@@ -105,11 +110,18 @@ class Engines:
         """Use an engine for a database, and return the name that records have for it.
 
         A branch in a database of this store is the same with and without an engine: nodes end it.
-        Raises InvalidRequest if another database has this name, and the errors of the driver.
+        Raises InvalidRequest if another database has this name, ConfigurationError if it would
+        starve the store, and the errors of the driver.
         """
         known = self._add(engine)
         if not known.identified:
             await self._identify(known)
+        if known.shares_pool:
+            raise ConfigurationError(
+                f"{known.name} and the store share one pool of a pooler, so transactions could "
+                "hold all its sessions while they wait for the store: connect the store directly, "
+                "as another user, or by another database name of the pooler"
+            )
         return known.name if undo else known.own or known.name
 
     async def identify_all(self) -> None:
@@ -212,7 +224,9 @@ class Engines:
         from quorate.transactions.databases.identity import identify
 
         await self.names_begin()  # so that this store has its id
-        identity = await identify(cast("AnyEngine", known.engine), known.by_url)
+        logins = getattr(self._store, "logins", ())
+        identity = await identify(cast("AnyEngine", known.engine), known.by_url, logins)
+        known.shares_pool = identity.shares_pool
         if identity.store_id == self._store_id:
             known.own = f"{PREFIX}{identity.instance[0]}"
         name = known.given or identity.name
@@ -278,10 +292,11 @@ class Engines:
         except PermissionDenied:
             return False  # it is another team's
 
-    async def decision_about(self, part_name: str) -> bool | None:
-        """Return whether to commit a prepared branch, or None if its transaction sees to that.
+    async def decision_about(self, part_name: str, *, is_own_database: bool) -> bool | None:
+        """Return whether to commit a prepared branch, or None if its transaction or a person must.
 
-        One of which the store knows nothing was never committed, or so long ago that it can't tell.
+        The store's own databases lose no commit. In others, a branch that the store does not know
+        may have been committed, if it is so old that its outcome is forgotten.
         """
         identifier = transaction_in(part_name)
         try:
@@ -293,7 +308,20 @@ class Engines:
             outcome = name and await read_outcome(self._store, name.value.decode(), identifier)
         except PermissionDenied:
             return None  # it is another team's
-        return outcome.committed if outcome else False
+        if outcome:
+            return outcome.committed
+        age_ms = (await store_time(self._store)).stamp_ms - int(identifier[:12], 16)
+        if is_own_database or max(age_ms, 0) < decisions_kept_ms(self._store):
+            return False
+        if part_name not in self._undecided:
+            self._undecided.add(part_name)
+            logger.error(
+                "the prepared branch %s needs manual resolution, since its transaction's outcome "
+                "is forgotten: commit it in its database if the transaction's other changes are "
+                "there, and otherwise roll it back",
+                part_name,
+            )
+        return None
 
 
 def is_django_configured() -> bool:

@@ -143,7 +143,10 @@ class Enlistments:
         """Give those of the caller's connections and sessions. Other tasks have their own."""
         for each in self._all:
             blocking = getattr(each.connection, "sync_connection", each.connection)
-            for found in (savepoints_of(blocking), *(each.sessions.savepoints if each.sessions else ())):
+            for found in (
+                savepoints_of(blocking),
+                *(each.sessions.savepoints if each.sessions else ()),
+            ):
                 if each.owner is current_owner() or is_used_here(found):
                     yield found
 

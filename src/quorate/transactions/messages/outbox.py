@@ -5,22 +5,24 @@ A part is one batch for one partition. It names its topic by name, since a resto
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from quorate.codecs.kafka.batches import BatchBuilder
 from quorate.errors import InvalidRequest, LimitExceeded
-from quorate.ledger.ledger import PART_RESERVE_BYTES
+from quorate.ledger.ledger import PART_RESERVE_BYTES, Ledger
 from quorate.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.store.port import Store
 from quorate.streams.client.destination import Destination, GivenHeaders, misfit
 from quorate.streams.client.partitioner import partition_of
 from quorate.streams.client.sender import BATCH_BYTES, Outgoing
-from quorate.streams.topics import TopicRecord
+from quorate.streams.topics import Partition, TopicRecord
+from quorate.transactions.messages.producers import Producer, Producers
 
 ID_HEADER: Final = "quorate-id"
-"""Kafka may get a message twice. Both times this header has the same value."""
+"""The same for both copies of a message, if Kafka has forgotten its producer between them."""
 
 
 class _Pending(NamedTuple):
@@ -35,15 +37,20 @@ class _Pending(NamedTuple):
 class _Batch(NamedTuple):
     first: _Pending
     target: str
+    partition: Partition
     builder: BatchBuilder
 
 
 class Outbox:
-    """Collects the messages of the transaction `identifier`."""
+    """Collects the messages of one transaction."""
 
-    def __init__(self, store: Store, identifier: str) -> None:
+    def __init__(self, store: Store, ledger: Ledger, producers: Producers) -> None:
         self._store = store
-        self._id = identifier
+        self._ledger = ledger
+        self._id = ledger.id
+        self._producers = producers
+        self._own_producers: list[Producer] = []
+        self._batch_counts: Counter[Partition] = Counter()
         self._pending: dict[int, _Pending] = {}
         self._runs: dict[str, tuple[int, str]] = {}
 
@@ -94,16 +101,29 @@ class Outbox:
             if (error := misfit(topics[each.destination.name], each.message)) is not None:
                 raise error
         return {
-            first.number: Part(
+            batch.first.number: Part(
                 PartKind.MESSAGE,
                 PartState.DONE,
-                confirm=target,
-                arguments=builder.build(),
-                order=first.order,
+                confirm=batch.target,
+                arguments=await self._built(batch),
+                order=batch.first.order,
                 exact=True,
             )
-            for first, target, builder in self._batches(topics)
+            for batch in self._batches(topics)
         }
+
+    async def _built(self, batch: _Batch) -> bytes:
+        broker = batch.first.destination.context.broker
+        if broker.capabilities.exactly_once_sends:
+            return batch.builder.build()
+        index = self._batch_counts[batch.partition]
+        self._batch_counts[batch.partition] += 1
+        if index == len(self._own_producers):
+            self._own_producers.append(await self._producers.take(broker, self._ledger))
+        producer = self._own_producers[index]
+        sequence = producer.sequences[batch.partition]
+        producer.sequences[batch.partition] += batch.builder.count
+        return batch.builder.build(producer.id, 0, sequence)
 
     def _batches(self, topics: dict[str, TopicRecord]) -> Iterable[_Batch]:
         batches: list[_Batch] = []
@@ -121,7 +141,7 @@ class Outbox:
                 or (batch.first.order, batch.first.run) != (each.order, each.run)
                 or batch.builder.size + size > min(room, topic.settings.batch_bytes)
             ):
-                batch = last[target] = _Batch(each, target, BatchBuilder())
+                batch = last[target] = _Batch(each, target, topic.partition(index), BatchBuilder())
                 batches.append(batch)
             batch.builder.add(key, value, headers, time)
         return batches

@@ -8,6 +8,7 @@ The service's database has these rows for a part, by their operation:
 | `act:SLOT` | a participant has acted: which one, for which request, with what, and its result |
 | `undo`, `confirm` | this end has begun, so no further action is taken |
 | `undo:SLOT`, `confirm:SLOT` | that action is ended, and by which call |
+| `failed:OPERATION:SLOT` | that call has raised, so tries sent before this time don't run |
 
 A slot is a request, a participant, and which of its calls in that request it is. Older versions
 wrote only the rows without a slot.
@@ -75,6 +76,7 @@ def earlier_result(rows: Rows, run: Run, known: Container[str]) -> tuple[str | N
     acted = _acted(rows, run, known)
     if rows and not any(key.startswith(f"{ACT}:") for key in rows):
         return (rows[ACT],)
+    _check_not_renamed(rows, run, Operation.ACT, known, acted)
     earlier = next((each for each in acted.values() if each.slot == run.slot), None)
     if earlier is None:
         if Operation.CONFIRM in rows:
@@ -113,6 +115,7 @@ def ending(rows: Rows, run: Run, operation: Operation, known: Container[str]) ->
     if rows.get(operation, "") is None:  # a replica of an older version has ended the part
         return Completion({}, [])
     acted = _acted(rows, run, known)
+    _check_not_renamed(rows, run, operation, known, acted)
     slots = [
         slot for slot, each in acted.items() if each.digest == run.digest and not run.is_opaque
     ]
@@ -121,9 +124,9 @@ def ending(rows: Rows, run: Run, operation: Operation, known: Container[str]) ->
     if not slots and run.slot not in ended_by.values():
         # Its own action may never have arrived, so it must not end another with its arguments.
         left = [slot for slot in acted if f"{operation}:{slot}" not in rows]
-        slots = sorted(
-            left, key=lambda slot: (acted[slot].digest != run.digest, acted[slot].number)
-        )[:1]
+        slots = sorted(left, key=lambda slot: _distance(acted[slot], run))[:1]
+        for slot in slots:
+            _check_belongs(acted[slot], run, operation)
     slots = [slot for slot in slots if f"{operation}:{slot}" not in rows]
     new |= {f"{operation}:{slot}": run.slot for slot in slots}
     return Completion(new, [_arguments_for(acted[slot], run) for slot in slots])
@@ -141,6 +144,62 @@ def check_ends_something(rows: Rows, run: Run, operation: Operation, known: Cont
                 f"{run.function} can't {operation} what {other.function} did: give that one "
                 f"{operation}=, and call it in this route too"
             )
+
+
+def _check_not_renamed(
+    rows: Rows, run: Run, operation: Operation, known: Container[str], acted: Mapping[str, Run]
+) -> None:
+    """Raise ServiceRefused if a participant may have acted under a name that nobody has here.
+
+    It may also be another service's that shares the table, so it does not count as this one's.
+    """
+    for key, value in () if acted else rows.items():
+        slot = key.removeprefix(f"{ACT}:")
+        if slot == key or not value:
+            continue
+        other = msgspec.json.decode(value, type=Run)
+        is_same_call = (slot_of(other.request), other.digest) == (slot_of(run.request), run.digest)
+        is_moved = other.function.partition(":")[2] == run.function.partition(":")[2] != ""
+        is_open = operation is not Operation.ACT and f"{operation}:{slot}" not in rows
+        is_suspect = (
+            is_same_call if operation is Operation.ACT else is_open and (is_same_call or is_moved)
+        )
+        if is_suspect and other.function not in known:
+            raise ServiceRefused(
+                f"{run.function} can't tell whether it has acted as {other.function}: if you have "
+                f"moved or renamed it, give it name={other.function!r}"
+            )
+
+
+def _distance(action: Run, end: Run) -> tuple[bool, int, int, int]:
+    """Return what sorts the action first that most likely belongs to an end."""
+    equal, different = _compare(action, end)
+    return action.digest != end.digest, different, -equal, action.number
+
+
+def _check_belongs(action: Run, end: Run, operation: Operation) -> None:
+    """Raise ServiceRefused if an end would run with arguments that contradict its action's."""
+    equal, different = _compare(action, end)
+    is_foreign = different and not equal and action.request != ONLY_REQUEST
+    if is_foreign and not _arguments_for(action, end):
+        raise ServiceRefused(
+            f"{end.function} can't tell which action to {operation}, since none has these values: "
+            "send the same arguments as for the action"
+        )
+
+
+def _compare(action: Run, end: Run) -> tuple[int, int]:
+    """Return how many fields of the same name have equal values, and how many have others."""
+    one, other = (_fields(json.loads(each.arguments or "{}")) for each in (action, end))
+    equal = [one[name] == other[name] for name in one.keys() & other.keys()]
+    return sum(equal), len(equal) - sum(equal)
+
+
+def _fields(value: dict[str, object]) -> dict[str, object]:
+    found: dict[str, object] = {}
+    for name, each in value.items():
+        found |= _fields(each) if isinstance(each, dict) else {name: each}
+    return found
 
 
 def _acted(rows: Rows, run: Run, known: Container[str]) -> dict[str, Run]:

@@ -24,6 +24,7 @@ from quorate.runtime.interpreter.callbacks import refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of, signature_of
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.imports import find, import_path, module_name
+from quorate.transactions.encoding.typed_dicts import unknown_key
 
 Function: TypeAlias = Callable[..., Any]
 AnyFunction = TypeVar("AnyFunction", bound=Function)
@@ -125,7 +126,7 @@ def parameters_of(
     return tuple(
         tuple(
             _parameter_name(each, place)
-            if _is_of(value, _parameter_type(each, place))
+            if _is_of(value, kind := _parameter_type(each, place)) and not _unknown_key(value, kind)
             else UNTYPED + _parameter_name(each, place)
             for place, value in enumerate(arguments)
         )
@@ -152,6 +153,11 @@ def check_parameters(
             raise InvalidRequest(
                 f"{shown(function)} takes {inspect.formatannotation(kind)} as parameter "
                 f"{place + 1}, and the record has {type(arguments[place]).__name__}"
+            )
+        if name == marked and (key := _unknown_key(arguments.get(place), kind)):
+            raise InvalidRequest(
+                f"parameter {place + 1} of {shown(function)} has no key {key!r}, which another "
+                "release has stored"
             )
 
 
@@ -275,6 +281,13 @@ def _is_of(value: object, kind: Any) -> bool:
         return True
     # A program that also imports itself has each class twice.
     return _origin(cls) in map(_origin, type(value).__mro__)
+
+
+def _unknown_key(value: object, kind: Any) -> str:
+    try:
+        return unknown_key(value, kind)
+    except RecursionError:  # it contains itself, and `values.encode` says so
+        return ""
 
 
 def _converted(value: object, kind: Any, function: Function) -> object:

@@ -25,6 +25,7 @@ from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 from quorate.transactions.call import ONLY_REQUEST, REQUEST, Call
 from quorate.transactions.encoding.json_values import to_json
 from quorate.transactions.steps import answers
+from quorate.transactions.steps.attempt import sent_header
 from quorate.transactions.steps.threads import in_background
 from quorate.transactions.steps.tracing import span, trace_headers
 
@@ -162,6 +163,7 @@ class Services:
             **own,
             **call.headers,
             REQUEST: ONLY_REQUEST,
+            **sent_header(),
             **trace_headers(),
         }
 

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
-from quorate.errors import InvalidRequest
+from quorate.errors import InvalidRequest, LimitExceeded
+from quorate.ledger import history
 from quorate.ledger.duties import left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, is_batch
 from quorate.ledger.redaction import described, is_url, redacted, shown_url
 from quorate.protocol.commit import PartState, Phase
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 from quorate.store.transaction_keys import OPEN
 from quorate.store.types import KeyValue, Range, prefix_end
+from quorate.transactions.coordination.results import decode_outcome
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.info import Misfit
@@ -81,7 +85,7 @@ class Fit:
         return ""
 
     async def misfits(self) -> list[Misfit]:
-        """Return the unfinished transactions for which this process lacks something."""
+        """Return the transactions that this process can't finish, and results it can't read."""
         await self._engines.identify_all()
         found: list[Misfit] = []
         start, more = OPEN, True
@@ -92,6 +96,18 @@ class Fit:
                 found += filter(None, await asyncio.gather(*map(self._misfit, some)))
             more = page.more
             start = page.items[-1].key + b"\0" if more else start
+        return [*found, *await self._unreadable_results()]
+
+    async def _unreadable_results(self) -> list[Misfit]:
+        now_ms, found = (await store_time(self._store)).now_ms, []
+        for identifier, name, outcome in await history.latest(self._store, "", sys.maxsize, now_ms):
+            try:
+                decode_outcome(outcome.result, planned=outcome.planned)
+            except LimitExceeded:
+                continue  # it was never kept
+            except InvalidRequest as error:
+                reason = f"a repeated request could not read its result: {error}"
+                found.append(Misfit(identifier, name, "committed", redacted(reason)))
         return found
 
     async def _misfit(self, item: KeyValue) -> Misfit | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -17,13 +18,17 @@ from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
 from quorate.transactions.coordination.inspection import Inspection, Outcome
 from quorate.transactions.encoding import values
+from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.steps.functions import with_results
 
 
 class Repairs:
     """Changes transactions that other processes run, or that are parked."""
 
-    def __init__(self, store: Store, coordinator: Coordinator, inspection: Inspection) -> None:
+    def __init__(
+        self, store: Store, coordinator: Coordinator, inspection: Inspection, branches: Branches
+    ) -> None:
+        self._branches = branches
         self._store = store
         self._coordinator = coordinator
         self._inspection = inspection
@@ -39,6 +44,16 @@ class Repairs:
         part = ledger.parts.get(number)
         if part is None:
             raise InvalidRequest(f"the transaction {ledger.shown} has no part {number}")
+        is_committed = ledger.transaction.phase is Phase.COMMITTING
+        if (
+            is_committed
+            and part.kind is PartKind.TWO_PHASE
+            and await self._branches.is_prepared(ledger, number)
+        ):
+            raise InvalidRequest(
+                f"part {number} of the committed transaction {ledger.shown} is still prepared in "
+                f"{part.action}: `retry`, or commit that branch in its database first"
+            )
         if ledger.transaction.phase is Phase.OPEN:
             ledger.note(number, _done_by_hand(ledger, number, part))
             for other, each in list(ledger.parts.items()):
@@ -89,8 +104,8 @@ class Repairs:
                 await self._undo(found, "it was cancelled")
                 return True
 
-    async def forget(self, identifier: str) -> None:
-        """Delete the records of a parked transaction."""
+    async def forget(self, identifier: str, outcome: Literal["committed", "undone"] | None) -> None:
+        """Delete the records of a parked transaction, which an operator has resolved."""
         ledger = await self._parked(identifier)
         phase = ledger.transaction.phase
         for number, undo in (duty for group in left(phase, ledger) for duty in group):
@@ -100,12 +115,16 @@ class Repairs:
                     f"worker would roll back part {number}: `retry`, or commit that branch in its "
                     "database and `skip` it"
                 )
+        decided = _phase_of(ledger, outcome)
+        if phase is Phase.OPEN and decided is Phase.COMMITTING:
+            ledger.summarize(result=results.encode_steps(ledger.parts))
+        # Unless somebody says that its steps are undone, a retry could repeat them.
+        keeps_name = outcome is None and decided is Phase.UNDOING and bool(left(decided, ledger))
         cause = f"{ledger.summary.error}; " if ledger.summary.error else ""
         ledger.summarize(error=f"{cause}an operator has forgotten it, with its parts as they were")
         # First the decision, since its end may take several commits.
-        decided = Phase.UNDOING if phase is Phase.OPEN else phase
         await ledger.write(replace(ledger.transaction, phase=decided))
-        await self._coordinator.finish(ledger)
+        await self._coordinator.finish(ledger, keeps_name=keeps_name)
 
     async def _undo(self, ledger: Ledger, reason: str) -> None:
         ledger.summarize(error=reason)
@@ -134,6 +153,28 @@ class Repairs:
         if not ledger.transaction.parked:
             raise InvalidRequest(f"the transaction {ledger.shown} is not parked")
         return ledger
+
+
+def _phase_of(ledger: Ledger, outcome: str | None) -> Phase:
+    """Return the decision with which a transaction is forgotten. Raises InvalidRequest."""
+    record = ledger.transaction
+    if outcome not in {None, "committed", "undone"}:
+        raise InvalidRequest(f'the outcome must be "committed" or "undone", not {outcome!r}')
+    if record.goes_on:
+        decided = Phase.COMMITTING if outcome == "committed" else Phase.UNDOING
+        has_effects = any(each.state is not PartState.PLANNED for each in ledger.parts.values())
+    else:
+        decided = Phase.UNDOING if record.phase is Phase.OPEN else record.phase
+        has_effects = decided is Phase.UNDOING and bool(left(decided, ledger))
+    if outcome is None and record.planned and has_effects:
+        other = ", or complete the plan by hand and give `committed`" if record.goes_on else ""
+        raise InvalidRequest(
+            f"steps of the plan {ledger.shown} have run, and are not undone: undo them by hand and "
+            f"give the outcome `undone` (quorate transaction forget --outcome){other}"
+        )
+    if outcome is not None and (outcome == "committed") != (decided is Phase.COMMITTING):
+        raise InvalidRequest(f"the transaction {ledger.shown} is already decided, not as {outcome}")
+    return decided
 
 
 def _done_by_hand(ledger: Ledger, number: int, part: Part) -> Part:

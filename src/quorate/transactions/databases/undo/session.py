@@ -19,7 +19,7 @@ from quorate.transactions.databases.undo import (
     trials,
     triggers,
 )
-from quorate.transactions.databases.undo.catalogs import current_table, references
+from quorate.transactions.databases.undo.catalogs import current_table, mysql, references
 from quorate.transactions.databases.undo.changes import Changes, name_of, net
 from quorate.transactions.databases.undo.executions import Execution, Outcome
 from quorate.transactions.databases.undo.functions import Functions
@@ -388,6 +388,8 @@ class Session:
         if not (deletes or moved) or table.cascades is False:
             return ""
         if table not in self._references:
+            if dialect == "mysql":
+                mysql.check_sees_all_tables(self.queries, table.parts)
             self._references[table] = references(self.queries, table.parts)
         for key in self._references[table]:
             is_moved = any(column.lower() in moved for column in key.parent_columns)

@@ -19,6 +19,7 @@ from quorate.transactions.databases.undo.tables import (
 
 TRIGGER: Final = "quorate_undo_"
 """How the names of our own triggers begin."""
+TABLE_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
 SYSTEM: Final = "('sys', 'mysql', 'performance_schema', 'information_schema')"
 OF_TABLE: Final = f"table_schema = {HOLE} AND table_name = {HOLE}"
@@ -213,3 +214,19 @@ def references(queries: Queries, table: tuple[str, ...], *, every: bool = False)
             own, other = zip(*queries.run(REFERRING, schema, child, key), strict=True)
             found.append(Reference((schema, child), own, other, bool(on_delete), bool(on_update)))
     return found
+
+
+def check_sees_all_tables(queries: Queries, table: tuple[str, ...]) -> None:
+    """Refuse a table whose database may have others with hidden foreign keys to it."""
+    # Only a user with a privilege on the whole database is told that a table does not exist.
+    try:
+        queries.run(f"EXPLAIN DELETE FROM {queries.quoted(table[0], 'quorate_no_such_table')}")
+    except queries.error as error:
+        if error.args[:1] == (TABLE_DENIED,):
+            refuse(
+                ".".join(table),
+                "foreign keys to it may be hidden from this user: GRANT SELECT, DELETE ON "
+                f"{queries.quoted(table[0])}.*",
+            )
+        if error.args[:1] != (NO_SUCH_TABLE,):
+            raise
