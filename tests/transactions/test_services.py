@@ -127,11 +127,10 @@ def test_a_function_joins_by_a_decorator(rooms: str, engine: Engine) -> None:
 
 
 def test_a_repeated_call_gets_the_first_answer(rooms: str, engine: Engine) -> None:
-    with entered(Call("0123", 1, Operation.ACT)):
-        answers = [
-            httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth).json() for _ in "12"
-        ]
-    assert answers == [{"room": 1}] * 2
+    for _ in range(2):
+        with entered(Call("0123", 1, Operation.ACT)):
+            answer = httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
+        assert answer.json() == {"room": 1}
     assert guests(engine) == ["kim"]
     with entered(Call("0123", 2, Operation.UNDO)):
         httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
