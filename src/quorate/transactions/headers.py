@@ -92,6 +92,9 @@ class _Auth:
         """Pass for an `Auth` of httpx without importing it. Only that sees the responses."""
         return getattr(sys.modules.get("httpx"), "Auth", _Auth)
 
+    def __reduce_ex__(self, _: object) -> str:
+        return "transaction_auth"  # a copy would have that class
+
     def __call__(self, request: AnyRequest) -> AnyRequest:
         on_status = _identify(request)
         if (register := getattr(request, "register_hook", None)) is not None:  # of requests

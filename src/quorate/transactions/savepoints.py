@@ -28,6 +28,7 @@ class _Effect:
 @dataclass
 class _Savepoint:
     name: Hashable
+    is_unit: Callable[[], bool]
     effects: list[_Effect] = field(default_factory=list)
 
 
@@ -37,9 +38,12 @@ class Savepoints:
     def __init__(self) -> None:
         self.open: list[_Savepoint] = []
 
-    def begin(self, name: Hashable) -> None:
-        """Note a savepoint."""
-        self.open.append(_Savepoint(name))
+    def begin(self, name: Hashable, is_unit: Callable[[], bool] = lambda: True) -> None:
+        """Note a savepoint, or a local transaction.
+
+        A mere read may begin the latter, so it takes effects along only while `is_unit` says so.
+        """
+        self.open.append(_Savepoint(name, is_unit))
         if weakref.ref(self) not in (used := _used.get()):
             _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
 
@@ -52,7 +56,7 @@ class Savepoints:
     def roll_back_to(self, name: Hashable) -> None:
         """Roll back the effects since a savepoint, which stays open."""
         if ended := self._take(name):
-            self.open.append(_Savepoint(name))
+            self.open.append(_Savepoint(name, ended[0].is_unit))
         for each in ended:
             for effect in each.effects:
                 effect.is_rolled_back = True
@@ -87,7 +91,8 @@ class Effects:
 
     def tie(self, cancel: Callable[[], object]) -> None:
         """Let `cancel_rolled_back` call a function if a savepoint of the caller is rolled back."""
-        if innermost := [last for each in self._of_caller() for last in each.open[-1:]]:
+        lasts = (last for each in self._of_caller() for last in each.open[-1:])
+        if innermost := [each for each in lasts if each.is_unit()]:
             effect = _Effect()
             self._tied.append((effect, cancel))
             for savepoint in innermost:

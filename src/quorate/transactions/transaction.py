@@ -277,7 +277,8 @@ class DistributedTransaction:
                     await self._coordinator.undo_early(self._ledger, number)
                 elif not self._ledger.actions[number].is_running:
                     with suppress(Exception):  # it is about something else, and is tried at the end
-                        await self._coordinator.undo_early(self._ledger, number)
+                        async with asyncio.timeout(COMPLETION_TIMEOUT_SECONDS):
+                            await self._coordinator.undo_early(self._ledger, number)
                 if self._ledger.parts[number].state is PartState.ENDED:
                     self._failed.remove(number)
 

@@ -70,13 +70,12 @@ def test_a_transaction_sends_with_an_id_and_a_table_is_not_followed(
         target.follow(client.database("shop"), "item")
 
 
-def test_a_transactions_batches_are_appended_once_whoever_repeats_them(
-    client: Client, address: str, name: str, tmp_path: Path
-) -> None:
+def send_and_repeat(streams: str, name: str, tmp_path: Path) -> list[bytes]:
+    """Return what transactions send, the last of which a worker has to send again."""
     values = [b"%d" % number for number in range(10)]
 
     async def main() -> None:
-        options = {"streams": f"kafka://{address}", "timeout": 60}
+        options = {"streams": streams, "timeout": 60}
         async with AsyncClient(f"memory:{tmp_path}", **options) as living:
             async with AsyncClient(f"memory:{tmp_path}", **options) as dying:
                 for some in (values[:1], values[1:2], values[2:]):
@@ -91,7 +90,14 @@ def test_a_transactions_batches_are_appended_once_whoever_repeats_them(
 
     with mock.patch("quorate.transactions.coordination.coordinator.CLOSE_SECONDS", 0):
         asyncio.run(main())
-    assert [each.value for each in client.topic(name).consume(wait=False)] == values
+    return values
+
+
+def test_a_transactions_batches_are_appended_once_whoever_repeats_them(
+    client: Client, address: str, name: str, tmp_path: Path
+) -> None:
+    sent = send_and_repeat(f"kafka://{address}", name, tmp_path)
+    assert [each.value for each in client.topic(name).consume(wait=False)] == sent
 
 
 def test_a_worker_leaves_batches_for_other_topics_than_its_own() -> None:

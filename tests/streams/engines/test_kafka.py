@@ -11,6 +11,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 from tests.engines.kafka_servers import HOW_TO_GET, JARS, KafkaServers
 from tests.gateways.kafka.programs.observer import SECONDS, Observer, numbered, only
+from tests.gateways.kafka.test_our_client import send_and_repeat
 from tests.waiting import until
 
 from quorate import Client, Compacted, InvalidRequest
@@ -202,3 +203,8 @@ def test_a_group_is_shared_with_versions_that_note_no_id(client, topic):
             client.transaction() as tx,
         ):
             tx.consume(message)
+
+
+def test_kafka_recognizes_the_batches_that_a_worker_sends_again(kafka, client, tmp_path):
+    sent = send_and_repeat(kafka.url, name := uuid4().hex, tmp_path)
+    assert values(client.topic(name)) == sent

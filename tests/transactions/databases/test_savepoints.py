@@ -111,13 +111,16 @@ def test_so_does_a_savepoint_in_a_database_of_quorate(tmp_path) -> None:
         order_twice(own, enlist)
 
 
-def test_a_rollback_that_only_ends_reads_cancels_nothing(client, depot) -> None:
+@pytest.mark.parametrize("is_session", [False, True])
+def test_a_local_transaction_that_a_read_has_begun_counts_from_its_first_write(
+    client, depot, is_session
+) -> None:
     with client.transaction() as tx:
-        connection = tx.enlist(depot.engine, undo=True)
+        local = tx.enlist(sessionmaker(depot.engine) if is_session else depot.engine, undo=True)
         for key, statement in (("read", "SELECT 1"), ("written", INSERT)):
-            connection.execute(text(statement))
+            local.execute(text(statement))
             tx.put(key, "")
-            connection.rollback()
+        local.rollback()
     assert [bool(client.kv.get(key)) for key in ("read", "written")] == [True, False]
 
 
@@ -258,6 +261,22 @@ def test_a_raw_cursor_can_not_commit(client, depot, driver) -> None:
         afterwards.connection.cursor().execute(f"{INSERT}; COMMIT")
     engine.dispose()
     assert depot.grams() == [9]
+
+
+@postgresql
+@pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
+def test_nor_can_an_async_driver(depot, driver) -> None:
+    engine = create_async_engine(depot.engine.url.set(drivername=f"postgresql+{driver}"))
+
+    async def main():
+        async with AsyncClient("memory:") as own, own.transaction() as tx:
+            raw = (await (await tx.enlist(engine)).get_raw_connection()).driver_connection
+            with pytest.raises(InvalidRequest, match="not possible"):
+                await raw.execute(f"{INSERT}; COMMIT")
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert depot.grams() == []
 
 
 @postgresql

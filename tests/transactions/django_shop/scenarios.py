@@ -85,6 +85,9 @@ def an_atomic_block_takes_its_keys_along() -> None:
         with transaction.atomic():
             tx.put(f"unwanted {tx.id}", "")
             transaction.set_rollback(True)
+        if not UNDO:
+            with pytest.raises(InvalidRequest, match="not possible"):
+                connections["default"].connection.cursor().execute("COMMIT")
     keys = ("first", "inner first", "second", "inner second", "unwanted")
     assert [key for key in keys if client.kv.get(f"{key} {tx.id}")] == ["first", "inner first"]
 

@@ -148,7 +148,9 @@ class Sessions:
     def on_begin(self, session: Session, transaction: SessionTransaction) -> None:
         """Note a session's transaction or savepoint."""
         self.add(session)
-        if transaction.nested or transaction.parent is None:
+        if transaction.origin is SessionTransactionOrigin.AUTOBEGIN:
+            self._found[session].begin(id(transaction), lambda: not session._is_clean())  # noqa: SLF001  `new` and `dirty` are copies
+        elif transaction.nested or transaction.parent is None:
             self._found[session].begin(id(transaction))
 
     def on_end(self, session: Session, transaction: SessionTransaction) -> None:
@@ -157,12 +159,10 @@ class Sessions:
             self._found[session].release(id(transaction))
 
     def on_rollback(self, session: Session) -> None:
-        """Note that the innermost one is rolled back, unless that only ends the session's reads."""
+        """Note that the innermost one is rolled back."""
         transaction = session.get_nested_transaction() or session.get_transaction()
         if transaction is not None and session in self._found:
-            is_block = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
-            if is_block or unsaved(session):
-                self._found[session].roll_back_to(id(transaction))
+            self._found[session].roll_back_to(id(transaction))
 
     @contextmanager
     def during_step(self) -> Iterator[None]:

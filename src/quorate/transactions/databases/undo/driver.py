@@ -46,13 +46,8 @@ def record(connection: Connection, session: Session) -> None:
     own["_dbapi_connection"] = PooledProxy(connection.connection, session)
     # SQLAlchemy would replace a lost connection with one that nobody records.
     own["_revalidate_connection"] = _refuse_reconnection
-
-    def on_rollback(rolled_back: Connection) -> None:
-        is_block = rolled_back._trans_context_manager is not None  # noqa: SLF001  nothing public tells
-        session.begin_local(is_unit=is_block)
-
+    session.is_in_block = lambda: own.get("_trans_context_manager") is not None
     event.listen(connection, "begin", lambda _: session.begin_local())
-    event.listen(connection, "rollback", on_rollback)
 
 
 def _refuse_reconnection() -> NoReturn:

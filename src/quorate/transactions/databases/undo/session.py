@@ -70,8 +70,9 @@ class Session:
     ) -> None:
         self._savepoints = savepoints
         self._is_unit = False
-        """Whether the local transaction is a block of the program, or has tried to write. The
-        rollback of any other only ends its reads, and cancels no message."""
+        """Whether the local transaction is an atomic block of Django, or has tried to write."""
+        self.is_in_block: Callable[[], bool] = lambda: False
+        """Says whether it is a `with` block of SQLAlchemy."""
         self.queries = queries
         self.number = 0
         """How many local transactions have changed something, or have tried to."""
@@ -98,10 +99,10 @@ class Session:
         """Note that a local transaction is open, with which messages and keys are rolled back."""
         self._is_unit |= is_unit
         if not self._savepoints.open:
-            self._savepoints.begin(LOCAL)
+            self._savepoints.begin(LOCAL, lambda: self._is_unit or self.is_in_block())
 
     def _end_local(self, *, is_committed: bool) -> None:
-        if self._is_unit and not is_committed:
+        if not is_committed:
             self._savepoints.roll_back_to(LOCAL)
         self._savepoints.release(LOCAL)
         self._is_unit = False
