@@ -175,7 +175,7 @@ def test_grpc_servers_know_the_call() -> None:
     server.stop(None)
 
 
-def test_tasks_of_celery_know_the_call() -> None:
+def test_tasks_of_celery_know_the_call_and_an_equal_one_is_refused(tmp_path: Path) -> None:
     from celery.contrib.testing.worker import start_worker
 
     follow()
@@ -184,9 +184,19 @@ def test_tasks_of_celery_know_the_call() -> None:
     def call_key() -> str:
         return current_call().key
 
-    key = app.task(call_key)
+    engine = create_engine(f"sqlite:///{tmp_path}/lines")
+
+    def add_line(*_: object) -> int:
+        return 7
+
+    key, add = app.task(call_key), app.task(participant(engine)(add_line))
     with start_worker(app, perform_ping_check=False), entered(CALL):
         assert key.delay().get(timeout=20).startswith(f"{CALL.key}/")
+        with entered(Call("t", 1, Operation.ACT)):
+            first, second = add.delay(), add.delay()
+        assert first.get(timeout=20, interval=0.01) == 7
+        assert "equal arguments" in str(second.get(timeout=20, interval=0.01, propagate=False))
+    engine.dispose()
 
 
 def test_async_functions_join_with_async_engines(tmp_path: Path) -> None:

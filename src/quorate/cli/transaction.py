@@ -6,7 +6,7 @@ import argparse
 import json
 import logging
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -88,6 +88,12 @@ def build_parser() -> argparse.ArgumentParser:
     check.add_argument("module", nargs="*", help="a module that you would pass to the worker")
     add_connection(check)
     undo_triggers.add_to(commands)
+    _add_decisions(commands)
+    add_former_name(commands, "show", "info")
+    return parser
+
+
+def _add_decisions(commands: Any) -> None:
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
         command.add_argument("id", help="the transaction's name, its id, or a prefix of its id")
@@ -106,8 +112,6 @@ def build_parser() -> argparse.ArgumentParser:
                 help="how you have resolved it; only `undone` frees its name for a retry",
             )
         add_connection(command)
-    add_former_name(commands, "show", "info")
-    return parser
 
 
 _DECISIONS = {

@@ -81,25 +81,16 @@ def transaction_headers(route: str = "", content: bytes | None = b"") -> dict[st
     return attempt.headers(route, content) if route else attempt.call.headers | sent_header()
 
 
-class _Auth:
-    """Adds the headers to a request: an `auth` for requests and httpx (both clients).
-
-    Raises InvalidRequest for a request that equals one which has succeeded in the same attempt.
-    """
+class _Auth(staticmethod):  # type: ignore[type-arg]  # it keeps the function's name and signature
+    """Wraps `transaction_auth` for httpx, which shows a plain function no responses."""
 
     @property  # type: ignore[misc]  # it is never set
     def __class__(self) -> Any:
-        """Pass for an `Auth` of httpx without importing it. Only that sees the responses."""
+        """Pass for an `Auth` of httpx without importing it."""
         return getattr(sys.modules.get("httpx"), "Auth", _Auth)
 
     def __reduce_ex__(self, _: object) -> str:
         return "transaction_auth"  # a copy would have that class
-
-    def __call__(self, request: AnyRequest) -> AnyRequest:
-        on_status = _identify(request)
-        if (register := getattr(request, "register_hook", None)) is not None:  # of requests
-            register("response", lambda response, **_: on_status(response.status_code))
-        return request
 
     def sync_auth_flow(self, request: Any) -> Generator[Any, Any, None]:
         on_status = _identify(request)
@@ -110,8 +101,16 @@ class _Auth:
         on_status((yield request).status_code)
 
 
-transaction_auth: Final[Any] = _Auth()
-"""Adds the headers to a request: an `auth` for requests and httpx (both clients)."""
+@_Auth
+def transaction_auth(request: AnyRequest) -> AnyRequest:
+    """Add the headers to a request: an `auth` for requests and httpx (both clients).
+
+    Raises InvalidRequest for a request that equals one which has succeeded in the same attempt.
+    """
+    on_status = _identify(request)
+    if (register := getattr(request, "register_hook", None)) is not None:  # of requests
+        register("response", lambda response, **_: on_status(response.status_code))
+    return request
 
 
 async def transaction_client_middleware(

@@ -152,8 +152,9 @@ class _Participant:
                 deduplication.check_ends_something(rows, run, operation, _names)
             if operation is Operation.ACT:
                 earlier = deduplication.earlier_result(rows, run, _names)
+                self._check_not_repeated(attempt, run, has_run=earlier is not None)
                 if earlier is not None:
-                    self._check_is_retry(attempt, run)
+                    attempt.succeeded.add(run.slot)
                     return None if earlier[0] is None else from_json(earlier[0], _returns(function))
             self._check_not_late(connection, attempt, run)
         if operation is not Operation.ACT:
@@ -177,13 +178,12 @@ class _Participant:
         attempt.succeeded.add(run.slot)
         return result
 
-    def _check_is_retry(self, attempt: Attempt, run: Run) -> None:
-        if attempt.is_repeated or attempt.repeats(run.slot):
+    def _check_not_repeated(self, attempt: Attempt, run: Run, *, has_run: bool) -> None:
+        if attempt.is_repeated or (has_run and attempt.repeats(run.slot)):
             raise ServiceRefused(
                 f"{self._name} was called twice with equal arguments, which count as one call: "
                 "make them distinct, for example with a line number"
             )
-        attempt.succeeded.add(run.slot)
 
     def _check_not_late(self, connection: Connection, attempt: Attempt, run: Run) -> None:
         """Refuse a copy of a try that was answered with a failure, or of one before it."""
