@@ -25,7 +25,7 @@ from quorate.errors import ServiceRefused
 from quorate.transactions import Operation, current_call
 from quorate.transactions.call import Call
 from quorate.transactions.celery import follow
-from quorate.transactions.grpc import CLIENT, ServerInterceptor
+from quorate.transactions.grpc import ASYNC_CLIENT, CLIENT, ServerInterceptor
 from quorate.transactions.headers import (
     TransactionMiddleware,
     WsgiTransactionMiddleware,
@@ -127,11 +127,10 @@ def test_a_function_joins_by_a_decorator(rooms: str, engine: Engine) -> None:
 
 
 def test_a_repeated_call_gets_the_first_answer(rooms: str, engine: Engine) -> None:
-    with entered(Call("0123", 1, Operation.ACT)):
-        answers = [
-            httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth).json() for _ in "12"
-        ]
-    assert answers == [{"room": 1}] * 2
+    for _ in range(2):
+        with entered(Call("0123", 1, Operation.ACT)):
+            answer = httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
+        assert answer.json() == {"room": 1}
     assert guests(engine) == ["kim"]
     with entered(Call("0123", 2, Operation.UNDO)):
         httpx.post(rooms, json={"guest": "kim"}, auth=transaction_auth)
@@ -176,7 +175,7 @@ def test_grpc_servers_know_the_call() -> None:
     server.stop(None)
 
 
-def test_tasks_of_celery_know_the_call() -> None:
+def test_tasks_of_celery_know_the_call_and_an_equal_one_is_refused(tmp_path: Path) -> None:
     from celery.contrib.testing.worker import start_worker
 
     follow()
@@ -185,9 +184,19 @@ def test_tasks_of_celery_know_the_call() -> None:
     def call_key() -> str:
         return current_call().key
 
-    key = app.task(call_key)
+    engine = create_engine(f"sqlite:///{tmp_path}/lines")
+
+    def add_line(*_: object) -> int:
+        return 7
+
+    key, add = app.task(call_key), app.task(participant(engine)(add_line))
     with start_worker(app, perform_ping_check=False), entered(CALL):
         assert key.delay().get(timeout=20).startswith(f"{CALL.key}/")
+        with entered(Call("t", 1, Operation.ACT)):
+            first, second = add.delay(), add.delay()
+        assert first.get(timeout=20, interval=0.01) == 7
+        assert "equal arguments" in str(second.get(timeout=20, interval=0.01, propagate=False))
+    engine.dispose()
 
 
 def test_async_functions_join_with_async_engines(tmp_path: Path) -> None:
@@ -202,9 +211,42 @@ def test_async_functions_join_with_async_engines(tmp_path: Path) -> None:
         return int((await connection.execute(text("SELECT count(*) FROM t"))).scalar_one())
 
     async def body() -> None:
-        with entered(Call("0123", 1, Operation.ACT)):
-            assert [await count(), await count()] == [1, 1]
+        for _ in range(2):
+            with entered(Call("0123", 1, Operation.ACT)):
+                assert await count() == 1
         assert await count() == 2
         await engine.dispose()
 
     asyncio.run(body())
+
+
+def test_a_participant_refuses_the_second_of_two_equal_grpc_requests(tmp_path: Path) -> None:
+    from concurrent.futures import ThreadPoolExecutor
+
+    engine = create_engine(f"sqlite:///{tmp_path}/lines")
+    add = participant(engine)(lambda *_: None)
+    methods: dict[str, Any] = {
+        "Add": grpc.unary_unary_rpc_method_handler(lambda *_: add() or b""),
+        "Poll": grpc.unary_unary_rpc_method_handler(lambda *_: b""),
+    }
+    server = grpc.server(ThreadPoolExecutor(1), interceptors=[ServerInterceptor()])
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Lines", methods)])
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+
+    async def ask_twice() -> None:
+        async with grpc.aio.insecure_channel(address, interceptors=ASYNC_CLIENT) as channel:
+            with entered(Call("async", 1, Operation.ACT)):
+                await channel.unary_unary("/Lines/Add")(b"")
+                await channel.unary_unary("/Lines/Add")(b"")
+
+    with grpc.insecure_channel(address) as channel, entered(Call("t", 1, Operation.ACT)):
+        method = grpc.intercept_channel(channel, CLIENT).unary_unary
+        for name in ("Poll", "Poll", "Add"):
+            method(f"/Lines/{name}")(b"")
+        with pytest.raises(grpc.RpcError, match="equal arguments"):
+            method("/Lines/Add")(b"")
+    with pytest.raises(grpc.RpcError, match="equal arguments"):
+        asyncio.run(ask_twice())
+    server.stop(None)
+    engine.dispose()

@@ -6,7 +6,7 @@ import argparse
 import json
 import logging
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -81,12 +81,19 @@ def build_parser() -> argparse.ArgumentParser:
         "check",
         "list the unfinished transactions that a worker with these modules could not finish",
         about="Run it with the code of a new release before you deploy. It changes nothing.\n"
+        "It also lists finished ones whose results this code could not read.\n"
         "Exits with 1 if there are any.",
         example="quorate transaction check shop.orders",
     )
     check.add_argument("module", nargs="*", help="a module that you would pass to the worker")
     add_connection(check)
     undo_triggers.add_to(commands)
+    _add_decisions(commands)
+    add_former_name(commands, "show", "info")
+    return parser
+
+
+def _add_decisions(commands: Any) -> None:
     for name, about in _DECISIONS.items():
         command = add_command(commands, name, about, example=f"quorate transaction {name} 5f3a...")
         command.add_argument("id", help="the transaction's name, its id, or a prefix of its id")
@@ -98,9 +105,13 @@ def build_parser() -> argparse.ArgumentParser:
             )
         if name == "skip":
             command.add_argument("part", type=int, help="the part's number")
+        if name == "forget":
+            command.add_argument(
+                "--outcome",
+                choices=["committed", "undone"],
+                help="how you have resolved it; only `undone` frees its name for a retry",
+            )
         add_connection(command)
-    add_former_name(commands, "show", "info")
-    return parser
 
 
 _DECISIONS = {
@@ -220,7 +231,7 @@ async def _decide(
     elif arguments.command == "skip":
         await transactions.skip(found.id, arguments.part)
     elif arguments.command == "forget":
-        await transactions.forget(found.id)
+        await transactions.forget(found.id, outcome=arguments.outcome)
     else:
         await transactions.decide(found.id, commit=arguments.command == "commit")
     if arguments.json:
