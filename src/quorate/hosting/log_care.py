@@ -8,6 +8,7 @@ again and deletes the damaged segment.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeAlias
@@ -15,7 +16,7 @@ from typing import Final, TypeAlias
 from quorate.errors import DiskFull, LogDamaged, StorageError
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.idle_timer import IdleTimer
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Files
 from quorate.runtime.wal import RecoveredGroup, Wal
@@ -111,21 +112,24 @@ class LogCare:
     async def _require_files(self) -> None:
         """Check the log's files, and note for how long the disk keeps that waiting."""
         journal, hanging = self._journal, self._host.hanging_logs
-        checked = asyncio.ensure_future(journal.require_files())
-        # Count polls, not the clock: a process that was frozen must not blame its disk.
-        seconds, answers = 0.0, journal.answers
+        answers = journal.answers
+
+        def has_answered() -> bool:
+            nonlocal answers
+            before, answers = answers, journal.answers
+            hanging.pop(self._directory, None)
+            return answers != before
+
+        def note(ticks: int) -> None:
+            if ticks * POLL_SECONDS >= HANGS_AFTER_SECONDS:
+                hanging[self._directory] = ticks * POLL_SECONDS
+
+        timer = IdleTimer(POLL_SECONDS, math.inf, has_progressed=has_answered, on_idle=note)
+        timer.start()
         try:
-            while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_SECONDS):
-                        return await shielded(checked)
-                seconds = seconds + POLL_SECONDS if answers == journal.answers else 0.0
-                answers = journal.answers
-                hanging.pop(self._directory, None)
-                if seconds >= HANGS_AFTER_SECONDS:
-                    hanging[self._directory] = seconds
+            await journal.require_files()
         finally:
-            checked.cancel()
+            timer.stop()
             hanging.pop(self._directory, None)
 
     def _found(self, text: str) -> None:

@@ -33,6 +33,7 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
+from quorate.runtime.concurrency import backoff as backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
@@ -590,7 +591,7 @@ class Queue:
         if failed:
             then: list[Operation] = [Delete(claim)]
             if self._backoff and tries > 1:
-                factor = min(2 ** (tries - 2), BACKOFF_FACTOR_MAX)
+                factor = backoffs.backoff(1, BACKOFF_FACTOR_MAX, tries - 2)
                 due = b"%d %d" % (self._clock.wall(), self._backoff * factor * SECOND)
                 then.append(Put(claim + DUE, due, self._lease_of(item)))
             exists = create_revision(item.key) == item.create_revision

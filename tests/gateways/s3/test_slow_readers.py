@@ -79,31 +79,30 @@ def test_a_download_that_is_not_read_lets_go_of_its_object(
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_only_checks_in_a_row_without_progress_count(
-    new_loop: Callable[[], asyncio.AbstractEventLoop], monkeypatch: pytest.MonkeyPatch
+    new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
     async def test() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listener:
             slow = socket.create_connection(listener.getsockname(), 60)
             accepted, _ = listener.accept()
-        loop, checks = asyncio.get_running_loop(), []
+        loop = asyncio.get_running_loop()
         transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, accepted)
-        monkeypatch.setattr(stalls.StallWatch, "_check_later", lambda _: checks.append(1))
         watch = stalls.StallWatch(transport)
         with slow, slow.makefile("rb") as response:
             for _ in range(2 * stalls.CHECKS):
-                watch.check()  # nothing waits for the client
+                watch.timer.tick()  # nothing waits for the client
             transport.write(bytes(SIZE))
             for _ in range(4):
                 for _ in range(stalls.CHECKS - 1):
-                    watch.check()
+                    watch.timer.tick()
                 assert len(await asyncio.to_thread(response.read, SIZE // 4)) == SIZE // 4
         transport.abort()
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         # Its descriptor may belong to another connection by now.
-        checks.clear()
-        watch.check()
-        assert not checks
+        assert watch.timer.is_running
+        watch.timer.tick()
+        assert not watch.timer.is_running
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(test())

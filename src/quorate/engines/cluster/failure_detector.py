@@ -6,13 +6,13 @@ are waited for, and frozen ones are left after two seconds.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Container
 from contextlib import suppress
 from typing import Final
 
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskStatus, encode
+from quorate.runtime.concurrency.idle_timer import IdleTimer
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.connection import Connection, ignore_frames, ignore_loss
 from quorate.runtime.transport.dialer import Dialer
@@ -20,7 +20,6 @@ from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello
 
 SILENCE_TIMEOUT_SECONDS: Final = 2.0
 TICK_SECONDS: Final = 0.25
-"""Silence is counted in ticks, so that a pause of this process is not blamed on the node."""
 PING_TICK: Final = 2
 DIAL_TICK: Final = 4
 LAST_TICK: Final = round(SILENCE_TIMEOUT_SECONDS / TICK_SECONDS)
@@ -53,49 +52,43 @@ class SilenceDetector:
         self._scope = scope
         self._waiting = waiting
         self._owes = owes
-        self._on_silent = on_silent
-        self._timer: asyncio.TimerHandle | None = None
+        # It goes on if the caller has given up: calls with short timeouts must get to another node.
+        self._timer = IdleTimer(
+            TICK_SECONDS, LAST_TICK, on_silent, has_progressed=self._has_heard, on_idle=self._probe
+        )
         self._received = 0
         self._large_request = 0
-        self.silent_ticks = 0
+
+    @property
+    def is_suspicious(self) -> bool:
+        """Whether the node has owed an answer for a tick or more, and has sent nothing."""
+        return self._timer.idle_ticks > 0
 
     def sent(self, request: int, size: int) -> None:
         """Note a request of `size` bytes. The silence before it does not count."""
         if size >= LARGE_REQUEST_BYTES:
             self._large_request = request
-        if self._timer is None:
+        if not self._timer.is_running:
             self._received = self._connection.received_bytes
-            self._tick_later()
+            self._timer.start()
 
     def stop(self) -> None:
         """Stop the timer."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.stop()
 
-    def _tick_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
-
-    def _tick(self) -> None:
-        self._timer = None
+    def _has_heard(self) -> bool:
         connection = self._connection
-        if not connection.is_open:
-            return
-        if connection.received_bytes != self._received:
-            self._received = connection.received_bytes
-            self.silent_ticks = 0
-            if self._owes():
-                self._tick_later()
-            return
-        # Also if the caller has given up: calls with short timeouts must get to another node.
-        self.silent_ticks += 1
-        if self.silent_ticks == LAST_TICK:
-            self._on_silent()
-            return
-        if self.silent_ticks == PING_TICK:
-            connection.send(PING)
-        elif self.silent_ticks == DIAL_TICK and self._large_request in self._waiting:
+        received, self._received = self._received, connection.received_bytes
+        has_heard = received != self._received
+        if not connection.is_open or (has_heard and not self._owes()):
+            self._timer.stop()
+        return has_heard
+
+    def _probe(self, ticks: int) -> None:
+        if ticks == PING_TICK:
+            self._connection.send(PING)
+        elif ticks == DIAL_TICK and self._large_request in self._waiting:
             self._scope.clean_up(self._ping_by_handshake(), "ping")
-        self._tick_later()
 
     async def _ping_by_handshake(self) -> None:
         """Ping over a new connection, since this one may still be busy with a large request."""
@@ -103,5 +96,5 @@ class SilenceDetector:
             other, _ = await self._dialer.dial(
                 self._address, Hello(PROTOCOL_VERSION), on_frames=ignore_frames, on_lost=ignore_loss
             )
-            self.silent_ticks = 0
+            self._timer.idle_ticks = 0
             other.close("the node is alive")

@@ -138,7 +138,7 @@ class NodeLink:
         if connection is None or silence is None:
             return
         silence.stop()
-        if silence.silent_ticks:
+        if silence.is_suspicious:
             # An orderly end would wait for the node.
             connection.abort(ConnectionLost(CLIENT_CLOSED))
         connection.close(CLIENT_CLOSED)

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
+from quorate.runtime.concurrency.backoff import backoff
 
 FIRST_PAUSE_SECONDS: Final = 0.005
 LONGEST_PAUSE_SECONDS: Final = 0.5
@@ -23,7 +24,7 @@ class Call:
     def __init__(self, url: str, timeout: float) -> None:
         self._url = url
         self._now = asyncio.get_running_loop().time
-        self._pause = FIRST_PAUSE_SECONDS
+        self._pauses = 0
         self.timeout = timeout
         self.until = self._now() + timeout
         self.in_doubt = False
@@ -44,8 +45,9 @@ class Call:
 
     async def pause(self) -> None:
         """Wait before the next try, each time longer. Raises like `left`."""
-        await asyncio.sleep(min(self._pause, self.left()))
-        self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
+        pause = backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self._pauses)
+        self._pauses += 1
+        await asyncio.sleep(min(pause, self.left()))
 
     def closed(self) -> QuorateError:
         """Return the error of a call whose client was closed."""

@@ -31,6 +31,7 @@ from quorate.errors import (
     Unauthenticated,
     Unavailable,
 )
+from quorate.runtime.concurrency.backoff import backoffs
 
 DELETED_AT_ONCE: Final = 1_000
 ATTEMPTS: Final = 3
@@ -163,8 +164,9 @@ class S3Objects(ObjectStore):
     async def _patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat a request for as long as the timeout, while the server is away or throttles."""
         now = asyncio.get_running_loop().time
-        until, pause = now() + self._timeout, FIRST_PAUSE_SECONDS
+        until, pauses = now() + self._timeout, backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
         while True:
+            pause = next(pauses)
             try:
                 return await request()
             except Unavailable:
@@ -173,7 +175,6 @@ class S3Objects(ObjectStore):
                         self._client.close()  # a NAT may have forgotten its idle connections, too
                     raise
             await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
-            pause = min(2 * pause, LAST_PAUSE_SECONDS)
 
     def _received(self, body: Any) -> Iterator[bytes]:
         for piece in body.iter_chunks(PIECE_BYTES):

@@ -10,11 +10,13 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from quorate.runtime.concurrency.backoff import backoff
+from quorate.runtime.concurrency.idle_timer import IdleTimer
+
 GRACE_SECONDS: Final = 0.25
 GRACE_FACTOR: Final = 2
 """The others get `GRACE_SECONDS` more, or so many times as long as the majority took."""
 TICKS: Final = 5
-"""The grace is counted in ticks, so that a pause of this process is not blamed on a node."""
 AVOID_SECONDS: Final = 1.0
 AVOID_SECONDS_MAX: Final = 16.0
 """How long a late node is avoided. That doubles each time that it is soon late again."""
@@ -37,7 +39,7 @@ class LateNodes:
         until, seconds = self._avoided.get(node, (-math.inf, 0.0))
         if now >= until:
             is_again = now < until + AVOID_SECONDS_MAX
-            seconds = min(2 * seconds, AVOID_SECONDS_MAX) if is_again else AVOID_SECONDS
+            seconds = backoff(seconds, AVOID_SECONDS_MAX, 1) if is_again else AVOID_SECONDS
             self._avoided[node] = now + seconds, seconds
 
 
@@ -48,21 +50,16 @@ class Grace:
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._begun = self._loop.time()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: IdleTimer | None = None
 
     def begin(self) -> None:
         """Note that enough nodes have the piece. Only the first call counts."""
         if self._timer is None:
             seconds = max(GRACE_SECONDS, GRACE_FACTOR * (self._loop.time() - self._begun))
-            self._tick(TICKS, seconds / TICKS)
+            self._timer = IdleTimer(seconds / TICKS, TICKS, self._on_end)
+            self._timer.start()
 
     def close(self) -> None:
         """Stop counting."""
         if self._timer is not None:
-            self._timer.cancel()
-
-    def _tick(self, left: int, seconds: float) -> None:
-        if left:
-            self._timer = self._loop.call_later(seconds, self._tick, left - 1, seconds)
-        else:
-            self._on_end()
+            self._timer.stop()

@@ -14,6 +14,7 @@ from quorate.files.client.tree import HIDDEN, Found, Path, Tree, shown
 from quorate.files.entries import ROOT, Extent, identity_of, key_of
 from quorate.files.requests import LOCATES, FilePath, LocateFile
 from quorate.recipes.changes import read_key
+from quorate.runtime.concurrency.backoff import backoffs
 
 LAG_SECONDS: Final = 0.01
 """The first pause for nodes that have not applied the rename yet."""
@@ -62,7 +63,7 @@ async def moved_extents(
 async def _ask(router: ChunkRouter, request: LocateFile, revision: int, until: float) -> Path:
     """Return the path by a node that knows `revision`. Nodes of an older release find none."""
     make = partial(LocateFile, identity=request.identity, key=request.key)
-    pause = LAG_SECONDS
+    pauses = backoffs(LAG_SECONDS)
     while True:
         nodes, older = await router.nodes_for(request.identity, 0), 0
         for node in nodes:
@@ -76,9 +77,8 @@ async def _ask(router: ChunkRouter, request: LocateFile, revision: int, until: f
                     return tuple(name.decode("utf-8", "surrogateescape") for name in answer.names)
         if older > len(nodes) // 2:
             return ()
-        if asyncio.get_running_loop().time() + pause >= until:
+        if asyncio.get_running_loop().time() + (pause := next(pauses)) >= until:
             raise Unavailable(
                 f"no node reported the location of an open file within {router.timeout:g} s"
             )
         await asyncio.sleep(pause)
-        pause *= 2

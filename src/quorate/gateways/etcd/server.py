@@ -31,6 +31,7 @@ from quorate.gateways.own_node import ports_of
 from quorate.gateways.user_clients import UserClients
 from quorate.node.config import NodeConfig
 from quorate.node.node import Node
+from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
@@ -75,7 +76,7 @@ class Workers:
 
     async def _keep(self, number: int) -> None:
         loop = asyncio.get_running_loop()
-        pause = FIRST_PAUSE_SECONDS
+        failures = 0
         while True:
             began = loop.time()
             try:
@@ -84,9 +85,9 @@ class Workers:
             except OSError as error:
                 logger.error("gateway worker %d can't be started: %s", number, error)  # noqa: TRY400  a traceback would not help
             if loop.time() - began > STEADY_SECONDS:
-                pause = FIRST_PAUSE_SECONDS
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, LARGEST_PAUSE_SECONDS)
+                failures = 0
+            await asyncio.sleep(backoff(FIRST_PAUSE_SECONDS, LARGEST_PAUSE_SECONDS, failures))
+            failures += 1
 
     async def _run(self) -> int:
         """Run one worker and return its exit code; stop it if this is cancelled."""

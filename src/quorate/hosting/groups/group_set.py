@@ -33,6 +33,7 @@ from quorate.hosting.groups.staging import Staging
 from quorate.hosting.host import Host, NodeParts
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.protocol.quorum import quorum_size
+from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.host import ReadAnswer
 
 DOUBT_SECONDS: Final = 0.25
@@ -280,7 +281,7 @@ class GroupSet(Generic[ReplicaT]):
         now = asyncio.get_running_loop().time()
         self._replaced = {g: e for g, e in self._replaced.items() if now < e[0] + FORGIVE_SECONDS}
         _, pause = self._replaced.get(group, (now, 0.0))
-        self._replaced[group] = now, min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
+        self._replaced[group] = now, max(backoff(pause, PAUSE_SECONDS_MAX, 1), PAUSE_SECONDS_MIN)
 
     def _pauses(self, group: int) -> bool:
         replaced = self._replaced.get(group)

@@ -16,6 +16,7 @@ from quorate.hosting.groups.messages import WantsLead
 from quorate.hosting.host import Host
 from quorate.hosting.status import ServiceStatus
 from quorate.kv.versions import HOSTING, RECOVERY_VERSION
+from quorate.runtime.concurrency.backoff import backoff
 
 CHECK_SECONDS: Final = 15.0
 """A node asks for a lead if it was fit for it at two checks in a row."""
@@ -72,7 +73,7 @@ class LeaderSpreading:
             return False
         if (host.peers.version(copy.leader, HOSTING) or 0) < RECOVERY_VERSION:
             return False
-        pause = min(2 * pause, PAUSE_SECONDS_MAX)
+        pause = backoff(pause, PAUSE_SECONDS_MAX, 1)
         self._asked[group] = now + pause, pause
         host.post(copy.leader, WantsLead(group))
         return True

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
+
+from quorate.runtime.concurrency.idle_timer import IdleTimer
 
 SILENCE_SECONDS: Final = 60.0
 SIGN_SECONDS: Final = 10.0
@@ -16,12 +18,16 @@ class Silences:
 
     def __init__(self, on_silent: Callable[[object], None]) -> None:
         self._on_silent = on_silent
-        self._timers: dict[object, asyncio.TimerHandle] = {}
+        self._timers: dict[object, IdleTimer] = {}
 
     def watch(self, client: object) -> None:
         """Begin to count a client's silence, from now."""
         self.forget(client)
-        self._count(client, 0.0)
+        timer = IdleTimer(
+            SIGN_SECONDS, SILENCE_SECONDS / SIGN_SECONDS, partial(self._expire, client)
+        )
+        self._timers[client] = timer
+        timer.start()
 
     def heard(self, client: object) -> None:
         """Note a sign of life, if the client is watched."""
@@ -31,13 +37,8 @@ class Silences:
     def forget(self, client: object) -> None:
         """Stop watching a client."""
         if timer := self._timers.pop(client, None):
-            timer.cancel()
+            timer.stop()
 
-    def _count(self, client: object, seconds: float) -> None:
-        # In steps, so that a pause of this process is not blamed on the client.
-        if seconds < SILENCE_SECONDS:
-            later = asyncio.get_running_loop().call_later
-            self._timers[client] = later(SIGN_SECONDS, self._count, client, seconds + SIGN_SECONDS)
-        else:
-            del self._timers[client]
-            self._on_silent(client)
+    def _expire(self, client: object) -> None:
+        del self._timers[client]
+        self._on_silent(client)

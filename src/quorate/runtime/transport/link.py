@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from quorate.errors import HandshakeRefused, TransportError, Unavailable
+from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.ports import Randomness
 from quorate.runtime.transport.connection import Connection, ignore_loss, logger
 from quorate.runtime.transport.dialer import Dialer
@@ -103,8 +104,7 @@ class Link:
                 self.trouble = str(error)
                 if isinstance(error, HandshakeRefused) and error.detail == RefusalCode.MEMBERSHIP:
                     self.denied()
-            # The exponent is limited, since a node may be away for weeks.
-            delay = min(LARGEST_DELAY, FIRST_DELAY * 2 ** min(failures, 10))
+            delay = backoff(FIRST_DELAY, LARGEST_DELAY, failures)
             pause = randomness.uniform(delay / 2, delay)
             self._hurried = asyncio.Event()
             # Two nodes that accept and then refuse each other must not do so without any pause.

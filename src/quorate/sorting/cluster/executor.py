@@ -29,6 +29,7 @@ from quorate.runtime.blocks.client import (
     BlockLost,
 )
 from quorate.runtime.blocks.server import BlockServer, Content
+from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sorting.cluster.messages import (
     TASK_TTL_SECONDS,
@@ -124,7 +125,7 @@ class SortExecutor:
         # The worker backs off, not the task: another node may be able to do it at once.
         queue = self._client.queue(queue_name(self._setup.name), ttl=TASK_TTL_SECONDS, backoff=0)
         peers: dict[str, BlockConnection] = {}
-        pause = FIRST_PAUSE_SECONDS
+        failures = 0
         while True:
             try:
                 with queue.take() as element:
@@ -132,7 +133,7 @@ class SortExecutor:
                     if ticket.address not in peers:
                         peers[ticket.address] = BlockConnection(ticket.address, self._access)
                     self._serve(ticket.number, peers[ticket.address], process)
-                pause = FIRST_PAUSE_SECONDS
+                failures = 0
             except StoppedError:
                 # This node no longer takes part. Another one gets the task, which has not failed.
                 for peer in peers.values():
@@ -141,8 +142,8 @@ class SortExecutor:
             except (QuorateError, BlockLost) as error:
                 logger.warning("%s returned a task to the queue: %s", self._setup.node, error)
                 peers.clear()
-                time.sleep(pause)
-                pause = min(2 * pause, LARGEST_PAUSE_SECONDS)
+                time.sleep(backoff(FIRST_PAUSE_SECONDS, LARGEST_PAUSE_SECONDS, failures))
+                failures += 1
 
     def _serve(self, number: int, caller: BlockConnection, process: TaskProcess) -> None:
         """Do a task, and send its outcome to the machine that asked for it."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorate.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from quorate.runtime.concurrency.backoff import backoffs
 from quorate.sql.client.listing import ask_about
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.names import no_database
@@ -59,10 +60,10 @@ async def _results(
 ) -> dict[str, CopyChecked | None]:
     """Ask until all nodes have a result, or none is left that could give the result."""
     answers: dict[str, CopyChecked | None] = {}
-    pause, open_nodes = PAUSE_SECONDS[0], list(nodes)
+    pauses, open_nodes = backoffs(*PAUSE_SECONDS), list(nodes)
     leaderless = 0.0
     while open_nodes and leaderless < router.timeout:
-        await asyncio.sleep(pause)
+        await asyncio.sleep(pause := next(pauses))
         for node in open_nodes:
             answers[node] = await _ask(router, name, node, index)
         open_nodes = [n for n, e in answers.items() if e and e.state is CheckState.RUNNING]
@@ -71,7 +72,6 @@ async def _results(
             each.leads and each.state is CheckState.RUNNING for each in known
         )
         leaderless = 0.0 if is_led else leaderless + pause
-        pause = min(2 * pause, PAUSE_SECONDS[1])
     return answers
 
 

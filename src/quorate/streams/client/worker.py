@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.errors import OutcomeUnknown, Unavailable
+from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.callbacks import finished
 from quorate.runtime.interpreter.user_code import exits_as_errors
@@ -133,8 +134,9 @@ class Worker:
 
     async def _handle(self, message: Message[Any]) -> bool:
         """Return False if the partition has gone to another member first."""
-        handling, pause = self._handling, self._handling.backoff
-        for attempt in range(1, handling.tries + 1):
+        handling = self._handling
+        pauses = backoffs(handling.backoff, PAUSE_SECONDS_MAX)
+        for attempt, pause in zip(range(1, handling.tries + 1), pauses, strict=False):
             async with self._slots:
                 if self._consumer.should_yield:
                     await self._consumer.yield_loop()
@@ -152,7 +154,6 @@ class Worker:
                 else:
                     return True
             await _pause(pause, message.assignment)
-            pause = min(pause * 2, PAUSE_SECONDS_MAX)
         return False
 
     def _may_begin(self, message: Message[Any], *, is_retry: bool) -> bool:

@@ -12,6 +12,7 @@ from aiokafka import errors
 from aiokafka.conn import create_conn
 
 from quorate.errors import CLIENT_CLOSED, Unauthenticated, Unavailable, UnsupportedByEngine
+from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.address import KafkaAddress
@@ -63,12 +64,11 @@ class Connections:
 
     async def tries(self, seconds: float | None = None) -> AsyncIterator[float]:
         """Yield the deadline again and again until it has passed, with growing pauses."""
-        loop, pause = asyncio.get_running_loop(), PAUSE_SECONDS
+        loop, pauses = asyncio.get_running_loop(), backoffs(PAUSE_SECONDS, PAUSE_SECONDS_MAX)
         deadline = loop.time() + (self.timeout if seconds is None else seconds)
         while loop.time() < deadline:
             yield deadline
-            await asyncio.sleep(min(pause, deadline - loop.time()))
-            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+            await asyncio.sleep(min(next(pauses), deadline - loop.time()))
 
     def unavailable(self, reason: object) -> Unavailable:
         """Return the error for a request whose time is over."""

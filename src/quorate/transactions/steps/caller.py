@@ -15,6 +15,7 @@ from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavai
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind
 from quorate.ledger.redaction import is_url, redacted
+from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.callbacks import finished, refuse_unstarted
 from quorate.runtime.interpreter.renamed import renamed
@@ -66,11 +67,10 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     @renamed(chance="randomness")
     def pauses(self, randomness: Randomness) -> Iterator[float]:
         """Yield the pause before each retry."""
-        pause = self.pause
-        for _ in range(max(self.tries, self.tries_in_outage) - 1):
+        retries = max(self.tries, self.tries_in_outage) - 1
+        for _, pause in zip(range(retries), backoffs(self.pause, self.longest_pause), strict=False):
             # Callers that failed together don't come back together.
             yield randomness.uniform(pause / 2, pause)
-            pause = min(2 * pause, self.longest_pause)
 
 
 NON_RETRYABLE: Final = (InvalidRequest, ServiceRefused)
