@@ -139,7 +139,7 @@ def _allow(_command: GrantLease, _rights: Rights, _leases: LeaseTable) -> None:
 
 
 def _check_lease(lease: int, rights: Rights, leases: LeaseTable) -> None:
-    for key in leases.keys(lease):
+    for key in leases.attached(lease):
         if not rights.writable.covers(key, None):
             raise _denied(f"lease {lease:x} holds keys that no role of this user allows to write")
 

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.kv.steps import is_large
 from quorate.store.types import KeyValue
 
 Archive: TypeAlias = Callable[[bytes], Callable[[], bytes]]
@@ -65,8 +66,8 @@ class ChangeLog:
         self._replaced = array("Q")
         """For each change, the size of all versions that were replaced up to it."""
         # For each block: how to read it, the position after it, and its last revision. All changes
-        # of a revision are in the same block.
-        self._blocks: list[Callable[[], bytes]] = []
+        # of a revision are in the same block. A large one stays a list, or reads would be slow.
+        self._blocks: list[Callable[[], bytes] | list[KeyValue]] = []
         self._block_ends = array("Q")
         self._block_revisions = array("Q")
         self._decoded: list[KeyValue] = []
@@ -91,6 +92,16 @@ class ChangeLog:
         self._recent.extend(changes)
         self._replaced.extend(replaced_bytes)
         self.end += len(changes)
+
+    def draft(self) -> ChangeLog:
+        """Return a copy for more changes. This log must not change while the copy is in use."""
+        draft = ChangeLog(self._archive, self._recent_bytes)
+        draft.start, draft.end, draft._gone = self.start, self.end, self._gone
+        draft.archived_revision = self.archived_revision
+        draft._recent, draft._replaced = self._recent[:], self._replaced[:]
+        draft._blocks, draft._block_ends = self._blocks, self._block_ends
+        draft._block_revisions = self._block_revisions
+        return draft
 
     def last(self, count: int) -> list[KeyValue]:
         """Return the last `count` changes, which belong to one revision."""
@@ -169,7 +180,8 @@ class ChangeLog:
             if stop == len(recent):
                 return
             limit -= stop - self._gone
-            self._blocks.append(archive(_encode(recent[self._gone : stop])))
+            block = recent[self._gone : stop]
+            self._blocks.append(block if is_large(len(block)) else archive(_encode(block)))
             self.archived_revision = recent[stop - 1].mod_revision
             self._block_revisions.append(self.archived_revision)
             self._block_ends.append(self.end - len(recent) + stop)
@@ -208,9 +220,11 @@ class ChangeLog:
         """Return a block, or after the last one the recent changes, and the position after it."""
         if block == len(self._blocks):
             return self._recent, self.end
-        end = self._block_ends[block]
+        end, stored = self._block_ends[block], self._blocks[block]
+        if isinstance(stored, list):
+            return stored, end
         if end != self._decoded_end:
-            self._decoded = _decode(self._blocks[block]())
+            self._decoded = _decode(stored())
             self._decoded_end = end
         return self._decoded, end
 

@@ -24,6 +24,7 @@ from quorate.kv.refusals import (
     quota_exceeded,
 )
 from quorate.kv.state import State
+from quorate.kv.steps import Steps
 from quorate.store.port import Limits
 from quorate.store.types import (
     Commit,
@@ -111,6 +112,12 @@ class CommitRun:
 
         The caller moves to the next revision if the commit changed anything.
         """
+        self.check(commit, rules)
+        history = self._state.history
+        return self._perform(commit, iter(self._path), history.revision + 1, history.log_length())
+
+    def check(self, commit: Commit, rules: BucketRules | None) -> None:
+        """Choose the branches, and change nothing. Raises `CommandRefusedError`."""
         self._evaluate(commit)
         if rules is not None:
             rules.check_commit(_chosen(commit, iter(self._path)))
@@ -120,8 +127,26 @@ class CommitRun:
         history = self._state.history
         if self._puts and history.size_bytes >= self._limits.quota_bytes:
             raise quota_exceeded(history.size_bytes, self._limits.quota_bytes)
-        before = history.log_length()
-        return self._perform(commit, iter(self._path), history.revision + 1, before)
+
+    def perform_in_steps(self, commit: Commit, draft: State) -> Steps[CommitResult]:
+        """Run a checked commit in a draft of the state."""
+        self._state = draft
+        return self._steps(commit, iter(self._path), draft.history.log_length())
+
+    def _steps(self, commit: Commit, path: Iterator[bool], before: int) -> Steps[CommitResult]:
+        succeeded, revision = next(path), self._state.history.revision + 1
+        results: list[int | KeyValue | RangeResult | DeleteResult | CommitResult | None] = []
+        for each in commit.then if succeeded else commit.otherwise:
+            if isinstance(each, Commit):
+                nested = yield from self._steps(each, path, before)
+                results.append(nested)
+            elif isinstance(each, DeleteRange):
+                count = yield from self._state.delete_range_in_steps(each.start, each.end, revision)
+                results.append(DeleteResult(count, self._current_revision(before)))
+            else:
+                alone = Commit((), (each,))
+                results += self._perform(alone, iter((True,)), revision, before).results
+        return CommitResult(succeeded, self._current_revision(before), tuple(results))
 
     def _evaluate(self, commit: Commit) -> None:
         """Append to the path which branch each commit takes, outer commits first."""

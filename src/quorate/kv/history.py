@@ -12,7 +12,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import filterfalse, islice
+from itertools import chain, filterfalse, islice
 from typing import Final
 from weakref import WeakSet
 
@@ -20,6 +20,7 @@ from sortedcontainers import SortedList
 
 from quorate.kv.change_log import BLOCK_BYTES, READ_BYTES, VERSION_BYTES, ChangeLog, counted_bytes
 from quorate.kv.compaction import Pin
+from quorate.kv.steps import Steps, slices
 from quorate.store.types import KeyValue
 
 _PENDING_MAX: Final = 4096
@@ -153,6 +154,53 @@ class History:
 
     def delete_all(self, keys: Sequence[bytes], revision: int) -> list[KeyValue]:
         """Do what `delete` does for each of some existing keys, in a fraction of the time."""
+        last = self._bury(keys, revision)
+        self._keys.remove_all(keys)
+        self._past_keys.add_all(keys)
+        return last
+
+    def delete_in_steps(self, keys: Sequence[bytes], revision: int) -> Iterator[list[KeyValue]]:
+        """Do what `delete_all` does. Each step yields the last versions of its keys, if any."""
+        rebuilds = len(keys) * _REBUILD_RATIO > len(self.live)
+        for some in slices(keys):
+            yield self._bury(some, revision) if rebuilds else self.delete_all(some, revision)
+        if rebuilds:
+            kept: list[bytes] = []
+            for some in slices(self._keys.ascending(b"", b"")):
+                kept += filter(self.live.__contains__, some)
+                yield []
+            self._keys = KeyIndex(kept)
+            yield []
+            self._past_keys = KeyIndex(chain(self._past_keys.ascending(b"", b""), keys))
+
+    def draft(self) -> Steps[History]:
+        """Return a copy in which to make the next revision unseen, until `adopt`.
+
+        This history must not change meanwhile. Both share the marks of older versions: its readers
+        look at `live` first, and so never come to those that the draft adds.
+        """
+        draft = History(self._log.draft())
+        draft.revision, draft.compact_revision = self.revision, self.compact_revision
+        draft.size_bytes, draft.replaced_bytes = self.size_bytes, self.replaced_bytes
+        draft._past, draft._base = self._past, self._base
+        yield
+        draft.live = self.live.copy()
+        yield
+        draft._keys = KeyIndex(self._keys.ascending(b"", b""))
+        yield
+        draft._past_keys = KeyIndex(self._past_keys.ascending(b"", b""))
+        return draft
+
+    def adopt(self, draft: History) -> None:
+        """Take over the changes of a draft, all at once. The caller sets `self.revision`."""
+        self.live, draft.live = draft.live, self.live
+        self._keys, draft._keys = draft._keys, self._keys
+        self._log, self._past_keys = draft._log, draft._past_keys
+        self.size_bytes, self.replaced_bytes = draft.size_bytes, draft.replaced_bytes
+        self.puts += draft.puts
+
+    def _bury(self, keys: Sequence[bytes], revision: int) -> list[KeyValue]:
+        """Delete existing keys, but not from the indexes. Return their last versions."""
         last = list(map(self.live.pop, keys))
         past, deletion = self._past, 2 * revision
         replaced, added = self.replaced_bytes, 0
@@ -174,8 +222,6 @@ class History:
             totals.append(replaced)
         self.replaced_bytes = replaced
         self.size_bytes += added
-        self._keys.remove_all(keys)
-        self._past_keys.add_all(keys)
         self._log.extend([KeyValue(each.key, b"", 0, revision, 0) for each in last], totals)
         return last
 
@@ -269,9 +315,9 @@ class History:
                 return count
         return sum(1 for _ in self.keys_at(start, end, revision))
 
-    def live_keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the keys that exist in [start, end) now, upwards."""
-        return list(self._keys.ascending(start, end))
+    def live_keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """Iterate over the keys that exist in [start, end) now, upwards."""
+        return self._keys.ascending(start, end)
 
     def live_ascending(self, start: bytes, end: bytes) -> Iterator[KeyValue]:
         """Iterate over the current versions in [start, end) upwards."""
@@ -327,13 +373,15 @@ class History:
         low = bisect_left(marks, 2 * from_revision)
         changes: list[KeyValue] = []
         size = 0
+        live = self.live.get(key)
         for mark in marks[low : low + limit]:
+            if live is not None and mark >= _mark(live):
+                break  # of a draft
             change = self._version(key, mark)
             changes.append(change)
             size += BLOCK_BYTES + len(change.value)  # each may be in another block
             if size >= READ_BYTES and change.mod_revision <= self.archived_revision:
                 return changes
-        live = self.live.get(key)
         if live is not None and live.mod_revision >= from_revision and len(changes) < limit:
             changes.append(live)
         return changes
@@ -423,11 +471,11 @@ class KeyIndex:
 
     __slots__ = ("_added", "_all", "_pending_max", "_removed", "_sorted")
 
-    def __init__(self) -> None:
+    def __init__(self, keys: Iterable[bytes] = ()) -> None:
         self._all: Callable[[], Iterable[bytes]] | None = None
         """Returns the keys, as long as they are not sorted."""
         self._pending_max = _PENDING_MAX
-        self._sorted = SortedList()
+        self._sorted = SortedList(keys)
         self._added: dict[bytes, None] = {}
         self._removed: dict[bytes, None] = {}
 

@@ -6,7 +6,7 @@ command has an effect only if the lease still has the generation that the leader
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import msgspec
 
@@ -56,6 +56,10 @@ class LeaseTable:
     def keys(self, lease: int) -> tuple[bytes, ...]:
         """Return the keys attached to a lease, in order."""
         return tuple(sorted(self._keys.get(lease, ())))
+
+    def attached(self, lease: int) -> Collection[bytes]:
+        """Return the keys attached to a lease, in no order and without copying them."""
+        return self._keys.get(lease, ())
 
     def grant(self, lease: int, ttl_ms: int, index: int) -> None:
         """Add a lease with an unused id."""

@@ -5,12 +5,15 @@ clock and does not depend on the order of hashes. An invalid command is refused 
 node. An entry that this version can't read stops the node, because nodes that guess would differ.
 An entry that one node can't read must be unreadable on all: so no decision may depend on how deep
 the caller's stack is.
+
+An entry that deletes very many keys can be applied in steps, with the same result. Between them,
+readers find the state before or after a command, and captures that before the entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -52,6 +55,7 @@ from quorate.kv.commands import (
     encode_outcomes,
 )
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
+from quorate.kv.deletions import deleted_by, deleted_by_entry
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
 from quorate.kv.refusals import (
@@ -68,8 +72,9 @@ from quorate.kv.scopes.commands import check_scoped
 from quorate.kv.scopes.directory_rules import DirectoryRules
 from quorate.kv.scopes.file_index import FileIndex
 from quorate.kv.scopes.reads import check_watch
-from quorate.kv.sessions import SessionTable
+from quorate.kv.sessions import Session, SessionTable
 from quorate.kv.state import State
+from quorate.kv.steps import Steps, is_large
 from quorate.store.port import Limits
 from quorate.store.types import (
     Commit,
@@ -108,6 +113,10 @@ _SHOWN: Final = 64
 """How many bytes of a key a message shows. Outcomes are kept, so they must be short."""
 _SWEEP_PER_ENTRY: Final = 64
 """The memory of at least this many compacted changes is freed with each log entry."""
+_CHANGES_MAX: Final = 10_000
+"""An entry with more changes archives and frees no more than one with so many."""
+
+Answers: TypeAlias = list[tuple[Envelope, list[Outcome]]]
 
 
 class Observer(Protocol):
@@ -115,6 +124,9 @@ class Observer(Protocol):
 
     def publish(self, revision: int, changes: Sequence[KeyValue]) -> None:
         """Take the changes of one revision. A version number of 0 means a deletion."""
+
+    def publish_in_steps(self, revision: int, changes: Sequence[KeyValue]) -> Steps[None]:
+        """Do what `publish` does, for very many changes."""
 
     def restored(self) -> None:
         """Called after a snapshot replaced the whole state."""
@@ -142,6 +154,10 @@ class KeyValueMachine:
         self._marks: set[bytes] | None = None
         """Which rules buckets may have. It may say too much, so nodes may differ in this."""
         self._replay_end = 0
+        self._log_length = 0
+        """Before the entry that is being applied."""
+        self._before_steps: snapshot.Moment | None = None
+        self._answers_of_steps: Answers | None = None
         self._commands: dict[type, Callable[[Any], Outcome]] = {
             Put: self._put,
             Delete: self._delete,
@@ -248,12 +264,33 @@ class KeyValueMachine:
         """Send every change from now on to `observer`. None: to nobody."""
         self._observer = observer
 
-    def apply(self, index: int, data: bytes) -> list[tuple[Envelope, list[Outcome]]]:
+    def apply(self, index: int, data: bytes) -> Answers:
         """Apply one log entry and return its envelopes, each with the outcomes of its commands.
 
         Raises `LogDamaged` for an unreadable entry, and ValueError for one that was applied before.
         Both must stop the node.
         """
+        answers, self._answers_of_steps = self._answers_of_steps, None
+        if answers is None:
+            batch = self._begin_entry(index, data)
+            answers = [(envelope, self._apply_envelope(envelope)) for envelope in batch.envelopes]
+        self._end_entry()
+        return answers
+
+    def steps_before(self, index: int, data: bytes) -> Steps[None] | None:
+        """Return steps that leave little for `apply` to do, or None if the entry is not large.
+
+        They must all be done before the next `apply`, or be dropped after a restore. Raises what
+        `apply` does.
+        """
+        state = self._state
+        if self._replay_end or not is_large(len(state.history.live)):
+            return None
+        if not is_large(deleted_by_entry(read_batch(index, data).envelopes, state)):
+            return None
+        return self._entry_steps(index, data)
+
+    def _begin_entry(self, index: int, data: bytes) -> Batch:
         state = self._state
         if index <= state.applied_index:
             raise ValueError(f"entry {index} came after entry {state.applied_index} was applied")
@@ -269,65 +306,79 @@ class KeyValueMachine:
         history = state.history
         # Before the entry, so that its own changes are in memory for those who follow them.
         history.archive(_SWEEP_PER_ENTRY + 2 * self._last_changes)
-        before = history.log_length()
+        self._log_length = history.log_length()
         state.time_ms = max(state.time_ms, batch.time_ms)
-        answers = [(envelope, self._apply_envelope(envelope)) for envelope in batch.envelopes]
-        state.applied_index = index
+        return batch
+
+    def _end_entry(self) -> None:
+        state, self._before_steps = self._state, None
+        history = state.history
+        state.applied_index = self._index
         if state.file_index is not None:
             state.file_index.follow()
-        self._last_changes = history.log_length() - before
+        self._last_changes = min(history.log_length() - self._log_length, _CHANGES_MAX)
         # This frees more changes than the entry made, so that they can't pile up.
         history.sweep(_SWEEP_PER_ENTRY + 2 * self._last_changes)
         if self._replay_end:
             self._end_replay()
-        return answers
 
     def _apply_envelope(self, envelope: Envelope) -> list[Outcome]:
-        session = None
-        if envelope.session:
-            admitted = self._state.sessions.admit(
-                envelope.session,
-                envelope.birth,
-                envelope.sequence,
-                envelope.acked_upto,
-                self._index,
-            )
-            if admitted is None:
-                return refuse_all(envelope.body, SESSION_EXPIRED)
-            if isinstance(admitted, bytes):
-                return decode_outcomes(admitted)
-            session = admitted
-        outcomes = self._execute_body(envelope)
+        session = self._admit(envelope)
+        if isinstance(session, list):
+            return session
+        commands = self._commands_in(envelope)
+        if isinstance(commands, Refusal):
+            return self._remember(session, envelope, refuse_all(envelope.body, commands))
+        outcomes = self._execute_all(envelope, commands, must_check=self._begin_commands(envelope))
+        return self._remember(session, envelope, outcomes)
+
+    def _admit(self, envelope: Envelope) -> Session | list[Outcome] | None:
+        """Return an envelope's session, if it has one, or its outcomes if it must not run."""
+        if not envelope.session:
+            return None
+        admitted = self._state.sessions.admit(
+            envelope.session, envelope.birth, envelope.sequence, envelope.acked_upto, self._index
+        )
+        if admitted is None:
+            return refuse_all(envelope.body, SESSION_EXPIRED)
+        return decode_outcomes(admitted) if isinstance(admitted, bytes) else admitted
+
+    def _remember(
+        self, session: Session | None, envelope: Envelope, outcomes: list[Outcome]
+    ) -> list[Outcome]:
         if session is not None:
             session.outcomes[envelope.sequence] = encode_for_retry(
                 outcomes, self._limits.outcome_bytes_kept
             )
         return outcomes
 
-    def _execute_body(self, envelope: Envelope) -> list[Outcome]:
-        body = envelope.body
+    def _commands_in(self, envelope: Envelope) -> list[Command] | Refusal:
         try:
-            commands = decode_commands(body)
+            commands = decode_commands(envelope.body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            return refuse_all(body, MALFORMED)
+            return MALFORMED
         allowed = self._client_commands if envelope.principal else self._commands
         depth_limit = self._limits.commit_depth
         for command in commands:
             if type(command) is Put:
                 continue
             if type(command) is Commit and commit_depth(command) > depth_limit:
-                return refuse_all(body, MALFORMED)
+                return MALFORMED
             if type(command) not in allowed:
-                return refuse_all(body, NODES_ONLY)
-        return self._execute_all(envelope, commands)
+                return NODES_ONLY
+        return commands
 
-    def _execute_all(self, envelope: Envelope, commands: list[Command]) -> list[Outcome]:
-        state, execute = self._state, self._commands
-        must_check = bool(envelope.principal) and (state.accounts.enabled or bool(state.alarms))
-        rules: BucketRules | None = None
+    def _begin_commands(self, envelope: Envelope) -> bool:
+        """Set the rules for an envelope's commands. Return whether each needs `_check`."""
+        state, self._rules = self._state, None
         if self._rules_count:
-            rules = BucketRules(state, self._lock_time, is_node=not envelope.principal)
-        self._rules = rules
+            self._rules = BucketRules(state, self._lock_time, is_node=not envelope.principal)
+        return bool(envelope.principal) and (state.accounts.enabled or bool(state.alarms))
+
+    def _execute_all(
+        self, envelope: Envelope, commands: list[Command], *, must_check: bool
+    ) -> list[Outcome]:
+        execute, rules = self._commands, self._rules
         outcomes: list[Outcome] = []
         for command in commands:
             try:
@@ -342,6 +393,89 @@ class KeyValueMachine:
             except CommandRefusedError as refused:
                 outcomes.append(refused.refusal)
         return outcomes
+
+    def _entry_steps(self, index: int, data: bytes) -> Steps[None]:
+        self._before_steps = snapshot.Moment(self._state)  # its pin also stops all sweeps
+        answers: Answers = []
+        for envelope in self._begin_entry(index, data).envelopes:
+            outcomes = yield from self._envelope_steps(envelope)
+            answers.append((envelope, outcomes))
+        self._marks = None  # they may have been read between two steps
+        self._answers_of_steps = answers
+
+    def _envelope_steps(self, envelope: Envelope) -> Steps[list[Outcome]]:
+        session = self._admit(envelope)
+        if isinstance(session, list):
+            return session
+        commands = self._commands_in(envelope)
+        if isinstance(commands, Refusal):
+            return self._remember(session, envelope, refuse_all(envelope.body, commands))
+        must_check = self._begin_commands(envelope)
+        outcomes: list[Outcome] = []
+        for command in commands:
+            if is_large(deleted_by((command,), self._state)):
+                try:
+                    if must_check:
+                        self._check(envelope, command)
+                    outcome = yield from self._command_steps(command)
+                except CommandRefusedError as refused:
+                    outcome = refused.refusal
+                outcomes.append(outcome)
+            else:
+                outcomes += self._execute_all(envelope, [command], must_check=must_check)
+            yield
+        return self._remember(session, envelope, outcomes)
+
+    def _command_steps(self, command: Command) -> Steps[Outcome]:
+        """Run a command that may delete very many keys. Raises `CommandRefusedError`."""
+        state, rules = self._state, self._rules
+        if isinstance(command, Commit):
+            check_commit(command, self._limits)
+            return (yield from self._commit_steps(command, rules))
+        if rules is not None:
+            rules.check_plain(command)
+        if isinstance(command, DeleteRange):
+            result = yield from self._commit_steps(Commit((), (command,)), None)
+            assert isinstance(result.results[0], DeleteResult)
+            return result.results[0]
+        if isinstance(command, RevokeLease):
+            yield from self._lease_steps(command.id)
+        elif isinstance(command, ExpireLeases):
+            for lease, generation in command.leases:
+                if self._is_expired(lease, generation):
+                    yield from self._lease_steps(lease)
+                state.leases.touch(lease)  # only now, or the lessor would let it be renewed
+        return None
+
+    def _commit_steps(self, commit: Commit, rules: BucketRules | None) -> Steps[CommitResult]:
+        run = CommitRun(self._state, self._limits)
+        run.check(commit, rules)
+        draft = yield from self._state.draft()
+        result = yield from run.perform_in_steps(commit, draft)
+        yield from self._adopt(draft)
+        return result
+
+    def _lease_steps(self, lease: int) -> Steps[None]:
+        state = self._state
+        if is_large(len(state.leases.attached(lease))):
+            draft = yield from state.draft()
+            yield from draft.empty_lease_in_steps(lease, state.history.revision + 1)
+            state.leases.remove(lease)
+            yield from self._adopt(draft)
+        else:
+            self._end_leases((lease,))
+        yield
+
+    def _adopt(self, draft: State) -> Steps[None]:
+        """Go to the next revision, which consists of the changes in a draft, if it has any."""
+        history = self._state.history
+        changes = draft.history.log_length() - history.log_length()
+        if changes:
+            history.adopt(draft.history)
+            history.revision += 1
+            if self._observer is not None:
+                published = history.last_changes(changes)
+                yield from self._observer.publish_in_steps(history.revision, published)
 
     def _check(self, envelope: Envelope, command: Command) -> None:
         """Refuse a command that its author may not run, or that an alarm stops."""
@@ -406,14 +540,14 @@ class KeyValueMachine:
 
     def digest(self) -> int:
         """Return a 64-bit hash of the whole state, which is equal on equal replicas."""
-        return snapshot.digest(self._state)
+        return snapshot.digest(self.capture())
 
     def capture(self) -> Iterator[bytes]:
         """Return the current state in parts of about 256 KiB. Later changes are not in it.
 
         The memory of compacted versions is not freed until the iterator is used up or dropped.
         """
-        return snapshot.capture(self._state)
+        return (self._before_steps or snapshot.Moment(self._state)).frames()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole state by a captured one.
@@ -433,13 +567,14 @@ class KeyValueMachine:
         """
         state = State(self._limits.session_window, self._new_log())
         yield from snapshot.rebuild(chunks, state)
-        if self._state.file_index is not None:
+        if self._state.file_index is not None or state.accounts.has_scopes:
             state.file_index = FileIndex(state.history)
             yield from state.file_index.build()
         self._replace_state(state)
 
     def _replace_state(self, state: State) -> None:
         self._state, self._rules, self._marks = state, None, None
+        self._before_steps = self._answers_of_steps = None
         self._end_replay()
         self._read_quota()
         if self._observer is not None:
@@ -459,6 +594,8 @@ class KeyValueMachine:
         if self._state.applied_index >= self._replay_end:
             self._replay_end = 0
             self._state.history.sort()
+            if self._state.accounts.has_scopes:
+                self._state.current_file_index()  # or the first check would have to build it
 
     def reset_for_new_cluster(
         self,
@@ -615,13 +752,15 @@ class KeyValueMachine:
         return None
 
     def _expire_leases(self, command: ExpireLeases) -> Outcome:
-        table = self._state.leases
         for lease, generation in command.leases:
-            table.touch(lease)
-            known = table.get(lease)
-            if known is not None and known.generation == generation:
+            self._state.leases.touch(lease)
+            if self._is_expired(lease, generation):
                 self._end_leases((lease,))
         return None
+
+    def _is_expired(self, lease: int, generation: int) -> bool:
+        known = self._state.leases.get(lease)
+        return known is not None and known.generation == generation
 
     def _checkpoint_leases(self, command: CheckpointLeases) -> Outcome:
         for lease, remaining_ms in command.leases:

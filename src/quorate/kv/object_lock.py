@@ -58,7 +58,6 @@ class LockCheck:
         bypasses: bool,
     ) -> None:
         self._state = state
-        self._live = state.history.live
         self._writes = writes
         self._now_ms = now_ms
         self._is_node = is_node
@@ -75,7 +74,7 @@ class LockCheck:
     def run(self) -> None:
         """Raise `CommandRefusedError` if the writes break a lock."""
         for key in self._writes:
-            if (version := self._live.get(key)) is not None:
+            if (version := self._state.history.live.get(key)) is not None:
                 self._check_replaced(version)
         for key, new in self._new.items():
             if new.kind == DIRECTORY or is_locked(new.attributes, self._now_ms):
@@ -97,7 +96,7 @@ class LockCheck:
     def _check_written(self, key: bytes, new: Entry) -> None:
         """Refuse what would let a lease or the trash delete locked files later."""
         for each in self._way(key, after=True):
-            version = self._writes.get(each) or self._live[each]
+            version = self._writes.get(each) or self._state.history.live[each]
             if version.lease:
                 raise _refusal(name_in(each), "it can't be attached to a lease")
         if new.kind == DIRECTORY:
@@ -162,7 +161,11 @@ class LockCheck:
             first, directory = way[0], directory_in(way[0])
             if directory == ROOT:
                 is_written = after and first in self._writes
-                top = self._new[first] if is_written else read_entry(self._live[first].value)
+                top = (
+                    self._new[first]
+                    if is_written
+                    else read_entry(self._state.history.live[first].value)
+                )
                 if _is_locked_bucket(first, top):
                     return way
             elif directory not in seen and name_in(first) != _UPLOADS:

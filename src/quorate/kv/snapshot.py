@@ -106,35 +106,38 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Frame).decode
 
 
-def capture(state: State) -> Iterator[bytes]:
-    """Return the frames of the current state. Later changes are not in it."""
-    history = state.history
-    header = Header(
-        SNAPSHOT_FORMAT,
-        state.applied_index,
-        state.time_ms,
-        history.revision,
-        history.compact_revision,
-        state.sessions.horizon,
-    )
-    accounts = state.accounts.image()
-    rest: list[Frame] = [] if accounts is None else [accounts]
-    if state.alarms:
-        rest.append(Alarms(tuple(state.alarms)))
-    if state.system:
-        rest.append(Registers(tuple((name, *state.system[name]) for name in sorted(state.system))))
-    return _frames(
-        history,
-        history.pin(),
-        header,
-        _copied(list(state.leases), state.sessions.records(), rest),
-    )
+class Moment:
+    """The state as it is now. Its versions stay as long as this object, or its frames, exist."""
+
+    def __init__(self, state: State) -> None:
+        self._history = history = state.history
+        self._pin = history.pin()
+        self._header = Header(
+            SNAPSHOT_FORMAT,
+            state.applied_index,
+            state.time_ms,
+            history.revision,
+            history.compact_revision,
+            state.sessions.horizon,
+        )
+        accounts = state.accounts.image()
+        rest: list[Frame] = [] if accounts is None else [accounts]
+        if state.alarms:
+            rest.append(Alarms(tuple(state.alarms)))
+        if state.system:
+            registers = tuple((name, *state.system[name]) for name in sorted(state.system))
+            rest.append(Registers(registers))
+        self._copies = list(state.leases), state.sessions.records(), rest
+
+    def frames(self) -> Iterator[bytes]:
+        """Return the encoded frames."""
+        return _frames(self._history, self._pin, self._header, _copied(*self._copies))
 
 
-def digest(state: State) -> int:
+def digest(frames: Iterable[bytes]) -> int:
     """Return a 64-bit hash that is equal for equal states."""
     digester = _new_digest()
-    for frame in capture(state):
+    for frame in frames:
         digester.update(frame)
     return int.from_bytes(digester.digest())
 

@@ -12,6 +12,7 @@ from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
 from quorate.kv.scopes.file_index import FileIndex
 from quorate.kv.sessions import SessionTable
+from quorate.kv.steps import Steps, in_order, listed
 from quorate.store.types import KeyValue
 
 
@@ -76,11 +77,14 @@ class State:
 
     def delete_range(self, start: bytes, end: bytes, revision: int) -> int:
         """Delete the keys in [start, end) at `revision`, and return their number."""
-        doomed = self.history.live_keys(start, end)
-        for version in self.history.delete_all(doomed, revision):
+        doomed = list(self.history.live_keys(start, end))
+        self._detach(self.history.delete_all(doomed, revision))
+        return len(doomed)
+
+    def _detach(self, deleted: list[KeyValue]) -> None:
+        for version in deleted:
             if version.lease:
                 self.leases.detach(version.lease, version.key)
-        return len(doomed)
 
     def end_lease(self, lease: int, revision: int) -> int:
         """End an existing lease, delete its keys at `revision`, and return their number."""
@@ -88,3 +92,23 @@ class State:
         self.history.delete_all(keys, revision)
         self.leases.remove(lease)
         return len(keys)
+
+    def draft(self) -> Steps[State]:
+        """Return a state with a draft of the history (see `History.draft`), and the same leases."""
+        draft = State(0)
+        draft.history, draft.leases = (yield from self.history.draft()), self.leases
+        return draft
+
+    def delete_range_in_steps(self, start: bytes, end: bytes, revision: int) -> Steps[int]:
+        """Do what `delete_range` does, in a draft."""
+        doomed = yield from listed(self.history.live_keys(start, end))
+        for deleted in self.history.delete_in_steps(doomed, revision):
+            self._detach(deleted)
+            yield
+        return len(doomed)
+
+    def empty_lease_in_steps(self, lease: int, revision: int) -> Steps[None]:
+        """Delete the keys of a lease that is about to be removed, in a draft."""
+        doomed = yield from in_order(self.leases.attached(lease))
+        for _ in self.history.delete_in_steps(doomed, revision):
+            yield

@@ -20,6 +20,7 @@ from quorate.kv.commands import Refusal
 from quorate.kv.key_ranges import RangeMap
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import compacted
+from quorate.kv.steps import Steps, at_once, slices
 from quorate.store.types import Event, EventKind, KeyValue, WatchBatch, WatchDetail, WatchRequest
 
 QUEUE_BATCHES: Final = 1024
@@ -54,6 +55,30 @@ class _SizedBatch:
             if event.previous is not None:
                 size += _EVENT_BYTES + len(event.previous.value)
         self.size = size
+
+
+class _Part:
+    """Some changes of a large revision, in which those of a range are found by a search."""
+
+    __slots__ = ("_changes", "_keys", "_places")
+
+    def __init__(self, changes: list[KeyValue]) -> None:
+        self._changes = changes
+        self._keys = [change.key for change in changes]
+        self._places = sorted(range(len(changes)), key=self._keys.__getitem__)
+        self._keys.sort()
+
+    def span_of(self, request: WatchRequest) -> tuple[int, int]:
+        """Return where the keys of a watch begin and end, among the sorted ones."""
+        keys = self._keys
+        low = bisect_left(keys, request.key)
+        if request.end is None:
+            return low, bisect_right(keys, request.key)
+        return low, max(low, bisect_left(keys, request.end) if request.end else len(keys))
+
+    def between(self, low: int, high: int) -> list[KeyValue]:
+        """Return the changes of a span, in the order in which they were made."""
+        return [self._changes[place] for place in sorted(self._places[low:high])]
 
 
 class _Watch:
@@ -92,6 +117,7 @@ class WatchHub:
         self._ranges: RangeMap[_Watch] = RangeMap()
         self._range_count = 0
         self._fan_out = 0
+        self._is_publishing = False
         machine.observe(self)
 
     def open(self, subscriber: int, watch: int, request: WatchRequest) -> int:
@@ -150,14 +176,14 @@ class WatchHub:
                     self._offer(watch, revision, sized)
             return
         if len(changes) > _LARGE_REVISION and len(changes) > self._watch_count():
-            self._publish_large(revision, changes)
+            at_once(self.publish_in_steps(revision, changes))
         else:
             self._publish_many(revision, changes)
 
     def restored(self) -> None:
         """Continue all watches after a snapshot replaced the state."""
         following = self._published + 1
-        self._published = self.machine.revision
+        self._published, self._is_publishing = self.machine.revision, False
         for watches in self._subscribers.values():
             for watch in watches.values():
                 if not watch.behind:
@@ -218,6 +244,8 @@ class WatchHub:
 
         Watches with waiting changes are left out, and so are those that start in the future.
         """
+        if self._is_publishing:
+            return []
         revision = self._published
         return [
             (watch.id, revision)
@@ -256,31 +284,49 @@ class WatchHub:
     def _watch_count(self) -> int:
         return sum(len(watches) for watches in self._subscribers.values())
 
-    def _publish_large(self, revision: int, changes: Sequence[KeyValue]) -> None:
-        keys = [change.key for change in changes]
-        places = sorted(range(len(keys)), key=keys.__getitem__)
-        keys.sort()
-        batches: dict[tuple[WatchDetail, int, int], _SizedBatch] = {}
-        for watches in self._subscribers.values():
-            for watch in watches.values():
-                request = watch.request
-                low = bisect_left(keys, request.key)
-                if request.end is None:
-                    high = bisect_right(keys, request.key)
-                else:
-                    high = bisect_left(keys, request.end) if request.end else len(keys)
-                if low >= high or watch.behind:
-                    continue
-                chosen = (request.detail, low, high)
-                sized = batches.get(chosen)
-                if sized is None and self._fan_out > FAN_OUT_MAX:
-                    self._stop_at(watch, revision)
-                    continue
+    def publish_in_steps(self, revision: int, changes: Sequence[KeyValue]) -> Steps[None]:
+        """Do what `publish` does, for very many changes. Each watch searches for its own."""
+        # Those that are behind, or open later, find the revision in the history.
+        watches = [w for each in self._subscribers.values() for w in each.values() if not w.behind]
+        self._is_publishing = True
+        parts: list[_Part] = []
+        for some in slices(changes if watches else ()):
+            parts.append(_Part(some))
+            yield
+        batches: dict[tuple[WatchDetail, tuple[tuple[int, int], ...]], _SizedBatch] = {}
+        for watch in watches:
+            detail, spans = watch.request.detail, tuple(p.span_of(watch.request) for p in parts)
+            count = sum(high - low for low, high in spans)
+            sized = batches.get((detail, spans))
+            if count and sized is None and self._fan_out <= FAN_OUT_MAX:
+                self._fan_out += count
+                sized = yield from self._batch_in_steps(revision, parts, spans, detail)
+                batches[detail, spans] = sized
+            if count and self._subscribers.get(watch.subscriber, {}).get(watch.id) is watch:
                 if sized is None:
-                    self._fan_out += high - low
-                    wanted = [changes[place] for place in sorted(places[low:high])]
-                    sized = batches[chosen] = _SizedBatch(self._batch(wanted, request.detail))
-                self._offer(watch, revision, sized)
+                    self._stop_at(watch, revision)
+                else:
+                    self._offer(watch, revision, sized)
+            yield
+        self._published, self._is_publishing = revision, False
+
+    def _batch_in_steps(
+        self,
+        revision: int,
+        parts: Sequence[_Part],
+        spans: Sequence[tuple[int, int]],
+        detail: WatchDetail,
+    ) -> Steps[_SizedBatch]:
+        events: list[Event] = []
+        sized = _SizedBatch(WatchBatch(revision))
+        for part, (low, high) in zip(parts, spans, strict=True):
+            if low < high:
+                some = _SizedBatch(self._batch(part.between(low, high), detail))
+                events += some.batch.events
+                sized.size += some.size - _EVENT_BYTES
+                yield
+        sized.batch = WatchBatch(revision, tuple(events))
+        return sized
 
     def _batch(self, changes: Sequence[KeyValue], detail: WatchDetail) -> WatchBatch:
         wants_previous = detail is WatchDetail.PREVIOUS

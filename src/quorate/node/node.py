@@ -447,6 +447,7 @@ class Node:
         self.confirm = group.confirm
         """Calls a function when a quorum has confirmed that this node leads, or if it does not."""
         group.on_role = self._role_changed
+        group.steps_before = self._machine.steps_before
         group.on_applied = self._applied
         group.on_configuration = self._configuration_changed
         group.on_fatal = self._fail

@@ -590,15 +590,14 @@ class ClientRequests:
         So a former leader, which gets no such round, can't renew a lease.
         """
         self._seal.check()
-        self._confirmed(
-            connection,
-            request.id,
-            lambda: self._leadership.renew(
+        if self._leads(connection, request.id):
+            renew = partial(
+                self._leadership.renew,
                 request.leases,
                 lambda ttls: self.send(connection, KeptAlive(request.id, tuple(ttls))),
                 lambda failure: self._proposal_failed(connection, request.id, 1, failure),
-            ),
-        )
+            )
+            self._group.confirm_renewal(partial(self._after_quorum, connection, request.id, renew))
 
     def _time_to_live(self, connection: Connection, request: TimeToLive) -> None:
         def tell() -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -74,6 +74,16 @@ Answer = Callable[[Any], None]
 """Called once, with an outcome or with ProposalFailed."""
 
 
+class _Renewal:
+    """A read that needs a quorum, but not the effects of entries that are still being applied."""
+
+    def __init__(self, answer: Callable[[ReadAnswer], None]) -> None:
+        self._answer = answer
+
+    def __call__(self, outcome: ReadAnswer) -> None:
+        self._answer(outcome)
+
+
 class Snapshots(Protocol):
     """Takes, sends and receives the snapshots of a group."""
 
@@ -110,6 +120,8 @@ class RaftGroup:
         self.applied_index = applied_index
         self.applied_term = 0
         self.snapshots: Snapshots | None = None
+        self.steps_before: Callable[[int, bytes], Iterator[None] | None] = lambda _index, _: None
+        """Returns the steps that the machine needs before it can apply a large entry quickly."""
         self.on_role: Callable[[RoleChange], None] = lambda _: None
         self.on_applied: Callable[[], None] = lambda: None
         self.on_configuration: Callable[[], None] = lambda: None
@@ -139,6 +151,8 @@ class RaftGroup:
         self._contexts: dict[int, list[Callable[[ReadAnswer], None]]] = {}
         self._unapplied_reads: deque[tuple[int, list[Callable[[ReadAnswer], None]]]] = deque()
         self._to_apply: deque[Entry] = deque()
+        self._steps: Iterator[None] | None = None
+        """What is left to do before the first entry of `_to_apply`."""
         self._apply_scheduled = False
         self._announces = False
         self._closed = False
@@ -199,6 +213,10 @@ class RaftGroup:
             self.read(answer)
         else:
             answer(ReadAnswer.LOST)
+
+    def confirm_renewal(self, answer: Callable[[ReadAnswer], None]) -> None:
+        """Do what `confirm` does, but don't wait for an entry that is applied in steps."""
+        self.confirm(_Renewal(answer))
 
     def change(self, change: Change, answer: Answer) -> None:
         """Propose a change of members."""
@@ -323,26 +341,55 @@ class RaftGroup:
         self._apply_scheduled = False
         if self._closed:
             return
-        applies = bool(self._to_apply)
+        applies, applied_before = bool(self._to_apply), self.applied_index
         began = self._now()
         until = began + APPLY_SLICE_NS
-        while self._to_apply:
-            self._apply_entry(self._to_apply.popleft())
+        while self._to_apply and not self._closed:
+            if self._to_apply[0].index <= self.applied_index:  # a snapshot has overtaken it
+                self._to_apply.popleft()
+                self._steps = None
+            elif not self._take_step(self._to_apply[0]):
+                self._apply_entry(self._to_apply.popleft())
             if self._to_apply and self._now() > until:
                 self._apply_scheduled = True
                 self._loop.call_soon(self._apply)
                 break
         if applies:
             self.apply_times.add((self._now() - began) * NANOSECONDS)
-        while self._unapplied_reads and self._unapplied_reads[0][0] <= self.applied_index:
-            for ready in self._unapplied_reads.popleft()[1]:
-                ready(ReadAnswer.READY)
-        if applies and not self._announces:
+        self._answer_applied_reads()
+        if self.applied_index > applied_before and not self._announces:
             # After the answers, because clients wait for those.
             self._announces = True
             self._loop.call_soon(self.announce)
         if self._gathered:
             self._schedule_flush()
+
+    def _take_step(self, entry: Entry) -> bool:
+        """Do one step that a large entry needs. Return False if it can be applied."""
+        try:
+            if self._steps is None and entry.kind is EntryKind.NORMAL:
+                self._steps = self.steps_before(entry.index, entry.data)
+            if self._steps is not None and next(self._steps, "done"):
+                self._steps = None
+        except Exception as error:  # noqa: BLE001  a machine that fails must not go on
+            self.close()
+            self.on_fatal(error)
+            return True
+        return self._steps is not None
+
+    def _answer_applied_reads(self) -> None:
+        """Between the steps of an entry these are only renewals, if the leader knows all leases."""
+        waiting = self._unapplied_reads
+        if self._steps is None:
+            while waiting and waiting[0][0] <= self.applied_index:
+                for ready in waiting.popleft()[1]:
+                    ready(ReadAnswer.READY)
+            return
+        for _, reads in list(waiting) if self.is_current_leader else ():
+            renewals = [each for each in reads if isinstance(each, _Renewal)]
+            reads[:] = [each for each in reads if not isinstance(each, _Renewal)]
+            for ready in renewals:
+                ready(ReadAnswer.READY)
 
     def announce(self) -> None:
         """Call `on_applied`, because the state machine has changed."""

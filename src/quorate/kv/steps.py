@@ -1,0 +1,59 @@
+"""Work on very many items, in steps between which a node serves others.
+
+Such work is a generator that yields after each step. No result may depend on the size of a step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from heapq import merge
+from itertools import islice
+from typing import TypeAlias, TypeVar
+
+Item = TypeVar("Item")
+Name = TypeVar("Name", str, bytes)
+Steps: TypeAlias = Generator[None, None, Item]
+
+STEP_ITEMS = 5_000
+"""So many keys or znodes take about ten milliseconds."""
+STEPS_AT_ONCE = 4
+
+
+def is_large(count: int) -> bool:
+    """Return whether so many items are worth the copies that readers need during the steps."""
+    return count > STEPS_AT_ONCE * STEP_ITEMS
+
+
+def slices(items: Iterable[Item]) -> Iterator[list[Item]]:
+    """Iterate over the items of each step."""
+    rest = iter(items)
+    while some := list(islice(rest, STEP_ITEMS)):
+        yield some
+
+
+def listed(items: Iterable[Item]) -> Steps[list[Item]]:
+    """Return the items in a list."""
+    found: list[Item] = []
+    for some in slices(items):
+        found += some
+        yield
+    return found
+
+
+def in_order(names: Iterable[Name]) -> Steps[list[Name]]:
+    """Return the names in a sorted list."""
+    runs = []
+    for some in slices(names):
+        runs.append(sorted(some))
+        yield
+    return (yield from listed(merge(*runs)))
+
+
+def at_once(steps: Steps[Item]) -> Item:
+    """Do all steps, and return their result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: Item = end.value
+        return result
