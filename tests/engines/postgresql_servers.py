@@ -145,7 +145,7 @@ async def relayed(url: str) -> AsyncIterator[Relay]:
     relay, port = Relay(), urlsplit(url).port
     assert port is not None
     server = await asyncio.start_server(lambda *ends: relay.serve(port, *ends), "127.0.0.1", 0)
-    relay.url = url.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/")
+    relay.url = url.replace(f":{port}", f":{server.sockets[0].getsockname()[1]}")
     try:
         yield relay
     finally:

@@ -271,6 +271,25 @@ def test_after_a_failover_a_lock_waits_until_its_lost_holder_has_stopped(
 
 
 @pytest.mark.slow
+def test_after_a_failover_a_lock_waits_for_its_longest_ttl(postgresql_url: str) -> None:
+    async def body() -> None:
+        async with patient(postgresql_url) as client:
+            async with client.lock("long", ttl=LONG_TTL):
+                pass
+            sql(postgresql_url, "UPDATE head SET failed_over = now() - interval '1 min'")
+            sql(postgresql_url, "UPDATE head SET writer = pg_current_xact_id()::xid")
+            async with client.lock("short"):
+                pass
+            waiting = client.lock("long"), client.lock("never seen", ttl=LONG_TTL)
+            errors = await asyncio.gather(
+                *(each.acquire(timeout=0.3) for each in waiting), return_exceptions=True
+            )
+            assert list(map(type, errors)) == [Unavailable, Unavailable]
+
+    asyncio.run(body())
+
+
+@pytest.mark.slow
 def test_a_lock_whose_release_was_lost_does_not_stay_taken(started) -> None:
     loss = LaggingStandby(started)
     url = f"{loss.url}?failover_wait=0"

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlsplit
 import pytest
 import trustme
 from tests.transactions.databases.servers import PostgreSql
+from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import free_ports
@@ -215,7 +216,7 @@ def test_twenty_clients_make_one_schema_at_once(postgresql_url: str) -> None:
 def test_a_schema_of_a_later_format_is_refused(postgresql_url: str) -> None:
     with quorate.Client(postgresql_url) as client:
         client.kv.put("k", "v")
-    sql(postgresql_url, "UPDATE quorate_format SET version = 99")
+    sql(postgresql_url, "UPDATE quorate_format SET version = 99 WHERE version > 0")
     with (
         quorate.Client(postgresql_url) as client,
         pytest.raises(ConfigurationError, match=r"format 99.*upgrade"),
@@ -224,13 +225,13 @@ def test_a_schema_of_a_later_format_is_refused(postgresql_url: str) -> None:
     assert sql(postgresql_url, "SELECT value FROM keys") == [(b"v",)]
 
 
-def test_the_functions_change_only_with_the_format() -> None:
-    """Existing schemas keep their functions: raise the format, and upgrade them."""
+def test_the_functions_change_only_with_an_upgrade() -> None:
+    """Existing schemas keep their functions until there is another file `upgrade_*.sql`."""
     files = sorted(Path(schema.__file__).parent.glob("sql/*.sql"))
     words = " ".join(re.sub(r"--.*", "", each.read_text()) for each in files).split()
-    assert (schema.FORMAT, sha256("".join(words).encode()).hexdigest()[:16]) == (
+    assert (schema.UPGRADES, sha256("".join(words).encode()).hexdigest()[:16]) == (
         1,
-        "5d8e7318bf0a3860",
+        "6b4376c24273b728",
     )
 
 
@@ -254,3 +255,24 @@ def test_a_missing_driver_names_the_extra() -> None:
     (line,) = done.stderr.splitlines()
     assert line.endswith("pip install 'psycopg[binary]'")
     assert "s3cr" not in line
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+def test_a_logical_subscriber_is_refused_until_the_switch_over(started) -> None:
+    publisher, subscriber = started(PostgreSql(), "--wal_level=logical"), started()
+    source, copy = url_of(publisher), url_of(subscriber)
+    with quorate.Client(source) as client:
+        client.kv.put("k", "v")
+    psql = [publisher._program("psql"), "-qv", "ON_ERROR_STOP=1", copy]
+    dump = [publisher._program("pg_dump"), "--schema-only", "--schema=quorate", source]
+    subprocess.run(psql, input=subprocess.check_output(dump), capture_output=True, check=True)
+    sql(source, "CREATE PUBLICATION store FOR ALL TABLES")
+    subscribe = f"CREATE SUBSCRIPTION store CONNECTION '{source}' PUBLICATION store"
+    subprocess.run([*psql, "-c", subscribe], capture_output=True, check=True)
+    until(lambda: sql(copy, "SELECT DISTINCT srsubstate FROM pg_subscription_rel") == [("r",)])
+    with quorate.Client(copy) as client, pytest.raises(ConfigurationError, match="replication"):
+        client.kv.get("k")
+    subprocess.run([*psql, "-c", "DROP SUBSCRIPTION store"], capture_output=True, check=True)
+    with quorate.Client(copy) as client:
+        assert client.kv.get("k").value == b"v"

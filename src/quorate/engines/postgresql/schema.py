@@ -1,7 +1,12 @@
-"""Finds a store's schema, checks its format, and creates it at the first use."""
+"""Finds a store's schema, checks its format, creates it at the first use, and upgrades it.
+
+An upgrade is one transaction under the store's lock, while the clients of all releases go on. So it
+may add tables and replace functions. It must not lock a table, or drop what a read may be calling.
+"""
 
 from __future__ import annotations
 
+import logging
 from importlib import resources
 from typing import Final
 
@@ -13,14 +18,27 @@ from quorate.engines.postgresql.connection import (
 from quorate.errors import ConfigurationError, PermissionDenied
 
 FORMAT: Final = 1
-"""The version of the tables, the functions and their requests. Raise it with any change of them."""
+"""The version of the requests and answers. Clients refuse a schema that has another."""
+UPGRADES: Final = 1
+"""The number of files `upgrade_*.sql`. Add one, even an empty one, with any change in `sql/`."""
 OLDEST_SERVER: Final = 14
-FILES: Final = ("tables", "encoding", "reads", "writes", "upkeep", "batches")
+FUNCTIONS: Final = ("encoding", "deletions", "reads", "writes", "upkeep", "batches")
 NO_PRIVILEGE: Final = "42501"
+READ_ONLY: Final = "25006"
 DUPLICATES: Final = ("42P07", "42710", "42723")
 """A table, a type or a function of this name exists."""
 LOCK_CLASS: Final = 1903521650
 """The first half of our advisory locks: "quor". The second is a store's, or 0 for creating one."""
+
+_UPGRADES_DONE: Final = "(SELECT greatest(-min(version), 0) FROM quorate_format)"
+"""Upgrades are noted as negative versions, since all releases take the highest for the format."""
+_IS_SUBSCRIBER: Final = (
+    "(EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass('head')) "
+    "AND NOT EXISTS (SELECT FROM server_run))"
+)
+"""Whether logical replication writes the tables, and no client has taken them over before."""
+
+logger: Final = logging.getLogger("quorate.client")
 
 
 class Schema:
@@ -42,6 +60,7 @@ class Schema:
             "EXISTS (SELECT FROM pg_class "
             f"WHERE relname = 'quorate_format' AND relnamespace = {self._namespace})"
         )
+        self._may_upgrade = True
 
     def call(self, function: bytes, then: bytes = b"") -> bytes:
         """Return the script that calls one of the schema's functions, and `then` a statement."""
@@ -66,8 +85,11 @@ class Schema:
         connection.is_direct = int(process) == connection.process
         if exists != b"t":
             await self._create(connection)
-        query = f'SELECT max(version) FROM "{self._name}".quorate_format'  # noqa: S608  a plain identifier
-        found = await self._run(connection, query, patience)
+        query = (
+            f"SELECT max(version) || ' ' || {_UPGRADES_DONE} || ' ' || {_IS_SUBSCRIBER} "  # noqa: S608  a plain identifier
+            f'FROM "{self._name}".quorate_format'
+        )
+        found, *more = (await self._run(connection, query, patience)).split() or [b""]
         if not found:
             raise ConnectionFailedError(
                 f"the schema {self._name} has no data yet: is a restore still running?"
@@ -77,14 +99,41 @@ class Schema:
                 f"the schema {self._name} has format {int(found)}, and this version of Quorate "
                 f"reads format {FORMAT}: upgrade Quorate"
             )
+        if more[1] == b"true":
+            raise ConfigurationError(
+                f"the schema {self._name} is a copy that logical replication writes, and even a "
+                "read would stop that: use the publisher, or switch over with DROP SUBSCRIPTION"
+            )
+        if int(more[0]) < UPGRADES and self._may_upgrade:
+            await self._upgrade(connection)
 
     async def drop(self, connection: Connection) -> None:
         """Delete the schema with all that is in it. Raises the errors of a connection."""
         await self._run(connection, f'DROP SCHEMA "{self._name}" CASCADE', self._timeout)
 
+    async def _upgrade(self, connection: Connection) -> None:
+        """Upgrade as the schema's owner. A client that may not goes on with the schema as it is."""
+        script = f"""
+            SET LOCAL lock_timeout = 0;
+            SELECT set_config('role', pg_get_userbyid(relowner), true)
+            FROM pg_class WHERE oid = 'head'::regclass;
+            SELECT pg_advisory_xact_lock({LOCK_CLASS}, 'head'::regclass::oid::integer);
+            DO $upgrade$ BEGIN {_upgrades()} END $upgrade$"""  # noqa: S608  constants
+        try:
+            await self._run(connection, script, self._timeout)
+        except ScriptFailedError as error:
+            if error.code not in (NO_PRIVILEGE, READ_ONLY):
+                raise
+            self._may_upgrade = False
+            logger.warning(
+                "can't upgrade the schema %s (%s), so large deletes block all writes, and locks "
+                "wait only failover_wait after a failover: connect once as its owner",
+                self._name,
+                error,
+            )
+            raise ConnectionFailedError(str(error)) from None
+
     async def _create(self, connection: Connection) -> None:
-        folder = resources.files(__package__) / "sql"
-        definitions = "".join((folder / f"{name}.sql").read_text("utf-8") for name in FILES)
         # `CREATE SCHEMA IF NOT EXISTS` would need the right to create one even if it exists.
         script = f"""
             SET LOCAL lock_timeout = 0;
@@ -96,7 +145,7 @@ class Schema:
                 IF NOT {self._exists} THEN
                     CREATE TABLE "{self._name}".quorate_format (version integer PRIMARY KEY);
                     INSERT INTO "{self._name}".quorate_format VALUES ({FORMAT});
-                    EXECUTE $definitions${definitions}$definitions$;
+                    {_executed("tables")} {_upgrades()}
                 END IF;
             END $create$"""  # noqa: S608  the name is safe
         try:
@@ -116,3 +165,23 @@ class Schema:
 
     async def _run(self, connection: Connection, statements: str, patience: float) -> bytes:
         return await connection.run(f"{self._begin}{statements};COMMIT".encode(), patience)
+
+
+def _executed(*names: str) -> str:
+    """Return the statement of PL/pgSQL that runs some files."""
+    folder = resources.files(__package__) / "sql"
+    text = "".join((folder / f"{name}.sql").read_text("utf-8") for name in names)
+    return f"EXECUTE $file${text}$file$;"
+
+
+def _upgrades() -> str:
+    """Return the statements of PL/pgSQL that do the upgrades which no client has done yet."""
+    tables = "".join(
+        f"IF {_UPGRADES_DONE} < {number} THEN {_executed(f'upgrade_{number}')} END IF;"
+        for number in range(1, UPGRADES + 1)
+    )
+    return f"""
+        IF {_UPGRADES_DONE} < {UPGRADES} THEN
+            {tables} {_executed(*FUNCTIONS, "grants")}
+            INSERT INTO quorate_format VALUES (-{UPGRADES});
+        END IF;"""  # noqa: S608  constants

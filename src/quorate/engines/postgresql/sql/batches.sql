@@ -4,7 +4,8 @@
 -- settings make them follow the indexes. Unlike a bitmap scan, an index scan also marks the entries
 -- of deleted rows, which the next scan then skips.
 
-CREATE FUNCTION reply(status text, s state, answers text) RETURNS text LANGUAGE sql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION reply(status text, s state, answers text) RETURNS text
+LANGUAGE sql VOLATILE AS $$
     SELECT concat(
         '["', status, '",', s.revision, ',', milliseconds_until(least(s.expiry, s.tidy_at)), ',[',
         answers, ']]'
@@ -12,7 +13,8 @@ CREATE FUNCTION reply(status text, s state, answers text) RETURNS text LANGUAGE 
 $$;
 
 -- The reply to a caller that knows another era, or a revision that this server does not have.
-CREATE FUNCTION reply_to_stranger(s state, era bigint) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION reply_to_stranger(s state, era bigint) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF era >= s.era THEN
         RETURN reply('behind', s, '');
@@ -29,7 +31,8 @@ END $$;
 
 -- A server that sends to a frozen client keeps its snapshot, which holds back VACUUM in the whole
 -- database. This ends such a connection. The setting lasts until the end of the transaction.
-CREATE FUNCTION with_send_timeout(message text) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION with_send_timeout(message text) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF octet_length(message) > 16384 THEN
         PERFORM set_config('tcp_user_timeout', '30000', true);
@@ -38,7 +41,7 @@ BEGIN
 END $$;
 
 -- Answers the first queries of a list: all of them, unless the answers get large.
-CREATE FUNCTION read_batch(era bigint, seen bigint, queries jsonb) RETURNS text
+CREATE OR REPLACE FUNCTION read_batch(era bigint, seen bigint, queries jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
 SET enable_sort = off SET enable_incremental_sort = on SET jit = off SET lock_timeout = 0
@@ -64,32 +67,33 @@ BEGIN
     RETURN with_send_timeout(reply('done', s, array_to_string(answers, ',')));
 END $$;
 
--- Runs the first commands of a list: all of them, unless the answers get large.
-CREATE FUNCTION run_commands(
+-- Runs the first commands of a list: all of them, unless the answers get large, or others have
+-- waited for long.
+CREATE OR REPLACE FUNCTION run_commands(
     commands jsonb, caller bigint, failover_wait_ms bigint, INOUT s state, OUT answers text
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    wait_ms bigint := milliseconds_until(s.failed_over + failover_wait_ms * interval '1 ms');
     command jsonb;
     steps jsonb[];
     done record;
     administered record;
     answer text;
     given text[] := '{}';
+    enough timestamptz := clock_timestamp() + interval '200 ms';
     room bigint := 8388608;
 BEGIN
     FOR place IN 0 .. jsonb_array_length(commands) - 1 LOOP
         command := commands -> place;
         IF command -> 0 < '30' THEN
             steps := CASE command -> 0 WHEN '15' THEN choose_steps(command) ELSE ARRAY[command] END;
-            answer := refuse_steps(steps, s, wait_ms);
+            answer := refuse_steps(steps, s, failover_wait_ms);
             IF answer IS NULL THEN
                 done := run_steps(steps, s.revision);
                 s.revision := done.current;
                 answer := done.answer;
             END IF;
         ELSIF command -> 0 = '30' THEN
-            done := enqueue(command, wait_ms, s.revision);
+            done := enqueue(command, s, failover_wait_ms, s.revision);
             s.revision := done.current;
             answer := done.answer;
         ELSE
@@ -99,16 +103,20 @@ BEGIN
         END IF;
         given := array_append(given, answer);
         room := room - octet_length(answer);
-        EXIT WHEN room <= 0;
+        EXIT WHEN room <= 0 OR clock_timestamp() > enough;
     END LOOP;
     answers := array_to_string(given, ',');
 END $$;
 
 -- Stores the state, and wakes the clients that listen. They are told the new revision and the keys
 -- that changed, or `*` if these are too many. Returns the state as it is stored.
-CREATE FUNCTION save(s state, before state) RETURNS state LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION save(s state, before state) RETURNS state LANGUAGE plpgsql AS $$
+DECLARE
+    hidden_at bigint := (SELECT max(revision) FROM deletions);
 BEGIN
-    IF s.tidy_at = 'infinity' AND s.pruned < s.revision THEN
+    IF hidden_at IS NOT NULL THEN
+        s.tidy_at := clock_timestamp();
+    ELSIF s.tidy_at = 'infinity' AND s.pruned < s.revision THEN
         s.tidy_at := clock_timestamp() + interval '10 s';
     END IF;
     UPDATE head SET
@@ -119,6 +127,7 @@ BEGIN
     IF s.revision > before.revision THEN
         PERFORM pg_notify(s.channel, concat(s.revision, ' ', CASE
             WHEN s.era = before.era AND count(*) BETWEEN 1 AND 63 AND sum(length(key)) < 3500
+                AND coalesce(hidden_at, 0) <= before.revision
             THEN string_agg(encode(key, 'hex'), ' ') ELSE '*'
         END))
         FROM (SELECT key FROM history WHERE revision > before.revision LIMIT 64) AS changed;
@@ -128,7 +137,7 @@ END $$;
 
 -- Only the server draws the id of a session. So a delayed copy of an old batch can't bring back a
 -- session that was pruned, and run again.
-CREATE FUNCTION begin_session(s state) RETURNS bigint LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION begin_session(s state) RETURNS bigint LANGUAGE sql AS $$
     INSERT INTO sessions
     VALUES (
         ('x' || right(replace(gen_random_uuid()::text, '-', ''), 15))::bit(60)::bigint + 1,
@@ -141,7 +150,7 @@ $$;
 -- time, and numbers them. Without commands it only does the upkeep.
 --
 -- `void_callers` are the ids that the caller had when it found that writes of it were lost.
-CREATE FUNCTION write_batch(
+CREATE OR REPLACE FUNCTION write_batch(
     era bigint, seen bigint, caller bigint, void_callers bigint[], failover_wait_ms bigint,
     session_id bigint, number bigint, commands text
 ) RETURNS text LANGUAGE plpgsql
@@ -203,7 +212,7 @@ BEGIN
 END $$;
 
 -- Returns the answers of a batch that has run, or the status 'missing'.
-CREATE FUNCTION stored_answers(era bigint, session_id bigint, number bigint) RETURNS text
+CREATE OR REPLACE FUNCTION stored_answers(era bigint, session_id bigint, number bigint) RETURNS text
 LANGUAGE plpgsql STABLE SET lock_timeout = 0 AS $$
 DECLARE
     s state;

@@ -1,7 +1,8 @@
 -- Reads. The functions are STABLE, so a whole batch sees one snapshot, and waits for no writer.
 
 -- Returns why a revision can't be read, or NULL if it can.
-CREATE FUNCTION refuse_revision(asked bigint, s state) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION refuse_revision(asked bigint, s state) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     following bigint;
 BEGIN
@@ -19,19 +20,21 @@ BEGIN
 END $$;
 
 -- The versions that were current at a revision, and have been replaced since.
-CREATE FUNCTION replaced_since(past bigint) RETURNS SETOF keys LANGUAGE sql STABLE AS $$
+CREATE OR REPLACE FUNCTION replaced_since(past bigint) RETURNS SETOF keys LANGUAGE sql STABLE AS $$
     SELECT old_create_revision, old_mod_revision, old_version, old_lease, stem_of(key), ''::bytea,
         key, old_value
     FROM history WHERE revision > past AND old_mod_revision <= past
 $$;
 
 -- Answers a Get.
-CREATE FUNCTION read_key(wanted bytea, past bigint) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION read_key(wanted bytea, past bigint) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
+    present bigint := CASE WHEN past > 0 THEN past ELSE 9223372036854775807 END;
     answer text;
 BEGIN
     SELECT json_version(key, value, create_revision, mod_revision, version, lease) INTO answer
-    FROM keys WHERE stem = stem_of(wanted) AND key = wanted AND (past <= 0 OR mod_revision <= past);
+    FROM keys_at(present) WHERE stem = stem_of(wanted) AND key = wanted AND mod_revision <= present;
     IF NOT FOUND AND past > 0 THEN
         SELECT json_version(key, value, create_revision, mod_revision, version, lease) INTO answer
         FROM replaced_since(past) WHERE key = wanted;
@@ -40,12 +43,12 @@ BEGIN
 END $$;
 
 -- The versions that a Range asks for, in no order. `past` is the highest bigint for the present.
-CREATE FUNCTION versions_in(
+CREATE OR REPLACE FUNCTION versions_in(
     low bytea, high bytea, past bigint, min_mod bigint, max_mod bigint, min_create bigint,
     max_create bigint
 ) RETURNS SETOF keys LANGUAGE sql STABLE AS $$
     SELECT * FROM (
-        SELECT * FROM keys_in(low, high) WHERE mod_revision <= past
+        SELECT * FROM keys_in(low, high, past) WHERE mod_revision <= past
         UNION ALL
         SELECT * FROM replaced_since(past) WHERE key >= low AND key < high
     ) AS versions
@@ -53,7 +56,8 @@ CREATE FUNCTION versions_in(
         AND create_revision >= min_create AND (max_create <= 0 OR create_revision <= max_create)
 $$;
 
-CREATE FUNCTION count_range(query jsonb, low bytea, high bytea, past bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION count_range(query jsonb, low bytea, high bytea, past bigint)
+RETURNS bigint
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     min_mod bigint := number_of(query, 8);
@@ -68,7 +72,7 @@ END $$;
 
 -- Opens the first versions of a Range in its order. Those in the order of keys follow the index,
 -- so they cost what the page holds and not what the range holds.
-CREATE FUNCTION open_range(query jsonb, low bytea, high bytea, past bigint, most bigint)
+CREATE OR REPLACE FUNCTION open_range(query jsonb, low bytea, high bytea, past bigint, most bigint)
 RETURNS refcursor LANGUAGE plpgsql STABLE AS $$
 DECLARE
     versions refcursor;
@@ -92,13 +96,13 @@ BEGIN
             LIMIT most;
     ELSIF is_descending THEN
         OPEN versions NO SCROLL FOR
-            (SELECT * FROM keys_in(low, high) WHERE mod_revision <= past
+            (SELECT * FROM keys_in(low, high, past) WHERE mod_revision <= past
                 ORDER BY stem DESC, key DESC LIMIT most)
             UNION ALL SELECT * FROM replaced_since(past) WHERE key >= low AND key < high
             ORDER BY key DESC LIMIT most;
     ELSIF past < 9223372036854775807 THEN
         OPEN versions NO SCROLL FOR
-            (SELECT * FROM keys_in(low, high) WHERE mod_revision <= past
+            (SELECT * FROM keys_in(low, high, past) WHERE mod_revision <= past
                 ORDER BY stem, key LIMIT most)
             UNION ALL SELECT * FROM replaced_since(past) WHERE key >= low AND key < high
             ORDER BY key LIMIT most;
@@ -110,7 +114,7 @@ END $$;
 
 -- Answers a Range with a page of about `room` bytes, and returns the room that is left. Unless it
 -- `counts`, the keys after the page count as one.
-CREATE FUNCTION read_range(
+CREATE OR REPLACE FUNCTION read_range(
     query jsonb, current bigint, counts boolean, INOUT room bigint, OUT answer text
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -162,7 +166,9 @@ BEGIN
 END $$;
 
 -- Answers a ReadChanges. It looks at a limited number of changes, also if none of them is wanted.
-CREATE FUNCTION read_changes(query jsonb, s state) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- It stops before a deletion whose changes are not all in the history yet.
+CREATE OR REPLACE FUNCTION read_changes(query jsonb, s state) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     from_revision bigint := number_of(query, 1);
     from_place bigint := number_of(query, 2);
@@ -170,6 +176,7 @@ DECLARE
     bounds bytea[];
     end_revision bigint;
     end_place bigint;
+    unfinished bigint;
     change history;
     event text;
     events text[] := '{}';
@@ -180,6 +187,14 @@ BEGIN
         WHERE (revision, place) >= (from_revision, from_place)
         ORDER BY revision, place OFFSET 10000 LIMIT 1;
         bounds := ARRAY(SELECT decode(jsonb_array_elements_text(query -> 3), 'base64'));
+        SELECT revision INTO unfinished FROM deletions AS d
+        WHERE revision BETWEEN from_revision AND coalesce(end_revision, s.revision)
+            AND concerns(d, bounds)
+        ORDER BY revision LIMIT 1;
+        IF FOUND THEN
+            end_revision := unfinished;
+            end_place := 0;
+        END IF;
         FOR change IN
             SELECT * FROM history
             WHERE (revision, place) >= (from_revision, from_place)
@@ -216,7 +231,7 @@ BEGIN
 END $$;
 
 -- Answers a ReadLease.
-CREATE FUNCTION read_lease(wanted bigint) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION read_lease(wanted bigint) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN coalesce(
         (
@@ -224,7 +239,7 @@ BEGIN
                 '[25,', id, ',', ttl_ms / 1000.0, ',',
                 least(milliseconds_until(deadline), ttl_ms) / 1000.0, ',[',
                 (
-                    SELECT string_agg(json_bytes(key), ',' ORDER BY key) FROM keys
+                    SELECT string_agg(json_bytes(key), ',' ORDER BY key) FROM live_keys()
                     WHERE lease = wanted AND lease <> 0
                 ),
                 ']]'
@@ -235,7 +250,7 @@ BEGIN
     );
 END $$;
 
-CREATE FUNCTION read_one(query jsonb, s state) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION read_one(query jsonb, s state) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     tag integer := query -> 0;
     past bigint;

@@ -1,4 +1,5 @@
--- The tables of a store. All names are relative: each transaction sets the search path.
+-- The first tables of a store, to which the files upgrade_*.sql add. All names are relative: each
+-- transaction sets the search path.
 -- Every logged table has a primary key, or a publication of all tables would stop its updates.
 
 -- One row. Only the holder of the store's advisory lock changes it, or any other table.

@@ -5,7 +5,7 @@
 -- newest writes: a standby may have lagged, and a restored snapshot looks just like a restart. So
 -- each era begins at the time in microseconds. Revisions grow much slower than that, so it is above
 -- all revisions that were handed out, also those of which this copy has never heard.
-CREATE FUNCTION begin_era(s state, seen bigint) RETURNS state LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION begin_era(s state, seen bigint) RETURNS state LANGUAGE plpgsql AS $$
 DECLARE
     clock bigint := date_part('epoch', clock_timestamp()) * 1000000;
     found_in text;
@@ -50,13 +50,14 @@ BEGIN
     RETURN s;
 END $$;
 
-CREATE FUNCTION expire_leases(s state) RETURNS state LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION expire_leases(s state) RETURNS state LANGUAGE plpgsql AS $$
 DECLARE
     moment timestamptz := clock_timestamp();
     ended bigint;
 BEGIN
     FOR ended IN SELECT id FROM leases WHERE deadline <= moment ORDER BY deadline LIMIT 500 LOOP
         s.revision := end_lease(ended, s.revision);
+        EXIT WHEN clock_timestamp() > moment + interval '200 ms';
     END LOOP;
     s.expiry := coalesce((SELECT min(deadline) FROM leases), 'infinity');
     RETURN s;
@@ -64,7 +65,7 @@ END $$;
 
 -- History is kept for five minutes, or less if more than 512 MiB were written since. Sessions are
 -- kept for 60 rounds, which is at least ten minutes even if the clock jumps.
-CREATE FUNCTION begin_round(s state) RETURNS state LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION begin_round(s state) RETURNS state LANGUAGE plpgsql AS $$
 DECLARE
     too_old timestamptz := clock_timestamp() - interval '5 min';
     reached bigint;
@@ -84,11 +85,16 @@ BEGIN
     RETURN s;
 END $$;
 
--- Deletes a part of the old history, and says when to go on. Other writers wait meanwhile.
-CREATE FUNCTION tidy(s state) RETURNS state LANGUAGE plpgsql AS $$
+-- Does a part of a deletion, or else deletes a part of the old history, and says when to go on.
+-- Other writers wait meanwhile.
+CREATE OR REPLACE FUNCTION tidy(s state) RETURNS state LANGUAGE plpgsql AS $$
 DECLARE
     deleted bigint;
 BEGIN
+    IF move_slice() THEN
+        s.tidy_at := clock_timestamp();
+        RETURN s;
+    END IF;
     PERFORM FROM history WHERE revision <= s.pruned LIMIT 1;
     IF NOT FOUND THEN
         s := begin_round(s);
@@ -108,7 +114,8 @@ BEGIN
 END $$;
 
 -- Does all that is due. `era` and `seen` are what the caller knows of the store.
-CREATE FUNCTION keep_up(s state, era bigint, seen bigint) RETURNS state LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION keep_up(s state, era bigint, seen bigint) RETURNS state
+LANGUAGE plpgsql AS $$
 BEGIN
     -- If a caller of an earlier era has seen revisions of this one, the clock was wrong.
     IF NOT s.is_same_era OR (era < s.era AND seen >= s.era) THEN

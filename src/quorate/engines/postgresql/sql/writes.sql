@@ -2,14 +2,25 @@
 -- have checked the shape and the limits of each command. A command that is refused has changed
 -- nothing, so a batch needs no savepoints.
 
-CREATE FUNCTION put_key(new_key bytea, new_value bytea, new_lease bigint, rev bigint, pos bigint)
+CREATE OR REPLACE FUNCTION put_key(new_key bytea, new_value bytea, new_lease bigint, rev bigint, pos bigint)
 RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     replaced record;
+    d deletions;
 BEGIN
+    IF new_lease <> 0 THEN
+        PERFORM note_ttl(new_key, new_lease);
+    END IF;
     SELECT ctid, create_revision, mod_revision, version, lease, value INTO replaced
     FROM keys WHERE stem = stem_of(new_key) AND key = new_key;
     IF FOUND THEN
+        SELECT * INTO d FROM deletions_of(new_key, replaced.lease, replaced.mod_revision)
+        ORDER BY revision, place LIMIT 1;
+    END IF;
+    IF d.revision IS NOT NULL THEN
+        PERFORM move_hidden(ARRAY[replaced.ctid], d);
+    END IF;
+    IF replaced.ctid IS NOT NULL AND d.revision IS NULL THEN
         UPDATE keys
         SET value = new_value, lease = new_lease, mod_revision = rev, version = version + 1
         WHERE ctid = replaced.ctid;
@@ -29,12 +40,13 @@ BEGIN
     RETURN 1;
 END $$;
 
-CREATE FUNCTION delete_key(gone bytea, rev bigint, pos bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION delete_key(gone bytea, rev bigint, pos bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     replaced record;
 BEGIN
-    DELETE FROM keys WHERE stem = stem_of(gone) AND key = gone
+    DELETE FROM keys AS k WHERE stem = stem_of(gone) AND key = gone
+        AND NOT EXISTS (SELECT FROM deletions_of(k.key, k.lease, k.mod_revision) OFFSET 0)
     RETURNING create_revision, mod_revision, version, lease, value INTO replaced;
     IF NOT FOUND THEN
         RETURN 0;
@@ -46,41 +58,43 @@ BEGIN
     RETURN 1;
 END $$;
 
-CREATE FUNCTION delete_range(low bytea, high bytea, rev bigint, pos bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
+-- Deletes a range, at once if its revision then has at most a slice of changes, or it only a few.
+CREATE OR REPLACE FUNCTION delete_range(low bytea, high bytea, rev bigint, pos bigint)
+RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
+    room bigint := greatest(slice_rows() - pos, 16);
+    doomed tid[] := first_rows(low, high, NULL, room + 1);
     deleted bigint;
 BEGIN
-    WITH gone AS (
-        DELETE FROM keys
-        WHERE stem BETWEEN stem_of(low) AND stem_of(high) AND key >= low AND key < high
-        RETURNING *
-    )
-    INSERT INTO history
-    SELECT rev, pos - 1 + row_number() OVER (ORDER BY key), 0, 0, 0, create_revision,
-        mod_revision, version, lease, key, '', value
-    FROM gone;
-    GET DIAGNOSTICS deleted = ROW_COUNT;
+    IF cardinality(doomed) <= room THEN
+        RETURN move_rows(doomed, rev, pos);
+    END IF;
+    SELECT count(*) INTO deleted FROM keys_in(low, high);
+    INSERT INTO deletions VALUES (rev, pos, pos, low, high, NULL);
     RETURN deleted;
 END $$;
 
 -- Deletes a lease and its keys. Returns the revision afterwards, or NULL if there is no such lease.
-CREATE FUNCTION end_lease(ended bigint, current bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION end_lease(ended bigint, current bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    doomed tid[];
 BEGIN
     DELETE FROM leases WHERE id = ended;
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
-    WITH gone AS (DELETE FROM keys WHERE lease = ended AND lease <> 0 RETURNING *)
-    INSERT INTO history
-    SELECT current + 1, row_number() OVER (ORDER BY key) - 1, 0, 0, 0, create_revision,
-        mod_revision, version, lease, key, '', value
-    FROM gone;
-    RETURN current + FOUND::integer;
+    doomed := first_rows(NULL, NULL, ended, slice_rows() + 1);
+    IF cardinality(doomed) > slice_rows() THEN
+        INSERT INTO deletions VALUES (current + 1, 0, 0, NULL, NULL, ended);
+    ELSIF cardinality(doomed) > 0 THEN
+        PERFORM move_rows(doomed, current + 1, 0);
+    END IF;
+    RETURN current + (cardinality(doomed) > 0)::integer;
 END $$;
 
 -- Whether a Compare holds for one version. An absent key has NULLs.
-CREATE FUNCTION holds_for(
+CREATE OR REPLACE FUNCTION holds_for(
     target integer, operator integer, text_operand bytea, operand bigint, value bytea,
     version bigint, created bigint, modified bigint, lease bigint
 ) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -98,7 +112,7 @@ CREATE FUNCTION holds_for(
     END
 $$;
 
-CREATE FUNCTION holds(compare jsonb) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION holds(compare jsonb) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 DECLARE
     low bytea := bytes_of(compare, 0);
     high bytea;
@@ -115,7 +129,7 @@ BEGIN
     END IF;
     IF compare ->> 4 IS NULL THEN
         SELECT value, version, create_revision, mod_revision, lease INTO item
-        FROM keys WHERE stem = stem_of(low) AND key = low;
+        FROM live_keys() WHERE stem = stem_of(low) AND key = low;
     ELSE
         -- The first key for which it fails decides. Otherwise any key does, or the absent one.
         high := end_of(compare, 4);
@@ -137,7 +151,7 @@ END $$;
 
 -- Evaluates all conditions of a Commit, also nested ones, before anything changes. Returns the
 -- operations of the chosen branches in one list: `[0]` begins a commit, `[1, succeeded]` ends it.
-CREATE FUNCTION choose_steps(command jsonb) RETURNS jsonb[] LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION choose_steps(command jsonb) RETURNS jsonb[] LANGUAGE plpgsql STABLE AS $$
 DECLARE
     conditions jsonb := command -> 1;
     succeeded boolean := true;
@@ -159,22 +173,52 @@ BEGIN
     RETURN array_append(steps, CASE WHEN succeeded THEN '[1,true]' ELSE '[1,false]' END::jsonb);
 END $$;
 
--- Returns why no key can be attached to a lease now, or NULL if one can.
-CREATE FUNCTION refuse_lease(wanted bigint, wait_ms bigint) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+-- Returns the digest of the lock, election or queue that a key with a lease belongs to, or NULL.
+-- The keys of the first two have their lease after the last slash.
+CREATE OR REPLACE FUNCTION lock_of(key bytea, lease bigint) RETURNS bytea
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT substr(sha256(decode(substring(encode(key, 'escape') FROM CASE
+        WHEN substr(key, 1, 8) = 'quorate.' THEN '^.*/' ELSE '^(.*/)' || to_hex(lease) || '[^/]*$'
+    END), 'escape')), 1, 2)
+$$;
+
+CREATE OR REPLACE FUNCTION note_ttl(key bytea, lease bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ttl bigint := (SELECT ttl_ms FROM leases WHERE id = lease);
 BEGIN
-    PERFORM FROM leases WHERE id = wanted AND NOT is_void;
+    IF ttl > 10000 THEN
+        INSERT INTO lock_ttls SELECT named, ttl FROM lock_of(key, lease) AS named
+        WHERE named IS NOT NULL
+        ON CONFLICT (digest) DO UPDATE SET ttl_ms = ttl WHERE lock_ttls.ttl_ms < ttl;
+    END IF;
+END $$;
+
+-- Returns why a key can't be attached to a lease now, or NULL if it can.
+--
+-- After a failover, a holder whose lock was lost trusts it for nine tenths of its ttl. That ttl
+-- may be lost too, so the newcomer's counts as well: the users of a lock mostly agree on it.
+CREATE OR REPLACE FUNCTION refuse_lease(key bytea, wanted bigint, s state, failover_wait_ms bigint)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    wait_ms bigint := failover_wait_ms;
+    ttl bigint;
+BEGIN
+    SELECT ttl_ms INTO ttl FROM leases WHERE id = wanted AND NOT is_void;
     IF NOT FOUND THEN
         RETURN refusal('no lease', wanted, 0);
-    ELSIF wait_ms > 0 THEN
-        RETURN refusal('wait', wanted, wait_ms);
+    ELSIF wait_ms = 0 OR s.failed_over = '-infinity' THEN
+        RETURN NULL;
+    ELSIF lock_of(key, wanted) IS NOT NULL THEN
+        ttl := greatest(ttl, (SELECT ttl_ms FROM lock_ttls WHERE digest = lock_of(key, wanted)));
+        wait_ms := greatest(wait_ms, CASE WHEN ttl > 10000 THEN ttl * 9 / 10 END);
     END IF;
-    RETURN NULL;
+    wait_ms := milliseconds_until(s.failed_over + wait_ms * interval '1 ms');
+    RETURN CASE WHEN wait_ms > 0 THEN refusal('wait', wanted, wait_ms) END;
 END $$;
 
 -- Returns why some steps can't run, or NULL if they can. Writes are judged before reads.
-CREATE FUNCTION refuse_steps(steps jsonb[], s state, wait_ms bigint) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION refuse_steps(steps jsonb[], s state, failover_wait_ms bigint)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     step jsonb;
     past bigint;
@@ -183,7 +227,7 @@ DECLARE
 BEGIN
     FOREACH step IN ARRAY steps LOOP
         IF step -> 0 = '12' AND step -> 3 <> '0' THEN
-            of_write := refuse_lease(number_of(step, 3), wait_ms);
+            of_write := refuse_lease(bytes_of(step, 1), number_of(step, 3), s, failover_wait_ms);
             EXIT WHEN of_write IS NOT NULL;
         ELSIF of_read IS NULL AND step -> 0 IN ('10', '11') THEN
             past := number_of(step, CASE step -> 0 WHEN '10' THEN 2 ELSE 4 END);
@@ -194,7 +238,7 @@ BEGIN
 END $$;
 
 -- Runs steps at the revision after `current`. Returns the answer, and the revision afterwards.
-CREATE FUNCTION run_steps(steps jsonb[], INOUT current bigint, OUT answer text)
+CREATE OR REPLACE FUNCTION run_steps(steps jsonb[], INOUT current bigint, OUT answer text)
 LANGUAGE plpgsql AS $$
 DECLARE
     rev bigint := current + 1;
@@ -247,14 +291,15 @@ BEGIN
 END $$;
 
 -- Runs an Enqueue. Returns the answer, and the revision afterwards.
-CREATE FUNCTION enqueue(command jsonb, wait_ms bigint, INOUT current bigint, OUT answer text)
-LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION enqueue(
+    command jsonb, s state, failover_wait_ms bigint, INOUT current bigint, OUT answer text
+) LANGUAGE plpgsql AS $$
 DECLARE
     new_key bytea := bytes_of(command, 1) || decode(lpad(to_hex(current + 1), 16, '0'), 'escape');
     new_lease bigint := number_of(command, 3);
 BEGIN
     IF new_lease <> 0 THEN
-        answer := refuse_lease(new_lease, wait_ms);
+        answer := refuse_lease(new_key, new_lease, s, failover_wait_ms);
     END IF;
     IF answer IS NOT NULL THEN
         RETURN;
@@ -267,7 +312,7 @@ BEGIN
 END $$;
 
 -- Runs a command that has no keys in it. Returns the answer, and the state afterwards.
-CREATE FUNCTION administer(command jsonb, caller bigint, INOUT s state, OUT answer text)
+CREATE OR REPLACE FUNCTION administer(command jsonb, caller bigint, INOUT s state, OUT answer text)
 LANGUAGE plpgsql AS $$
 DECLARE
     tag integer := command -> 0;
