@@ -903,8 +903,8 @@ MUTANTS = (
     Mutant(
         "ephemerals outlive their session",
         TREE + "machine.py",
-        "        self.tree.remove_all(sorted(self.tree.ephemerals.get(session, ())))\n",
-        "",
+        "at_once(self.tree.remove_all(sorted(self.tree.ephemerals.get(session, ()))))",
+        "pass",
     ),
     Mutant(
         "a new leader gives sessions no full timeout",

@@ -17,6 +17,7 @@ from quorate.kv.scopes.directory_rules import DirectoryRules
 from quorate.protocol.raft.membership import Configuration
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.host import ProposalFailed, RaftGroup
+from quorate.store.port import Limits
 from quorate.store.types import Commit, Compare, KeyValue, Operation
 
 
@@ -30,6 +31,10 @@ class StoreState(Protocol):
     @property
     def revision(self) -> int:
         """That of the last change."""
+
+    @property
+    def limits(self) -> Limits:
+        """The limits for commands, with the quota that the log has set."""
 
     def system(self, name: str) -> tuple[int, bytes] | None:
         """Return the version and the value of a register, if it was ever written."""

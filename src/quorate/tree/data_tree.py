@@ -6,13 +6,14 @@ Znodes are immutable, so that a copy of the dict is a snapshot, and the old ones
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, groupby
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from quorate.codecs.zookeeper.records import Code
+from quorate.kv.steps import Steps, slices
 from quorate.tree import acl as acls
 from quorate.tree.acl import Identities, permits
 from quorate.tree.commands import Check, Create, Delete, SetAcl, SetData, Step
@@ -83,6 +84,23 @@ class DataTree:
         for path, znode in znodes.items():
             self._index(path, znode)
 
+    def draft(self) -> Steps[DataTree]:
+        """Return a copy in which to make a transaction unseen, until `adopt`."""
+        draft = DataTree({}, self.zxid)
+        draft.time_ms, draft.size_bytes = self.time_ms, self.size_bytes
+        draft.znodes, draft.perishable = self.znodes.copy(), self.perishable.copy()
+        for parents in slices(self.children):
+            yield
+            draft.children.update((each, self.children[each].copy()) for each in parents)
+        draft.ephemerals = {session: paths.copy() for session, paths in self.ephemerals.items()}
+        return draft
+
+    def adopt(self, draft: DataTree) -> None:
+        """Take over all of a draft at once. This tree must not have changed since it was made."""
+        self.znodes, self.children, self.events = draft.znodes, draft.children, draft.events
+        self.ephemerals, self.perishable = draft.ephemerals, draft.perishable
+        self.zxid, self.size_bytes = draft.zxid, draft.size_bytes
+
     def step(self, step: Step, session: int, identities: Identities) -> Result:
         """Do one step. One that fails has changed nothing."""
         if isinstance(step, SetData):
@@ -138,25 +156,29 @@ class DataTree:
         self.events.append((DELETED, path, znode.acl))
         self.events.append((CHILDREN_CHANGED, above, parent.acl))
 
-    def remove_all(self, paths: Iterable[str]) -> None:
+    def remove_all(self, paths: Iterable[str]) -> Steps[None]:
         """Do what `remove` does for each path. Siblings that follow each other cost less."""
-        for above, siblings in groupby(paths, parent_of):
-            self._remove_children(above, list(siblings))
+        for some in slices(paths):
+            for above, siblings in groupby(some, parent_of):
+                self._remove_children(above, list(siblings))
+            yield
 
-    def remove_below(self, path: str) -> int:
+    def remove_below(self, path: str) -> Steps[int]:
         """Delete all below a znode, except for the built-in ones. Return how many that were."""
-        count, parents = len(self.znodes), [path] if path in self.children else []
-        below: dict[str, list[str]] = {}
-        for parent in parents:
-            prefix = child_of(parent, "")
-            below[parent] = paths = [prefix + name for name in self.children[parent]]
-            parents += filter(self.children.__contains__, paths)
-        for parent, paths in reversed(below.items()):
-            if parent in BUILT_IN:
-                self.remove_all(each for each in paths if each not in BUILT_IN)
-            else:
-                self._remove_children(parent, paths)
+        count, level = len(self.znodes), [path] if path in self.children else []
+        parents: list[str] = []
+        while level:
+            parents += level
+            below, level = chain.from_iterable(map(self._paths_below, level)), []
+            for some in slices(below):
+                level += filter(self.children.__contains__, some)
+                yield
+        below = chain.from_iterable(map(self._paths_below, reversed(parents)))
+        yield from self.remove_all(each for each in below if each not in BUILT_IN)
         return count - len(self.znodes)
+
+    def _paths_below(self, parent: str) -> Iterator[str]:
+        return map(child_of(parent, "").__add__, list(self.children[parent]))
 
     def _remove_children(self, above: str, paths: list[str]) -> None:
         parent, names, events = self.znodes[above], self.children[above], self.events
@@ -205,17 +227,20 @@ class DataTree:
             self.znodes[path] = znode
             self._index(path, znode)
 
-    def graft(self, znodes: Mapping[str, Znode], children: dict[str, dict[str, None]]) -> None:
+    def graft(self, znodes: dict[str, Znode], children: dict[str, dict[str, None]]) -> Steps[None]:
         """Do what `store` does for a subtree, of which only the root exists, without children.
 
         It takes over `children`, the names below its znodes. None of these is ephemeral.
         """
         root = next(iter(znodes))
         self.store(root, znodes[root])
-        self.znodes.update(znodes)
         self.children.update(children)
-        self.size_bytes += sum(map(size_of, znodes, znodes.values())) - size_of(root, znodes[root])
-        self.perishable.update((path, None) for path, znode in znodes.items() if znode.ttl)
+        self.size_bytes -= size_of(root, znodes[root])
+        for some in map(dict, slices(znodes.items())):
+            self.znodes.update(some)
+            self.size_bytes += sum(map(size_of, some, some.values()))
+            self.perishable.update((path, None) for path, znode in some.items() if znode.ttl)
+            yield
 
     def walk(self, path: str) -> Iterator[str]:
         """Yield the paths of a subtree, each before those below it."""

@@ -55,6 +55,11 @@ class TreeState(msgspec.Struct, array_like=True):
     sessions: dict[int, Session] = {}
     load: Load = msgspec.field(default_factory=Load)
 
+    def copy(self) -> TreeState:
+        """Return a copy."""
+        sessions = {number: each.copy() for number, each in self.sessions.items()}
+        return TreeState(self.zxid, self.znodes.copy(), sessions, self.load.copy())
+
 
 _decode_chunk: Final = msgspec.msgpack.Decoder(tuple[bool, dict[str, Znode]]).decode
 

@@ -346,11 +346,11 @@ class Connection(asyncio.Protocol):
         steps: Sequence[int] = ()
         if opcode in writes.STEPS:
             operation = writes.read_step(opcode, RequestReader(frame, 8), identities)
-            if self._frontend.service.host.journal.refuses_growth:
+            if self._frontend.service.refuses_growth:
                 operation = writes.without_growth(operation)
         elif opcode == jute.MULTI:
             operation, steps = writes.read_multi(RequestReader(frame, 8), identities)
-            if isinstance(operation, Multi) and self._frontend.service.host.journal.refuses_growth:
+            if isinstance(operation, Multi) and self._frontend.service.refuses_growth:
                 operation = Multi(list(map(writes.without_growth, operation.steps)))
         elif opcode == jute.SYNC:
             RequestReader(frame, 8).text()

@@ -82,7 +82,7 @@ def read_multi(reader: RequestReader, identities: Identities) -> tuple[Multi | A
 
 
 def without_growth(step: Step) -> Step:
-    """Return what a step becomes while the disks are full."""
+    """Return what a step becomes while the disks or the tree are full."""
     return Answer(Code.QUOTA_EXCEEDED) if isinstance(step, Create | SetData) else step
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, Protocol, TypeVar
 
 import msgspec
@@ -65,6 +65,11 @@ class GroupLog:
         self.not_leader = Refusal(RefusalCode.NOT_LEADER, f"this node does not lead the {noun}")
         self.read = group.read
         self.confirm = group.confirm
+        self.confirm_renewal = group.confirm_renewal
+
+    def apply_in_steps(self, steps_before: Callable[[int, bytes], Iterator[None] | None]) -> None:
+        """Have the steps that a function returns for an entry done before the entry is applied."""
+        self._group.steps_before = steps_before
 
     def propose(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
         """Append an entry. `answer` gets None once it is applied, or else `refusal_for`'s."""

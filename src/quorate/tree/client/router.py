@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.node_link import Make
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, OneNode, Retry
 from quorate.engines.cluster.signs_of_life import show_life
-from quorate.errors import UnsupportedByEngine
+from quorate.errors import InvalidRequest, UnsupportedByEngine
 from quorate.kv.requests import AskStatus, Status
 from quorate.tree.requests import (
     NAME,
@@ -166,12 +166,18 @@ class TreeLoad:
         if self._held:
             await self._flush()
         bare = [msgspec.structs.replace(each, data=b"") for each in above]
-        await self._router.call(
-            lambda number: PublishZnodes(
-                number, self._token, self._pages, path, replace, zxid, bare
-            ),
-            retry=Retry.SAFE,
-        )
+        try:
+            await self._router.call(
+                lambda number: PublishZnodes(
+                    number, self._token, self._pages, path, replace, zxid, bare
+                ),
+                retry=Retry.SAFE,
+            )
+        except InvalidRequest:
+            # A refusal leaves no trace. With one more page, a late copy of the request is void.
+            with suppress(InvalidRequest):
+                await self._flush()
+            raise
 
     async def _flush(self) -> None:
         await self._router.call(

@@ -28,6 +28,7 @@ from quorate.tree.data_tree import DataTree, new_znodes
 from quorate.tree.machine import Outcome
 from quorate.tree.requests import (
     NAME,
+    PAGE_BYTES,
     SERVICE,
     VERSION,
     DeleteZnode,
@@ -103,6 +104,13 @@ class Znodes(GroupService[TreeReplica]):
         """This node's copy, if it is open and a member of the group."""
         copy = self.all.copy_of(NAME)
         return copy.replica if copy is not None and copy.serves else None
+
+    @property
+    def refuses_growth(self) -> bool:
+        """Whether the disks are full, or the tree has reached its quota, which is the store's."""
+        replica, host = self.replica, self.host
+        is_full = replica is not None and replica.size_bytes >= host.machine.limits.quota_bytes
+        return is_full or host.journal.refuses_growth
 
     async def seed(self, replica: TreeReplica, directory: str, base: Base) -> Sequence[str]:
         """Write the tree without its sessions."""
@@ -199,6 +207,8 @@ class Znodes(GroupService[TreeReplica]):
             _redirect(request, caller, replica)
         elif isinstance(request, ReadZnode | PinZnodes):
             replica.log.confirm(partial(self._read_confirmed, request, caller, replica))
+        elif self.adds_data(request) and (full := _refusal_if_full(request, replica, self.host)):
+            caller.reply(Failed(request.id, full))
         else:
             batch = encode_batch([Administer(request)])
             replica.leader.submit(batch, partial(_answer_write, request, caller, replica))
@@ -315,6 +325,16 @@ def _check_limits(request: TreeRequest) -> None:
             )
     if isinstance(request, PutZnode) and len(request.data) > DATA_BYTES_MAX:
         raise limit_exceeded("bytes in a znode", len(request.data), DATA_BYTES_MAX)
+
+
+def _refusal_if_full(request: WriteRequest, replica: TreeReplica, host: Host) -> Refusal | None:
+    size, quota = replica.size_bytes, host.machine.limits.quota_bytes
+    if isinstance(request, StageZnodes):
+        size = size + request.number * PAGE_BYTES if request.znodes else 0
+    if size < quota:
+        return None
+    message = f"the znodes would take over {quota} bytes: delete some, or raise the store's quota"
+    return Refusal(RefusalCode.QUOTA_EXCEEDED, message, quota)
 
 
 def _answer_write(

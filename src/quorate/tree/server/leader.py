@@ -71,7 +71,7 @@ class TreeLeader:
         """Renew sessions, and reply once a quorum has confirmed that no later leader exists."""
         # At once too, so that a slow quorum round does not let them expire.
         self._expiry.renew(request.sessions, self._clock.monotonic())
-        self._log.confirm(partial(self._confirmed, request, reply))
+        self._log.confirm_renewal(partial(self._confirmed, request, reply))
 
     def close(self) -> None:
         """Fail what is not in the log yet."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from quorate.errors import SnapshotDamaged, StorageError
@@ -105,6 +105,22 @@ class TreeReplica:
     def start(self, log: GroupLog, on_broken: Callable[[BaseException], None]) -> None:  # noqa: ARG002  it has no work of its own that could fail
         """Begin to serve."""
         self.log = log
+        log.apply_in_steps(self._steps_before)
+
+    def _steps_before(self, index: int, entry: bytes) -> Iterator[None] | None:
+        machine = self.machine
+        if index <= self.applied or not machine.may_need_steps:
+            return None
+        steps = machine.steps_before(decode_entry(entry))
+        return None if steps is None else self._while_current(machine, steps)
+
+    def _while_current(self, machine: TreeMachine, steps: Iterator[None]) -> Iterator[None]:
+        """Do steps, unless a snapshot replaces their machine."""
+        while self.machine is machine:
+            machine.listener = self._listener()
+            if next(steps, "done"):
+                return
+            yield
 
     def apply(self, index: int, entry: bytes) -> None:
         """Apply a committed entry."""
