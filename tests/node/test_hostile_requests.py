@@ -120,6 +120,8 @@ def test_reads_with_a_too_large_result_are_refused(tmp_path: Path) -> None:
             assert refusal(answer).code is RefusalCode.LIMIT_EXCEEDED
             few = ReadAll(2, ReadConsistency.LINEARIZABLE, (Get(b"large"),) * 20)
             assert isinstance(await caller.ask(few), ReadDone)
+            results = await asyncio.gather(*(store.get(b"large") for _ in range(40)))
+            assert {len(each.value) for each in results} == {MEBIBYTE}  # though they share a batch
             # What was done is said to be done, even if what it read can't be told.
             reading: list[Operation] = [Put(b"done", b"x")]
             reading += [Get(b"large")] * 100

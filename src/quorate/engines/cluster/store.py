@@ -36,6 +36,7 @@ from quorate.kv.commands import (
     RaiseAlarm,
     RaiseRevision,
     Refusal,
+    RefusalCode,
     RevokeLease,
 )
 from quorate.kv.refusals import error_of
@@ -537,15 +538,15 @@ class ClusterStore:
 
         def succeed(_: Pending, response: Response) -> None:
             assert type(response) is ReadDone
-            for future, result in zip(futures, response.results, strict=True):
-                if future.done():
-                    continue
-                if type(result) is Refusal:
-                    future.set_exception(error_of(result))
-                else:
-                    future.set_result(result)
+            _answer_reads(futures, response.results)
 
         def fail(_: Pending, failed: Failed | None) -> None:
+            if failed and failed.refusal.code is RefusalCode.LIMIT_EXCEEDED and len(futures) > 1:
+                # Their results don't fit one response. They are separate calls, so they may part.
+                half = len(futures) // 2
+                for part in (slice(half), slice(half, None)):
+                    self._loop.call_soon(self._send_reads, operations[part], futures[part])
+                return
             error = error_of(failed.refusal) if failed else Unavailable(self._link.explain())
             for future in futures:
                 if not future.done():
@@ -676,6 +677,16 @@ def _check_request(request: Any) -> None:
         decode_request(encode(request))
     except INVALID as error:
         raise InvalidRequest(f"the request is not valid: {error}") from error
+
+
+def _answer_reads(futures: list[asyncio.Future[Any]], results: Sequence[object]) -> None:
+    for future, result in zip(futures, results, strict=True):
+        if future.done():
+            continue
+        if type(result) is Refusal:
+            future.set_exception(error_of(result))
+        else:
+            future.set_result(result)
 
 
 def _valid_reads(

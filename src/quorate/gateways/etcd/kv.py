@@ -151,8 +151,8 @@ class KvService:
         self._headers = headers
         self._memory = memory or AnswerMemory()
 
-    async def range(self, request: Any) -> Any:
-        """Read keys, linearizable or serializable."""
+    async def range(self, request: Any, peer: str = "") -> Any:
+        """Read keys, linearizable or serializable, for the connection from the address `peer`."""
         check_range(request)
         query, consistency = range_of(request), consistency_of(request)
         reading = self._reading.range(query, consistency=consistency)
@@ -176,7 +176,7 @@ class KvService:
                 result = sorted_after_cut(request, result)
             write_range(answer, result, count)
             return answer
-        with self._memory.reserved() as memory:
+        with self._memory.reserved(peer) as memory:
             result = await self._complete(query, consistency, result, memory)
             if cut_first(request):
                 result = sorted_after_cut(request, result)

@@ -1,12 +1,14 @@
 """Answers with more keys than a page of the store: encodes them in parts, and limits their memory.
 
 Invariants: encoding a part takes a moment only, so that the node can do its other work in between.
-What all clients of a gateway have not read yet is limited together.
+What all clients of a gateway have not read yet is limited together. A connection's earlier answers
+take no more than is left for the others.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
@@ -32,40 +34,46 @@ class AnswerMemory:
 
     def __init__(self) -> None:
         self._taken = 0
+        self._taken_by: Counter[str] = Counter()
 
     @contextmanager
-    def reserved(self) -> Iterator[MemoryReservation]:
+    def reserved(self, peer: str) -> Iterator[MemoryReservation]:
         """Give memory to one answer, which frees it later. It is freed here after an error."""
-        memory = MemoryReservation(self)
+        memory = MemoryReservation(self, peer)
         try:
             yield memory
         except BaseException:
             memory.free()
             raise
 
-    def change(self, size: int) -> None:
-        """Take `size` bytes, or give them back. Raises RpcError if there are too few."""
-        if size > 0 and self._taken + size > UNREAD_BYTES_MAX:
+    def change(self, answer: MemoryReservation, size: int) -> None:
+        """Take `size` bytes for an answer, or give them back. Raises RpcError if it may not."""
+        earlier = self._taken_by[answer.peer] - answer.size
+        if size > 0 and self._taken + size + earlier > UNREAD_BYTES_MAX:
             raise refuse(error_codes.TOO_MANY_REQUESTS)
         self._taken += size
+        self._taken_by[answer.peer] += size
+        if not self._taken_by[answer.peer]:
+            del self._taken_by[answer.peer]
 
 
 class MemoryReservation:
     """The memory that one answer takes."""
 
-    def __init__(self, memory: AnswerMemory) -> None:
+    def __init__(self, memory: AnswerMemory, peer: str) -> None:
         self._memory = memory
+        self.peer = peer
         self.size = 0
 
     def add(self, items: Sequence[KeyValue]) -> None:
         """Take the memory for these keys. Raises RpcError if there is too little."""
         size = sum(map(bytes_of, items))
-        self._memory.change(size)
+        self._memory.change(self, size)
         self.size += size
 
     def free(self) -> None:
         """Give everything back."""
-        self._memory.change(-self.size)
+        self._memory.change(self, -self.size)
         self.size = 0
 
 

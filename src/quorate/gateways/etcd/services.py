@@ -322,6 +322,8 @@ def _answering(callers: Callers[Services], leader: LeaderRequired, where: str) -
         leader.check(call)
         with callers.visit(call, unknown=where in _OPEN) as services:
             try:
+                if where == "kv.range":
+                    return await services.kv.range(request, call.peer.address)
                 return await service_of(services)(request)
             except Unauthenticated:
                 raise
