@@ -27,8 +27,11 @@ def test_deleting_to_the_end_has_to_be_meant() -> None:
                 await client.kv.put(key, "")
             await client.kv.delete_range(prefix="users/")
             assert await keys(client) == ["orders/1", "visits/7"]
-            with pytest.warns(UserWarning, match="prefix="):
+            with pytest.raises(quorate.InvalidRequest, match="prefix="):
                 await client.kv.delete_range("users/")
+            assert await keys(client) == ["orders/1", "visits/7"]
+            with pytest.warns(UserWarning, match="prefix="):
+                await client.kv.delete_range("u")
             assert await keys(client) == ["orders/1"]
             await client.kv.delete_range("a", "")
             assert await keys(client) == []

@@ -92,6 +92,17 @@ def test_a_commit_can_depend_on_absent_keys(server: ZooKeeperServers) -> None:
     asyncio.run(body())
 
 
+def test_no_key_is_put_under_another_key(server: ZooKeeperServers) -> None:
+    async def body() -> None:
+        store = ZooKeeperStore(server.addresses, "/nested")
+        await store.put(b"a", b"value")
+        with pytest.raises(UnsupportedByEngine, match="under another key"):
+            await store.put(b"a/b", b"value")
+        await store.close()
+
+    asyncio.run(body())
+
+
 def test_nodes_of_other_programs_are_visible_as_keys(server: ZooKeeperServers) -> None:
     async def body() -> None:
         store = ZooKeeperStore(server.addresses, "")

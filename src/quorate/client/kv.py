@@ -161,9 +161,17 @@ class AsyncKV:
         """Delete all keys with a prefix, or those in [start, end).
 
         An empty `end` means no upper bound. Without `end` and `prefix` it also deletes all keys
-        after `start`, and warns, because most callers want a prefix.
+        after `start`, and warns, because most callers want a prefix. If `start` then ends in a
+        slash, it raises InvalidRequest rather than delete a key that does not begin with it.
         """
         if prefix is None and end is None:
+            if to_bytes(start).endswith(b"/"):
+                end = prefix_end(to_bytes(start))
+                if (await self._store.range(Range(end, b"", limit=1))).items:
+                    raise InvalidRequest(
+                        f"delete_range({start!r}) would delete all later keys too: pass "
+                        f'prefix={start!r}, or end="" if you really want that'
+                    )
             warnings.warn(
                 f"delete_range({start!r}) would delete every key from there on: pass "
                 f'prefix={start!r} for the keys that begin with it, or end="" if you really want '

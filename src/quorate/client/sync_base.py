@@ -131,7 +131,8 @@ class KV(KVBody):
         """Delete all keys with a prefix, or those in [start, end).
 
         An empty `end` means no upper bound. Without `end` and `prefix` it also deletes all keys
-        after `start`, and warns, because most callers want a prefix.
+        after `start`, and warns, because most callers want a prefix. If `start` then ends in a
+        slash, it raises InvalidRequest rather than delete a key that does not begin with it.
         """
         return self._portal.call(
             lambda: self._wrapped.delete_range(start, end, prefix=prefix), goes_on=True

@@ -140,6 +140,7 @@ class _Planner:
         if put.lease:
             self._send_with(put.lease)
         if looked is None:
+            self._check_parent(put.key)
             mode = CreateMode.EPHEMERAL if put.lease else CreateMode.PERSISTENT
             self._needed[parent_of(path)] = None
             self._parts += [self._creation(path, put.value, mode)]
@@ -156,6 +157,18 @@ class _Planner:
             )
         body = records.set_data(path, put.value, looked.stat.version)
         self._parts += [(Operation.SET_DATA, body)]
+
+    def _check_parent(self, key: bytes) -> None:
+        """Refuse the first key under another key, which its deletion would change.
+
+        Other programs make parents without a value, or have put children there already.
+        """
+        above = parent_of(self._path(key))
+        parent = _as_key(self._seen.directories[above])
+        if parent is not None and parent.data and not parent.stat.children:
+            raise UnsupportedByEngine(
+                f"zookeeper can't keep {key[:80]!r} under another key: choose another name"
+            )
 
     def _delete(self, key: bytes) -> None:
         looked, path = self._seen.nodes[key], self._path(key)
