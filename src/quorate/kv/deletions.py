@@ -5,9 +5,7 @@ An estimate only decides whether the work is done in steps, and never what its r
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
-from typing import Final
 
 import msgspec
 
@@ -15,13 +13,16 @@ from quorate.kv.commands import Envelope, ExpireLeases, RevokeLease, decode_comm
 from quorate.kv.state import State
 from quorate.store.types import Commit, DeleteRange
 
-_MAY_DELETE_MANY: Final = re.compile(
-    b"|".join(
-        re.escape(msgspec.msgpack.encode(each)[:2])
-        for each in (DeleteRange(b"", b""), RevokeLease(0), ExpireLeases(()))
-    )
-).search
-"""Finds how these commands begin, so that most envelopes are not decoded twice."""
+_RANGE, _REVOKE, _EXPIRE = (
+    msgspec.msgpack.encode(each)[:2]
+    for each in (DeleteRange(b"", b""), RevokeLease(0), ExpireLeases(()))
+)
+"""How these commands begin."""
+
+
+def may_delete_many(data: bytes) -> bool:
+    """Return False for most bytes without such a command, so that they are not decoded twice."""
+    return _RANGE in data or _REVOKE in data or _EXPIRE in data
 
 
 def deleted_by(commands: Iterable[object], state: State) -> int:
@@ -44,7 +45,7 @@ def deleted_by_entry(envelopes: Iterable[Envelope], state: State) -> int:
     """Return what `deleted_by` does for the commands of an entry."""
     count = 0
     for envelope in envelopes:
-        if _MAY_DELETE_MANY(envelope.body):
+        if may_delete_many(envelope.body):
             try:
                 count += deleted_by(decode_commands(envelope.body), state)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -55,7 +55,7 @@ from quorate.kv.commands import (
     encode_outcomes,
 )
 from quorate.kv.commits import CommitRun, check_commit, check_key_value, commit_depth
-from quorate.kv.deletions import deleted_by, deleted_by_entry
+from quorate.kv.deletions import deleted_by, deleted_by_entry, may_delete_many
 from quorate.kv.history import History
 from quorate.kv.leases import LeaseTable
 from quorate.kv.refusals import (
@@ -284,7 +284,7 @@ class KeyValueMachine:
         `apply` does.
         """
         state = self._state
-        if self._replay_end or not is_large(len(state.history.live)):
+        if self._replay_end or not may_delete_many(data) or not is_large(len(state.history.live)):
             return None
         if not is_large(deleted_by_entry(read_batch(index, data).envelopes, state)):
             return None
