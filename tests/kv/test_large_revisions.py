@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from quorate.kv import history, watch_hub
+from quorate.kv import history, steps, watch_hub
 from quorate.kv.commands import Compact, GrantLease, RevokeLease
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.watch_hub import WatchHub
@@ -86,6 +86,16 @@ def test_a_page_of_an_earlier_revision_does_not_go_through_all_keys(machine, dir
     assert expected.count == len(KEYS)
     machine.history.compact(query.revision)  # so that no version is searched in the log
     assert lines_of(lambda: machine.history.count_at(*ALL, query.revision)) < len(KEYS) / 4
+
+
+def test_a_read_of_the_past_skips_keys_that_were_deleted_before(machine, monkeypatch) -> None:
+    monkeypatch.setattr(steps, "STEP_ITEMS", 25)
+    one(machine, DeleteRange(KEYS[0], KEYS[-3]))
+    query = Range(*ALL, revision=machine.revision)
+    expected = machine.read([query])
+    run(machine, Delete(KEYS[-2]), Put(KEYS[0], b""), Put(KEYS[1], b""), Delete(KEYS[1]))
+    assert lines_of(lambda: list(machine.history.keys_at(*ALL, query.revision))) < len(KEYS)
+    assert machine.read([query]) == expected
 
 
 def test_old_versions_of_a_large_revision_are_found_without_searching_it_each_time(machine) -> None:

@@ -261,16 +261,8 @@ MUTANTS = (
     Mutant(
         "a keep-alive is answered without a quorum round",
         "node/clients/client_requests.py",
-        "        self._confirmed(\n            connection,\n            request.id,\n"
-        "            lambda: self._leadership.renew(\n                request.leases,\n"
-        "                lambda ttls: self.send(connection, KeptAlive(request.id, tuple(ttls))),\n"
-        "                lambda failure: self._proposal_failed(connection, request.id, 1, failure),\n"
-        "            ),\n        )\n",
-        "        if self._leads(connection, request.id):\n"
-        "            self._leadership.renew(\n                request.leases,\n"
-        "                lambda ttls: self.send(connection, KeptAlive(request.id, tuple(ttls))),\n"
-        "                lambda failure: self._proposal_failed(connection, request.id, 1, failure),\n"
-        "            )\n",
+        "self._group.confirm_renewal(partial(self._after_quorum, connection, request.id, renew))",
+        "renew()",
         "isolated leader",
     ),
     Mutant(

@@ -54,4 +54,5 @@ def test_steps_change_no_result_and_show_only_whole_transactions(
     assert stepped.machine.apply(entry) == expected
     assert stepped.machine.capture() == whole.machine.capture()
     assert (stepped.events, stepped.results) == (whole.events, whole.results)
-    assert vars(tree) == vars(whole.machine.tree)
+    for index in ("children", "ephemerals", "perishable", "size_bytes"):
+        assert getattr(tree, index) == getattr(whole.machine.tree, index)

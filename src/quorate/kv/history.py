@@ -20,7 +20,7 @@ from sortedcontainers import SortedList
 
 from quorate.kv.change_log import BLOCK_BYTES, READ_BYTES, VERSION_BYTES, ChangeLog, counted_bytes
 from quorate.kv.compaction import Pin
-from quorate.kv.steps import Steps, slices
+from quorate.kv.steps import Steps, is_large, slices
 from quorate.store.types import KeyValue
 
 _PENDING_MAX: Final = 4096
@@ -337,13 +337,23 @@ class History:
         """Iterate over the keys in [start, end) at `revision`, in order. It reads no archive."""
         both = [
             each.descending(start, end) if descending else each.ascending(start, end)
-            for each in (self._keys, self._past_keys)
+            for each in (self._keys, self._deleted_keys(start, end, revision))
         ]
         for key in merge(both[0], both[1], reverse=descending):
             live = self.live.get(key)
             unchanged = live is not None and live.mod_revision <= revision
             if unchanged or self._past_at(key, revision) & 1:
                 yield key
+
+    def _deleted_keys(self, start: bytes, end: bytes, revision: int) -> KeyIndex:
+        """Return the deleted keys. If very many went before `revision`, only those since then."""
+        log, count = self._log, self._past_keys.count(start, end)
+        if is_large(count) and revision >= log.archived_revision:
+            position = log.position_of(revision + 1)
+            if (log.end - position) * _CHANGES_PER_KEY < count:
+                changed = {change.key for change in log.read(position, log.end - position)}
+                return KeyIndex(filterfalse(self.live.__contains__, changed))
+        return self._past_keys
 
     def versions_of(self, keys: Iterable[bytes], revision: int) -> Iterator[KeyValue]:
         """Iterate over the versions of those keys that existed at `revision`."""
