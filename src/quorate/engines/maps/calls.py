@@ -19,7 +19,7 @@ Result = TypeVar("Result")
 class Call:
     """One call of a program, which may take several requests."""
 
-    __slots__ = ("_now", "_pause", "_url", "in_doubt", "reason", "timeout", "until")
+    __slots__ = ("_now", "_pauses", "_url", "in_doubt", "reason", "timeout", "until")
 
     def __init__(self, url: str, timeout: float) -> None:
         self._url = url
