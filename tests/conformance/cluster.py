@@ -103,7 +103,7 @@ class Cluster:
         """Return the leader of a service's first group, or of the store if it has no groups."""
         while True:
             for node in (each for each in self.nodes if each.serving):
-                sets = [e for e in node.node._groups._sets.values() if e.kind.name == service]
+                sets = [e for e in node.node._parts.groups._sets.values() if e.kind.name == service]
                 copies = [copy for each in sets for copy in each.hosted.values()]
                 leaders = [each.leader for each in copies] if sets else [node.node.leader]
                 if leaders[:1] == [self.id_of(node)]:

@@ -11,7 +11,7 @@ from tests.files.clusters import CONTENT, becomes, chunks_on, counts, holders, i
 
 from quorate import AsyncClient
 from quorate.errors import InvalidRequest, PathMissing
-from quorate.node import node as node_module
+from quorate.node.monitoring import status
 
 pytestmark = pytest.mark.slow
 
@@ -130,7 +130,7 @@ def test_a_number_of_its_own_is_refused_if_it_is_invalid_or_a_member_is_older(
             await client.files.make_directory("docs")
             with pytest.raises(InvalidRequest, match="between 1 and 9"):
                 await client.files.set_copies("docs", 0)
-            monkeypatch.setattr(node_module, "VERSIONS", {})
+            monkeypatch.setattr(status, "VERSIONS", {})
             with pytest.raises(InvalidRequest, match=f"upgrade .*{cluster.nodes[0].name}"):
                 await client.files.set_copies("docs", 2)
 

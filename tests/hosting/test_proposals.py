@@ -21,7 +21,7 @@ def test_a_write_that_is_in_the_old_leaders_log_is_not_refused_as_not_done() -> 
             for node in others:
                 node.wanted = False
                 node.kill()
-            writing = StoreView(leader.node._group).require_commit([Put(b"a", b"2")])
+            writing = StoreView(leader.node._store.group).require_commit([Put(b"a", b"2")])
             with pytest.raises(OutcomeUnknown):
                 await cluster.run_on(leader, writing)
             others[0].wanted = True

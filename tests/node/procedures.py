@@ -145,7 +145,7 @@ class Cluster:
                 and all(
                     len(holders.intersection(place.nodes)) == len(place.nodes)
                     and len(place.nodes)
-                    == min(place.copies or node._host.replication.copies, len(holders))
+                    == min(place.copies or node._parts.host.replication.copies, len(holders))
                     and any(
                         each.service(Databases).all.has_arrived(place)
                         for each in self.nodes.values()

@@ -104,7 +104,7 @@ def test_a_table_that_is_gone_is_fetched_again(
 ) -> None:
     async def test(cluster: Cluster) -> None:
         node = cluster.nodes["a"]
-        await until(lambda: any(e.snapshot[0] for e in node._wal._marks.checkpoint()))
+        await until(lambda: any(e.snapshot[0] for e in node._store.wal._marks.checkpoint()))
         await cluster.stop("a")
         lose(tmp_path / "a/maps")
         await cluster.start("a")

@@ -16,6 +16,10 @@ from quorate.node import Node
 from quorate.node.disk import hanging_disk
 from quorate.node.monitoring.survey import DISK_HANGS
 from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.disk import io_watch
+from quorate.sql.server.copies import checksums
+from quorate.sql.server.hosted import Databases
+from quorate.streams.server.hosted import Streams
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +34,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 def hanging(node: Node) -> Iterator[None]:
     """Hold the thread of the node's log, as a sync does that never returns."""
     released = threading.Event()
-    node._journal._run_in_background(lambda *_: None, released.wait)
+    node._store.journal._run_in_background(lambda *_: None, released.wait)
     try:
         yield
     finally:
@@ -41,7 +45,7 @@ def test_the_node_stops_and_the_others_go_on(tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
             await client.kv.put("key", "before")
-            name = next(name for name, node in cluster.nodes.items() if node._leads)
+            name = next(name for name, node in cluster.nodes.items() if node._parts.elections.leads)
             with hanging(cluster.nodes[name]):
                 error = await asyncio.wait_for(shielded(cluster.nodes[name].failed), 60)
                 assert "has not finished a write" in str(error)
@@ -65,7 +69,9 @@ def test_nodes_that_nobody_can_replace_report_their_disks_and_wait(
                 for node in nodes:
                     disks.enter_context(hanging(node))
                 await until(
-                    lambda: all(max(n._host.hanging_logs.values(), default=0) > 4 for n in nodes)
+                    lambda: all(
+                        max(n._parts.host.hanging_logs.values(), default=0) > 4 for n in nodes
+                    )
                 )
                 assert not cluster.failures()
                 assert {node.status(0).fault for node in nodes} == {DISK_HANGS}
@@ -75,3 +81,65 @@ def test_nodes_that_nobody_can_replace_report_their_disks_and_wait(
             await client.kv.put("key", "after")
 
     with_cluster(tmp_path, names, test)
+
+
+async def reports_a_hang(node: Node, title: str) -> None:
+    while True:
+        problems = (await node.health.report()).problems
+        if any(io_watch.HANGS in each.text and title in each.text for each in problems):
+            return
+        await asyncio.sleep(0.05)
+
+
+def test_a_database_whose_file_hangs_is_named_and_served_by_another_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(io_watch, "TICK_SECONDS", 0.05)
+    released, write_all = threading.Event(), checksums._write_all
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            shop = client.database("shop")
+            await shop.execute("CREATE TABLE t(x)")
+            leader = (await shop.info()).leader
+            node = next(each for each in cluster.nodes.values() if each.config.address == leader)
+            (replica,) = node.service(Databases).open_replicas()
+            log = checksums.open_file(replica.path).log.descriptor
+
+            def write_or_hang(descriptor: int, content: bytes, offset: int) -> None:
+                if descriptor == log and threading.current_thread() is not threading.main_thread():
+                    released.wait()
+                write_all(descriptor, content, offset)
+
+            monkeypatch.setattr(checksums, "_write_all", write_or_hang)
+            try:
+                await shop.execute("INSERT INTO t VALUES (zeroblob(100000))")
+                assert (await shop.execute("SELECT count(*) FROM t")).scalar() == 1
+                await shop.execute("DELETE FROM t")
+                await reports_a_hang(node, "shop")
+            finally:
+                released.set()
+
+    with_cluster(tmp_path, "abc", test)
+
+
+def test_a_topic_whose_files_hang_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(io_watch, "TICK_SECONDS", 0.05)
+    released = threading.Event()
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await client.topic("orders").send(b"one")
+            streams = cluster.nodes["a"].service(Streams)
+            await until(streams.open_replicas)
+            writing = asyncio.create_task(streams.open_replicas()[0].storage._run(released.wait))
+            try:
+                await reports_a_hang(cluster.nodes["a"], "")
+                await client.topic("orders").send(b"two")
+            finally:
+                released.set()
+                await writing
+
+    with_cluster(tmp_path, "abc", test)

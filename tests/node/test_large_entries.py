@@ -54,7 +54,7 @@ def test_a_lease_is_renewed_during_a_deletion_and_a_read_waits_for_it(tmp_path: 
         async with serving(tmp_path) as node, client_of(node) as client:
             lease = await client.kv.grant(600)
             await client.kv.commit(then=[Put(b"k/%d" % number, b"") for number in range(50)])
-            brake = Brake(node._group)
+            brake = Brake(node._store.group)
             deletion = asyncio.ensure_future(client.kv.delete_range(prefix="k/"))
             await brake.holds.wait()
             read = asyncio.ensure_future(client.kv.get("k/49"))

@@ -104,9 +104,9 @@ def test_an_older_node_is_named_as_too_old(tmp_path: Path) -> None:
         async with serving(tmp_path) as node:
 
             def answer_as_before(connection: Connection, request: AskStatus) -> None:
-                node._requests.send(connection, node.status(request.id))
+                node._parts.requests.send(connection, node.status(request.id))
 
-            node._requests._handlers[AskStatus] = answer_as_before
+            node._parts.requests._handlers[AskStatus] = answer_as_before
             with pytest.raises(UnsupportedByEngine, match="upgrade it"):
                 await metrics_at(node.config.address, patience=PATIENCE_SECONDS)
 

@@ -150,7 +150,7 @@ def test_without_descriptors_reads_wait_and_nothing_is_damaged(tmp_path: Path) -
             assert await messages() == [b"message"]
             await node.scrub()
             with no_descriptors():
-                work = asyncio.gather(messages(), *(e.scrub() for e in node._scrubs.values()))
+                work = asyncio.gather(messages(), *(e.scrub() for e in node._parts.scrubs.values()))
                 with pytest.raises(Unavailable, match="Too many open files"):
                     await client.files.read("d/file")
                 await asyncio.wait([work], timeout=1)

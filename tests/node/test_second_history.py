@@ -80,7 +80,13 @@ def test_a_survivor_that_returns_before_the_first_election_is_not_overwritten(
         await cluster.stop("a")
         await cluster.lose("bc")
         await cluster.start("bc")
-        await until(lambda: not any(each._part.is_waiting for each in cluster.nodes.values()))
+        await until(
+            lambda: (
+                not any(
+                    each._parts.peers.participation.is_waiting for each in cluster.nodes.values()
+                )
+            )
+        )
         await cluster.start("a")
         for name in "bc":
             assert "second history" in await stopped(cluster, name)

@@ -28,7 +28,7 @@ def test_a_write_whose_answer_was_lost_before_the_seal_is_not_refused() -> None:
         async with cluster.client(timeout=30) as client, cluster.client() as operator:
             await client.kv.put("a", "")
             leader = await cluster.leader_of("store")
-            with patch.object(leader.node._requests, "_answer_write"):
+            with patch.object(leader.node._parts.requests, "_answer_write"):
                 writing = asyncio.ensure_future(client.kv.put("b", ""))
                 await asyncio.sleep(0.05)
             await stop_writes(operator.store, Successor(NEW, "id"))
@@ -53,7 +53,7 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
             others = [node for node in cluster.nodes if node is not leader]
             with ExitStack() as behind:
                 for node in others:
-                    behind.enter_context(patch.object(node.node._group, "_apply"))
+                    behind.enter_context(patch.object(node.node._store.group, "_apply"))
                 if is_lifted:
                     await disown(client.store, "a" * 12)
                 else:
@@ -62,7 +62,7 @@ def test_a_new_leader_goes_by_the_last_seal_in_its_log(*, is_lifted: bool) -> No
                 writing = asyncio.ensure_future(client.kv.put("b", ""))
                 await asyncio.sleep(3)
             for node in others:
-                node.process.loop.call_soon(node.node._group._apply)
+                node.process.loop.call_soon(node.node._store.group._apply)
             with nullcontext() if is_lifted else pytest.raises(StoreSealed):
                 await writing
 

@@ -84,7 +84,7 @@ def test_a_node_that_gave_its_copy_away_may_get_a_new_one() -> None:
             await store.place_node(node, weight=1.0)
 
         def holds(node: int) -> bool:
-            (machine,) = [each for each in nodes() if each._identity.node_id == node]
+            (machine,) = [each for each in nodes() if each._store.identity.node_id == node]
             return bool(machine.service(Databases).all.hosted)
 
         def place() -> Place:

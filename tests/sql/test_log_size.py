@@ -61,7 +61,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[Shop], Awaitable
                 leader = await cluster.leader_of("databases")
                 (copy,) = [
                     copy
-                    for each in leader.node._groups._sets.values()
+                    for each in leader.node._parts.groups._sets.values()
                     if each.kind.name == "databases"
                     for copy in each.hosted.values()
                 ]

@@ -19,6 +19,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.runtime.concurrency.tasks import end_of
+from quorate.runtime.disk.io_watch import IoWatch
 from quorate.runtime.host import ReadAnswer
 from quorate.runtime.ports import Background, Ports
 from quorate.sql.client.syntax import verb_of
@@ -70,6 +71,7 @@ STEP_ASIDE_SECONDS: Final = 0.5
 """How often a copy that differs tries to give up the lead."""
 DIFFERS: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy differs, and is being replaced")
 DAMAGED: Final = Refusal(RefusalCode.NOT_LEADER, "this node's copy of the database is damaged")
+HANGING: Final = Refusal(RefusalCode.NOT_LEADER, "the disk of this node's copy does not answer")
 NO_SPACE: Final = Refusal(RefusalCode.NOT_LEADER, "this node's disk is full")
 NOT_UPGRADED: Final = (
     "the database keeps the format of earlier releases until all its nodes run this one without "
@@ -140,6 +142,7 @@ class DatabaseService:
         """Who waits until the file has reached an entry."""
         self._closed = False
         self._comparison = Comparison(replica, log, voters or Alone(), ports, self)
+        self.io_watch = IoWatch(replica.pending_io, log.hand_over)
 
     def serve(
         self, request: DatabaseRequest, reply: Reply, owner: object, *, may_write: bool = True
@@ -149,6 +152,8 @@ class DatabaseService:
             reply = partial(self._reply_unless_damaged, reply, owner)
         if self.difference:
             self._refuse_as_differing(request.id, reply)
+        elif self.io_watch.hangs and not self._log.leads:
+            reply(Failed(request.id, HANGING, self._log.leader_address))
         elif isinstance(request, RunStatements):
             self._run(request, reply, owner, may_write=may_write)
         elif isinstance(request, RunInTransaction):
@@ -307,6 +312,7 @@ class DatabaseService:
     def close(self) -> None:
         """Close the file. Open transactions are rolled back."""
         self._closed = True
+        self.io_watch.close()
         self._readers.close()
         self._streams.close()
         self._feed.close()
@@ -633,13 +639,18 @@ class DatabaseService:
                 run()
 
         def give_up() -> None:
-            if waiting in self._waiting and not self._log.leads and not self._closed:
+            nonlocal timer
+            if waiting not in self._waiting or self._closed:
+                return
+            if self._log.leads:  # for now: a leader whose disk hangs lets another node lead
+                timer = asyncio.get_running_loop().call_later(BEHIND_SECONDS, give_up)
+            else:
                 self._waiting.remove(waiting)
                 refusal = Refusal(RefusalCode.NOT_LEADER, "this node is applying a large write")
                 reply(Failed(request, refusal, self._log.leader_address))
 
         waiting = self._last, go_on
-        if self.applied < self._last and not self._log.leads:
+        if self.applied < self._last:
             timer = asyncio.get_running_loop().call_later(BEHIND_SECONDS, give_up)
         self._when_applied(go_on)
 

@@ -12,6 +12,7 @@ from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.disk.io_watch import HANGS, IoWatch
 from quorate.streams.commands import (
     Command,
     Entry,
@@ -58,6 +59,7 @@ class ShardReplica:
         self.scope = TaskScope(self._failed)
         """Its reads and its maintenance. They end with it."""
         self.batcher: Batcher[Sequence[Command], Written]
+        self._io_watch: IoWatch | None = None
         self.is_closed = False
         self.lacks_room_to_repair = False
         """Whether the last repair has ended at a full disk."""
@@ -85,7 +87,9 @@ class ShardReplica:
 
     @property
     def fault(self) -> str:
-        """Its first damaged segment, that it lacks batches of a snapshot, or ""."""
+        """Its first damaged segment, that it lacks batches of a snapshot, a hang, or ""."""
+        if self._io_watch is not None and self._io_watch.hangs:
+            return HANGS
         for each in self.storage.damaged():
             return _damage_in(*each)
         return "its copy is catching up" if self._is_installing else ""
@@ -135,6 +139,7 @@ class ShardReplica:
         self.log, self._on_broken = log, on_broken
         self.batcher = Batcher(log, self)
         self._logged = max((index for index, _ in log.entries_after(self._applied)), default=0)
+        self._io_watch = IoWatch(self.storage.pending_io, log.hand_over)
         self._on_start(self)
 
     def apply(self, index: int, entry: bytes) -> None:
@@ -181,6 +186,8 @@ class ShardReplica:
     def close(self) -> None:
         """Fail what waits, and close the files."""
         self.is_closed = True
+        if self._io_watch is not None:
+            self._io_watch.close()
         self.batcher.close()
         self.scope.cancel()
         self.storage.close()

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.errors import FileDamaged, SnapshotDamaged, StorageError, StorageFailed
 from quorate.hosting.groups.replica import Base
 from quorate.runtime.disk.disk_errors import OutOfResources, disk_errors
+from quorate.runtime.disk.io_watch import PendingIo
 from quorate.runtime.ports import Ports
 from quorate.streams.server.partition_log import PartitionLog
 from quorate.streams.server.segments import Segment, SegmentFiles
@@ -53,6 +54,7 @@ class ShardStorage(SegmentReader):
         self._bytes_min = log_segment_bytes // SEGMENT_SHARE_OF_LOG
         self._writer = ports.background("quorate-streams")
         self._reader = ports.background("quorate-streams-read")
+        self.pending_io = PendingIo()
         self._image = b""
         """The machine at `base`."""
         self._next_number = 0
@@ -170,7 +172,7 @@ class ShardStorage(SegmentReader):
     async def _run(self, function: Callable[..., Result], *arguments: object) -> Result:
         """Change the disk. What fails is still in memory and in the log, so it is tried again."""
         try:
-            return await self._writer.run(function, *arguments)
+            return await self._writer.run(self.pending_io.run, function, *arguments)
         except StorageFailed as error:
             self.failures += 1
             # After a failed sync, the kernel may take pages for written that are not.
@@ -275,7 +277,7 @@ class ShardStorage(SegmentReader):
         segment = log.segment_of(offset)
         assert segment is not None
         try:
-            return await self._reader.run(function, segment, offset, argument)
+            return await self._reader.run(self.pending_io.run, function, segment, offset, argument)
         except OutOfResources:
             await asyncio.sleep(RESOURCES_SECONDS)
             return None

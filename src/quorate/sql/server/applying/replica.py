@@ -23,6 +23,7 @@ from quorate.hosting.groups.replica import Base
 from quorate.kv.session_record import SessionRecord
 from quorate.kv.sessions import Session, SessionTable
 from quorate.runtime.disk.disk_errors import OutOfResources, lacks_resources
+from quorate.runtime.disk.io_watch import PendingIo
 from quorate.runtime.disk.private_files import make_private_directory, private_file
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.entry import (
@@ -156,7 +157,7 @@ class Replica:
     def __init__(self, path: str, sync: Sync, cluster: int = 0, group: int = 0) -> None:
         self._group = group
         self.path = path
-        self._sync = sync
+        self._sync: Sync = lambda path: self.pending_io.run(sync, path)
         self._cluster = cluster
         self.state = State()
         self.base = Base()
@@ -170,7 +171,7 @@ class Replica:
         """Those of `sqlite`."""
         self.on_check: Callable[[int, Check | Digest], None] = lambda _, __: None
         """Gets these parts with the index of their entry, while that is the file's last."""
-        self._spool = Spool(path, sync)
+        self._spool = Spool(path, self._sync)
         self._has_marked = self._is_ended = False
         self._may_restart_log = True
         """Whether the next commit may begin SQLite's log anew, which takes a sync."""
@@ -181,6 +182,11 @@ class Replica:
     def damage(self) -> str:
         """The first damaged page that any connection has met since the file was opened, or ""."""
         return self._checked.finding if self._checked else ""
+
+    @property
+    def pending_io(self) -> PendingIo:
+        """The calls to the disk that have not returned. Only a file with checksums has any."""
+        return self._checked.pending if self._checked else PendingIo()
 
     @property
     def index(self) -> int:

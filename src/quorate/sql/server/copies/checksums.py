@@ -31,6 +31,7 @@ from google_crc32c import extend
 from quorate.platforms import files, syncs
 from quorate.platforms.forks import free_in_child
 from quorate.runtime.disk import presence
+from quorate.runtime.disk.io_watch import PendingIo
 from quorate.runtime.disk.private_files import private_file
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.server.applying.spool import UNFINISHED
@@ -91,6 +92,8 @@ class CheckedFile(_Checked):
         super().__init__(path)
         self.sums = _little_endian(array("I", content[_HEADER.size :]))
         self.log: _CheckedLog | None = None
+        self.pending = PendingIo()
+        """The calls to the disk for the file and its log."""
         self.finding = ""
         """The first damage that anybody has met in the file or its log."""
         self.is_behind = False
@@ -140,7 +143,7 @@ class CheckedFile(_Checked):
         number, start = divmod(offset, self.page_bytes)
         if start or len(content) != self.page_bytes:
             self.fail(f"the pages of {self.path} have another size than their checksums say")
-        with self.lock:
+        with self.pending, self.lock:
             was_behind, self.is_behind = self.is_behind, True
             _write_all(self.descriptor, content, offset)
             self.note(number, extend(number, content))
@@ -149,7 +152,7 @@ class CheckedFile(_Checked):
 
     def truncate(self, size: int) -> None:
         """Cut the file to so many bytes."""
-        with self.lock:
+        with self.pending, self.lock:
             os.ftruncate(self.descriptor, size)
             del self.sums[size // self.page_bytes :]
             self._unsaved.add(len(self.sums) >> 10)
@@ -158,7 +161,7 @@ class CheckedFile(_Checked):
         """Make the pages and their checksums durable."""
         if not presence.exists(self.path + SUMS):
             _write_sums(self.path, _encoded(self.page_bytes, self.sums), syncs.sync_path)
-        with self.lock, files.opened(self.path + SUMS, os.O_WRONLY) as descriptor:
+        with self.pending, self.lock, files.opened(self.path + SUMS, os.O_WRONLY) as descriptor:
             for block in sorted(self._unsaved):
                 content = _little_endian(self.sums[block << 10 : (block + 1) << 10]).tobytes()
                 _write_all(descriptor, content, _HEADER.size + (block << 10) * _SUM_BYTES)
@@ -170,7 +173,8 @@ class CheckedFile(_Checked):
     def fetch(self, descriptor: int, amount: int, offset: int) -> bytes:
         """Return bytes of the file or of its log, with zeros for what is beyond the end."""
         try:
-            return PAGES.read(descriptor, amount, offset).ljust(amount, b"\0")
+            with self.pending:
+                return PAGES.read(descriptor, amount, offset).ljust(amount, b"\0")
         except OSError as error:
             self.fail(f"the disk can't read {self.path}: {error}")
 
@@ -253,7 +257,7 @@ class _CheckedLog(_Checked):
             return
         (waiting, header), self._header = self._header, (-1, b"")
         is_page = number >= 0 and start + len(content) > _FRAME_HEADER_BYTES
-        with self.lock:
+        with self._file.pending, self.lock:
             if number < 0:
                 del self.sums[:]  # the log begins anew
             elif is_page and number < len(self.sums):
@@ -269,7 +273,7 @@ class _CheckedLog(_Checked):
             os.ftruncate(self.descriptor, size)
 
     def sync(self) -> None:
-        syncs.sync(self.descriptor)
+        self._file.pending.run(syncs.sync, self.descriptor)
         self.synced_bytes = _LOG_HEADER_BYTES + len(self.sums) * self._frame_bytes
         if not self._is_listed:
             syncs.sync_path(str(Path(self.path).parent))

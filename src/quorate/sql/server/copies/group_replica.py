@@ -28,6 +28,7 @@ from quorate.hosting.groups.replica import Base, GroupLog, Result
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
 from quorate.runtime.disk import presence
+from quorate.runtime.disk.io_watch import HANGS
 from quorate.sql.entry import Check, decode_entry
 from quorate.sql.requests import CHECKS, SERVICE, VOTES
 from quorate.sql.server.applying.replica import (
@@ -173,6 +174,8 @@ class DatabaseReplica:
         service = self.service
         if service is None:
             return self.wake_error or self._damage
+        if service.io_watch.hangs:
+            return HANGS
         if service.is_damaged and not self._damage:
             return "its file is damaged, and is being checked"
         return self._damage
