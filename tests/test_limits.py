@@ -73,7 +73,7 @@ from quorate.streams.coordinator import transactions as kafka_transactions
 from quorate.streams.server import machine as shard
 from quorate.transactions import plans, transaction
 from quorate.transactions.coordination import results as transaction_results
-from quorate.transactions.databases.postgresql import POOLED_LOCK_SECONDS
+from quorate.transactions.databases.postgresql import DEADLOCK_SECONDS, POOLED_LOCK_SECONDS
 from quorate.transactions.databases.undo import changes
 from quorate.transactions.messages.consumed import PARTITIONS_SAFE
 from quorate.transactions.steps import answers
@@ -183,6 +183,9 @@ WRITTEN: Final = {
     "worker crashes before a call runs alone": [suspects.ALONE_DEATHS],
     "time to prepare, without a `timeout`": [VOTE_SECONDS],
     "lock wait behind a pooler, without `lock_timeout`": [POOLED_LOCK_SECONDS],
+    "lock wait in PostgreSQL with several branches, without a `timeout` or `lock_timeout`": [
+        DEADLOCK_SECONDS
+    ],
     "response of a service, decompressed": [answers.BYTES_MAX],
     "`Retry-After`": [answers.RETRY_AFTER_MAX_SECONDS],
     "transaction name": [transaction_keys.NAME_BYTES_MAX],

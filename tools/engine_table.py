@@ -96,7 +96,7 @@ BROKERS: Final = {
 }
 """An example of each, and the versions that `tests/streams/engines/test_contract.py` runs on."""
 TOPIC_FEATURES: Final = {
-    "exactly_once_sends": "`tx.send` appends exactly once",
+    "exactly_once_sends": "`tx.send` appends exactly once, however late a worker finishes it",
     "follow": "following a table",
     "sizes": "the sizes of partitions",
     "any_times": "a message may have any time, and `keep` counts from its append",
