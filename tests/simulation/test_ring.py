@@ -102,7 +102,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr("quorate.node.node.PlacementDriver", Patient)
+    monkeypatch.setattr("quorate.node.assembly.PlacementDriver", Patient)
     # Nodes that are killed on purpose would fill the log.
     logging.disable(logging.CRITICAL)
     cluster = Cluster()
@@ -226,7 +226,7 @@ class Eager(PlacementDriver):
 
 def run(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a world in which members are replaced, killed and cut off while data moves."""
-    monkeypatch.setattr("quorate.node.node.PlacementDriver", Eager)
+    monkeypatch.setattr("quorate.node.assembly.PlacementDriver", Eager)
     logging.disable(logging.CRITICAL)
     world = World(draw_plan(seed))
     at_the_end: list[tuple[View | None, Configuration]] = []

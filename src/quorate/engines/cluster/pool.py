@@ -56,6 +56,8 @@ logger = logging.getLogger("quorate.client")
 
 BACKOFF_SECONDS: Final = (0.0, 0.005, 0.01, 0.02, 0.05, 0.1)
 """The pauses between the attempts of one call."""
+LAST_TRY_SECONDS: Final = 0.25
+"""A write that has only been refused is not sent again this close to its deadline."""
 SWEEP_SECONDS: Final = 0.005
 """Deadlines this close together share a timer."""
 LOGINS_MAX: Final = 2
@@ -307,6 +309,9 @@ class NodePool:
         self._loop.call_later(pause * self.randomness.uniform(0.5, 1.5), self._retry, call)
 
     def _retry(self, call: _Call) -> None:
+        is_certain = call.retry is not Retry.READ and not (call.in_doubt or call.is_patient)
+        if is_certain and call.until - self._loop.time() < min(self.timeout / 10, LAST_TRY_SECONDS):
+            return  # its answer might come too late, and "not done" would turn into "unknown"
         if call in self._calls:
             self._send(call, call.route.next(self.nodes, call.tried))
 
