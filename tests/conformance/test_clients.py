@@ -19,6 +19,7 @@ from quorate import (
 from quorate.errors import StatementFailed
 from quorate.files.requests import ReadChunk
 from quorate.files.server.service import FileService
+from quorate.hosting.groups.replica import GroupLog
 from quorate.simulation.network import Stream
 
 from .cluster import ROOT, Cluster, within
@@ -346,19 +347,19 @@ def test_a_write_that_all_nodes_refuse_has_a_known_outcome() -> None:
 
 
 @pytest.mark.slow
-def test_no_last_attempt_makes_the_outcome_of_a_refused_write_unknown() -> None:
+def test_no_last_attempt_makes_the_outcome_of_a_refused_write_unknown(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def test(cluster: Cluster) -> None:
         database = cluster.client(timeout=3).database("shop")
         await database.execute("CREATE TABLE item(value)")
-        for node in cluster.nodes[1:]:
-            node.kill()
-        await asyncio.sleep(5)
+        monkeypatch.setattr(GroupLog, "leads", False)
         cluster.world.network.links.latency_ns = 50_000_000
         for _ in range(10):
             with pytest.raises(Unavailable):
                 await database.execute("INSERT INTO item VALUES (1)")
 
-    Cluster().run(test)
+    Cluster(1).run(test)
 
 
 def test_a_statement_that_was_sent_and_not_answered_has_an_unknown_outcome() -> None:

@@ -67,10 +67,11 @@ class Blob:
         run: Callable[[str, tuple[Value, ...], dict[str, int]], list[tuple[Value, ...]]],
         place: tuple[str, str, str],
         row: int,
-        versions: MutableMapping[object, ValueVersion],
         *,
         readonly: bool,
+        versions: MutableMapping[object, ValueVersion] | None = None,
     ) -> None:
+        versions = {} if versions is None else versions
         schema, table, column = place
         self._run = run
         self._place = {"column": quoted(column), "table": f"{quoted(schema)}.{quoted(table)}"}

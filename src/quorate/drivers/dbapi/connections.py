@@ -511,7 +511,7 @@ class Connection:
                 connection.settings, connection.changed, connection.changed_in_all = before
 
         place = plain(name), plain(table), plain(column)
-        return Blob(run, place, plain(row), self._blob_versions, readonly=readonly)
+        return Blob(run, place, plain(row), readonly=readonly, versions=self._blob_versions)
 
     def backup(self, target: sqlite3.Connection, **named: Any) -> None:
         """Copy the committed data into a `sqlite3` connection, as `sqlite3`'s `backup` does."""
