@@ -41,8 +41,10 @@ SEARCHED = (
 DATABASES = [
     *((f"{TEXTS} CREATE VIRTUAL TABLE f USING {each}; {FILL}", MORE) for each in SEARCHED),
     (
-        "CREATE TABLE f_content(a); INSERT INTO f_content VALUES ('tea');"
-        f"CREATE VIRTUAL TABLE f USING fts5(a, content=f_content); {FILL}",
+        (
+            "CREATE TABLE f_content(a); INSERT INTO f_content VALUES ('tea');"
+            f"CREATE VIRTUAL TABLE f USING fts5(a, content=f_content); {FILL}"
+        ),
         "SELECT * FROM f('tea')",
     ),
     (
@@ -50,28 +52,40 @@ DATABASES = [
         "SELECT a FROM f WHERE f MATCH 'x' AND l = 3",
     ),
     (
-        f"CREATE VIRTUAL TABLE f USING fts5(a); {FILL} INSERT INTO f(f, rank) "
-        "VALUES ('rank', 'bm25(9.0)'); CREATE VIRTUAL TABLE w USING fts5vocab(f, row)",
+        (
+            f"CREATE VIRTUAL TABLE f USING fts5(a); {FILL} INSERT INTO f(f, rank) "
+            "VALUES ('rank', 'bm25(9.0)'); CREATE VIRTUAL TABLE w USING fts5vocab(f, row)"
+        ),
         "SELECT rank, term FROM f('tea'), w",
     ),
     (
-        f"CREATE VIRTUAL TABLE f USING fts4(a); {FILL} CREATE VIRTUAL TABLE w USING fts4aux(f);"
-        'CREATE VIRTUAL TABLE s USING dbstat; CREATE VIRTUAL TABLE k USING "fts3tokenize"(simple)',
+        (
+            f"CREATE VIRTUAL TABLE f USING fts4(a); {FILL} CREATE VIRTUAL TABLE w USING fts4aux(f);"
+            "CREATE VIRTUAL TABLE s USING dbstat;"
+            'CREATE VIRTUAL TABLE k USING "fts3tokenize"(simple)'
+        ),
         "SELECT * FROM w",
     ),
     (
-        "CREATE VIRTUAL TABLE g USING geopoly(a);"
-        "INSERT INTO g(rowid, _shape, a) VALUES (7, '[[0,0],[1,0],[1,1],[0,0]]', 'x')",
+        (
+            "CREATE VIRTUAL TABLE g USING geopoly(a);"
+            "INSERT INTO g(rowid, _shape, a) VALUES (7, '[[0,0],[1,0],[1,1],[0,0]]', 'x')"
+        ),
         "SELECT rowid, * FROM g WHERE geopoly_overlap(_shape, '[[0,0],[2,0],[2,2],[0,0]]')",
     ),
     (
-        "CREATE TABLE t(a TEXT PRIMARY KEY, rowid AS (1)); INSERT INTO t(oid, a) VALUES (5, NULL),"
-        "(8, 'a' || char(13, 10) || '.quit'), (9, ';' || char(10) || '.quit' || char(10))",
+        (
+            "CREATE TABLE t(a TEXT PRIMARY KEY, rowid AS (1));"
+            "INSERT INTO t(oid, a) VALUES (5, NULL),"
+            "(8, 'a' || char(13, 10) || '.quit'), (9, ';' || char(10) || '.quit' || char(10))"
+        ),
         "SELECT oid, * FROM t",
     ),
     (
-        "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7);"
-        "DELETE FROM t; CREATE INDEX i ON t(a) -- why\n; CREATE VIEW v AS SELECT 1 /* open",
+        (
+            "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7);"
+            "DELETE FROM t; CREATE INDEX i ON t(a) -- why\n; CREATE VIEW v AS SELECT 1 /* open"
+        ),
         "INSERT INTO t VALUES (NULL) RETURNING a",
     ),
 ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from itertools import chain, pairwise
+from itertools import pairwise
 from typing import Any, Final
 
 import apsw
@@ -86,16 +86,11 @@ class _Dump:
         }
         if "content" in shadows and "content" in options and "contentless_unindexed" not in options:
             self._kinds[shadows.pop("content")] = "table"  # a user's, with the name of a shadow
-        if module in ("fts4", "fts5") and options & {"content", "languageid"}:
+        # FTS5 keeps its version there, and settings such as the ranking.
+        has_settings = module == "fts5" and len([*self._rows(shadows["config"])]) > 1
+        if module in ("fts4", "fts5") and (has_settings or options & {"content", "languageid"}):
             return (line for name in shadows.values() for line in self._replaced(name))
-        return chain(self._settings(table, shadows.get("config")), self._inserts(table, columns))
-
-    def _settings(self, table: str, config: str | None) -> Iterator[str]:
-        """Give the commands that configure a table of FTS5, such as its ranking."""
-        name = quoted(table)
-        for row in self._values(config, ["k", "v"]) if config else ():
-            if not row.startswith("'version'"):
-                yield f"INSERT INTO {name} ({name}, rank) VALUES ({row});"  # noqa: S608  quoted
+        return self._inserts(table, columns)
 
     def _replaced(self, table: str) -> Iterator[str]:
         yield f"DELETE FROM {quoted(table)};"  # noqa: S608  quoted
@@ -118,10 +113,6 @@ class _Dump:
 
     def _inserts(self, table: str, columns: list[str]) -> Iterator[str]:
         names = ", ".join(map(quoted, columns))
-        for row in self._values(table, columns):
-            yield f"INSERT INTO {quoted(table)} ({names}) VALUES ({row});"  # noqa: S608  quoted
-
-    def _values(self, table: str, columns: list[str]) -> Iterator[str]:
         # Text is read as bytes, since it may be invalid. So a blob comes as its literal.
         values = ", ".join(
             f"CASE typeof({name}) WHEN 'text' THEN CAST({name} AS BLOB) "
@@ -130,7 +121,8 @@ class _Dump:
         )
         with _reading(table):
             for row in self._file.execute(f"SELECT {values} FROM {quoted(table)}"):  # noqa: S608  quoted
-                yield ", ".join(map(self._literal, row))
+                given = ", ".join(map(self._literal, row))
+                yield f"INSERT INTO {quoted(table)} ({names}) VALUES ({given});"  # noqa: S608  quoted
 
     def _literal(self, value: object) -> str:
         if not isinstance(value, bytes):
