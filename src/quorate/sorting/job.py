@@ -30,10 +30,11 @@ from quorate.sorting.files.delivery import (
     deliver_to_stream,
     goes_to_stream,
 )
+from quorate.sorting.files.endings import FORMATS, check_ending, format_ending
 from quorate.sorting.files.file_systems import address_input, is_address
 from quorate.sorting.files.sources import expand, is_stream, open_sources
 from quorate.sorting.files.workspace import Workspace, storage_error
-from quorate.sorting.formats import BYTES, Auto, Columns, Format
+from quorate.sorting.formats import BYTES, Auto, Columns, Csv, Format, Lines, OrderedLines
 from quorate.sorting.guessing.column_names import resolved_keys
 from quorate.sorting.guessing.header import output_heading
 from quorate.sorting.guessing.schema import detect_schema
@@ -67,6 +68,7 @@ class SortJob(msgspec.Struct, kw_only=True):
         if self.files < 1:
             raise ConfigurationError(f"`files` must be at least 1, not {self.files}")
         self.engine = parse_engine(self.engine)
+        check_ending(self.output, "uncompressed", *FORMATS.values())
 
     @property
     def workers_max(self) -> int:
@@ -171,9 +173,20 @@ class SortJob(msgspec.Struct, kw_only=True):
                     workspace.delete()
                 workspace.close()
 
+    def _formats_of(self, kind: Format) -> set[str]:
+        """Return the formats that the name of the output may promise."""
+        text = {"csv", "tsv", "jsonl", "sql", "html", "xml"}
+        named = {FORMATS.get(format_ending(name), "") for name in self.inputs} & text
+        if isinstance(kind, Lines | OrderedLines):
+            return named or text
+        if isinstance(kind, Csv):
+            return {"csv", "tsv"} if kind.delimiter == "\t" else {"csv", *named}
+        return {str(kind.__struct_config__.tag)}
+
     def _make_plan(self, kind: Format, paths: list[str], pool: Pool) -> Plan:
         """Inspect the inputs, and plan the sort."""
         kind = detect_schema(kind, paths, unique=self.unique)
+        check_ending(self.output, "in the format of the input", *self._formats_of(kind))
         inputs = [input_of(path, kind) for path in paths]
         template = b""
         if isinstance(kind, Columns):

@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Sequence
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.sorting.files.endings import FORMATS, format_ending
 from quorate.sorting.files.file_systems import is_address, open_address
 from quorate.sorting.formats import Arrow, Auto, Csv, Format, JsonLines, Lines, Parquet
 from quorate.sorting.guessing.sniffer import BYTE_ORDER_MARK, has_header
@@ -26,14 +27,6 @@ CODECS: Final = {
     rb"\x04\x22\x4d\x18": "lz4",
 }
 """The compression of files, by patterns for their first bytes."""
-COMPRESSED: Final = {
-    ".gz": "gzip",
-    ".zst": "zstd",
-    ".bz2": "bzip2",
-    ".xz": "xz",
-    ".lz4": "lz4",
-}
-"""What compressed files are called, and the names of their compression."""
 MARKS: Final = {
     b"\xff\xfe\0\0": "utf-32",
     b"\0\0\xfe\xff": "utf-32",
@@ -60,14 +53,6 @@ UNSORTABLE: Final = {
     ARROW.pattern: "an Arrow file: use --format arrow",
 }
 """What is surely no text, by patterns for the first bytes."""
-BY_SUFFIX: Final = {
-    ".csv": "csv",
-    ".tsv": "tsv",
-    ".tab": "tsv",
-    ".jsonl": "jsonl",
-    ".ndjson": "jsonl",
-    ".json": "json",
-}
 
 
 class Content(NamedTuple):
@@ -174,13 +159,11 @@ def _format_name(auto: Auto, path: str, content: Content) -> str:
     refuse_binary(path, content)
     found = _format_by_suffix(path)
     text = _text(content).lstrip()
-    if found == "json":
-        if not _is_json_lines(text):
-            raise ConfigurationError(
-                f"{path} is a single JSON document, not JSON Lines: convert it, for example with "
-                "jq -c '.[]', or add --format lines to sort its lines as text"
-            )
-        found = "jsonl"
+    if format_ending(path) == ".json" and not _is_json_lines(text):
+        raise ConfigurationError(
+            f"{path} is a single JSON document, not JSON Lines: convert it, for example with "
+            "jq -c '.[]', or add --format lines to sort its lines as text"
+        )
     if auto.keys and found == "lines":
         return "jsonl" if text.startswith("{") else "csv"
     by_fields = auto.lines is not None and auto.lines.keys
@@ -190,9 +173,8 @@ def _format_name(auto: Auto, path: str, content: Content) -> str:
 
 
 def _format_by_suffix(path: str) -> str:
-    name = PurePosixPath(path)
-    name = name.with_suffix("") if name.suffix.lower() in COMPRESSED else name
-    return BY_SUFFIX.get(name.suffix.lower(), "lines")
+    found = FORMATS.get(format_ending(path))
+    return found if found in ("csv", "tsv", "jsonl") else "lines"
 
 
 def _text(content: Content) -> str:
