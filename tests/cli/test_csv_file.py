@@ -13,6 +13,8 @@ import quorate
 from quorate.cli import sql_import
 from quorate.cli.csv_file import CsvFile
 from quorate.cli.sql_import import import_file
+from quorate.cli.sql_output import OutputFormat
+from quorate.cli.sql_session import Session
 from quorate.errors import InvalidRequest, StatementFailed
 
 PLAIN = 'id,name,price\n1,Köln,12.5\n2,"a, ""b""\nc",1234.5\n'
@@ -115,19 +117,40 @@ def test_a_row_that_the_table_refuses_is_named(tmp_path: Path) -> None:
         imported(path, "CREATE TABLE t(id INTEGER PRIMARY KEY)")
 
 
-def test_a_large_import_that_fails_says_what_it_has_done(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sql_import, "AT_ONCE_BYTES", 0)
-    monkeypatch.setattr(sql_import, "BATCH_ROWS", 2)
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_an_import_that_fails_keeps_no_row(tmp_path: Path, *, in_transaction: bool) -> None:
     path = tmp_path / "items.csv"
-    path.write_text("id\n1\n2\n3\n3\n4\n")
+    text = "x" * sql_import.BATCH_BYTES
+    path.write_text("id,text\n" + "".join(f"{number % 9},{text}\n" for number in range(10)))
     with quorate.Client("memory:") as client:
         database = client.database("shop")
-        database.execute("CREATE TABLE t(id INTEGER PRIMARY KEY)")
-        with pytest.raises(StatementFailed, match=r"lines 4 to 5: .*; t has the first 2 rows of"):
-            import_file(database, None, CsvFile(str(path)), "t", lambda *_: None)
-        assert database.execute("SELECT count(*) FROM t").scalar() == 2
+        shell = Session(database, OutputFormat.PLAIN)
+        shell.run("CREATE TABLE t(id INTEGER PRIMARY KEY, text)")
+        if in_transaction:
+            shell.run("BEGIN")
+        shell.run("INSERT INTO t VALUES (77, 'before')")
+        with pytest.raises(StatementFailed, match="lines 11 to 11: UNIQUE"):
+            shell.run(f".import '{path}' t")
+        if in_transaction:
+            shell.run("COMMIT")
+        assert list(database.execute("SELECT id FROM t")) == [(77,)]
+
+
+def test_thousands_are_whole_numbers_and_a_guess_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text('item,count\nbolts,"1,200"\nnuts,7\n')
+    rows, note = imported(tmp_path / "t.csv")
+    assert [repr(count) for _, count in rows] == ["1200", "7"]
+    assert "'1,200' is read as 1200, which is a guess" in note
+
+
+@pytest.mark.parametrize("table", ["", "CREATE TABLE t(name, x REAL)"])
+@pytest.mark.parametrize("error", ["#DIV/0!", "#REF!", "#NAME?"])
+def test_an_error_of_a_spreadsheet_is_kept_and_reported(
+    tmp_path: Path, table: str, error: str
+) -> None:
+    rows, note = imported(numbers_in(tmp_path, "1", error), table)
+    assert rows[1] == ("a", error)
+    assert f"{error!r} in line 3" in note
 
 
 @pytest.mark.parametrize(

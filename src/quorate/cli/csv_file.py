@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from quorate.cli.csv_numbers import Affinity, Loss, may_be_rounded, stored
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.sorting.files.endings import FORMATS, format_ending
 from quorate.sorting.formats import Kind
 from quorate.sorting.guessing.recognition import Content, content_of, refuse_binary
 from quorate.sorting.guessing.sniffer import (
@@ -162,8 +163,9 @@ class CsvFile:
                 kind.notable_numbers,
                 kind.has_long,
             )
-            # Only a file with commas between its fields and no decimal comma leaves no doubt.
+            # Only a point leaves no doubt, between commas and in a file without a decimal comma.
             is_plain = self.delimiter == "," and Kind.DECIMAL_COMMA not in {*proofs, shown}
+            is_plain = is_plain and "," not in kind.unclear
             if kind.unclear and column.type != "TEXT" and not is_plain and shown is not Kind.NUMBER:
                 why = "like the file's other numbers" if shown else "which is a guess: check it"
                 read = (
@@ -276,6 +278,8 @@ class _Kinds:
         self._values = self._numbers = 0
         self._separated = ""
         """The first value with a point or a comma."""
+        self._signs: set[str] = set()
+        """Which of the two the values have."""
         self.has_long = False
         self.odd = ""
         """The value after which nothing but text was left."""
@@ -290,8 +294,9 @@ class _Kinds:
         if self.odd:
             self._numbers += ANY_NUMBER.fullmatch(text.strip(UNITS)) is not None
             return
-        if not self._separated and ("." in text or "," in text):
-            self._separated = text
+        if "." in text or "," in text:
+            self._separated = self._separated or text
+            self._signs.update(sign for sign in ".," if sign in text)
         for kind in [kind for kind, like in self._left.items() if not like.fullmatch(text)]:
             del self._left[kind]
         if not self._left:
@@ -327,7 +332,7 @@ class _Kinds:
         if not self._values or not self._left:
             return "TEXT", None
         if self.unclear and shown is not None:
-            return "REAL", shown
+            return self._spelled(shown)
         for plain in ("INTEGER", "REAL"):
             if plain in self._left:
                 return plain, None
@@ -335,8 +340,11 @@ class _Kinds:
             if delimiter not in ",;":
                 return "TEXT", None
             # Spreadsheets separate fields by semicolons where the comma is the decimal separator.
-            return "REAL", Kind.DECIMAL_COMMA if delimiter == ";" else Kind.NUMBER
-        return "REAL", self._spellings[0]
+            return self._spelled(Kind.DECIMAL_COMMA if delimiter == ";" else Kind.NUMBER)
+        return self._spelled(self._spellings[0])
+
+    def _spelled(self, spelling: Kind) -> tuple[str, Kind]:
+        return "REAL" if SEPARATORS[spelling][1] in self._signs else "INTEGER", spelling
 
 
 def _from_windows(error: UnicodeError) -> tuple[str, int]:
@@ -357,7 +365,9 @@ def _plain(text: str) -> str:
 
 
 def _is_missing(text: str) -> bool:
-    """Return whether a text stands for a missing number."""
+    """Return whether a text stands for a missing number. An error such as #DIV/0! does not."""
+    if text.startswith("#") and text.endswith(("!", "?")):
+        return False
     return NOTHING.fullmatch(text) is not None or text.lower() == "nan"
 
 
@@ -375,6 +385,9 @@ def _content_of(path: str) -> Content:
     except InvalidRequest as error:
         # The advice is for another command.
         raise InvalidRequest(re.sub(r" \([^()]*quorate sort[^()]*\)", "", str(error))) from None
+    ending = format_ending(path)
+    if FORMATS.get(ending) in ("jsonl", "sql", "html", "xml"):
+        raise InvalidRequest(f"{path} ends in {ending}, but only CSV is imported: convert it")
     return content
 
 

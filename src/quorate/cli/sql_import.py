@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
-from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.cli.csv_file import Column, CsvFile, Fields
@@ -16,8 +15,7 @@ from quorate.sql.client.inserts import inserts
 from quorate.sql.client.result import Result
 from quorate.sql.names import quoted
 
-AT_ONCE_BYTES: Final = 8 * 1024 * 1024
-"""Files up to this size are inserted as one transaction."""
+SAVEPOINT: Final = "quorate_import"
 NUMERIC_TYPES: Final = ("INT", "REAL", "FLOA", "DOUB", "NUM", "DEC")
 """What the declared types of columns for numbers have in their names."""
 COLUMNS: Final = (
@@ -66,19 +64,13 @@ def import_file(
 ) -> Imported:
     """Insert the rows of a file into a table, which is created if it does not exist.
 
-    A large file takes several transactions, unless one is open. Raises InvalidRequest if the file
-    does not fit the table, and StatementFailed if a row is refused: the message says which, and
-    what was inserted before.
+    It inserts all rows or none, also within a transaction. Raises InvalidRequest if the file does
+    not fit the table, and StatementFailed if a row is refused: the message says which.
     """
     known: dict[str, str] = dict((transaction or database).execute(COLUMNS, (table, table)))
     plan = _check_digits(file, _fit(file, table, known)) if known else _design(file)
-    if transaction is not None:
-        _insert(transaction, file, table, plan, on_progress)
-    elif Path(file.path).stat().st_size <= AT_ONCE_BYTES:
-        with database.transaction() as whole:
-            _insert(whole, file, table, plan, on_progress)
-    else:
-        _insert_in_parts(database, file, table, plan, on_progress)
+    with database.transaction() if transaction is None else _savepoint(transaction) as target:
+        _insert(target, file, table, plan, on_progress)
     doubts = [
         f"in {each.name}, {each.doubt}"
         for each in plan.columns
@@ -190,30 +182,17 @@ def _check_digits(file: CsvFile, plan: _Plan) -> _Plan:
     return plan._replace(note="; ".join(filter(None, notes)))
 
 
-def _insert_in_parts(
-    database: SyncDatabase,
-    file: CsvFile,
-    table: str,
-    plan: _Plan,
-    on_progress: Callable[[int, int], object],
-) -> None:
-    done = 0
-
-    def count(rows: int, total: int) -> None:
-        nonlocal done
-        done = rows
-        on_progress(rows, total)
-
+@contextmanager
+def _savepoint(transaction: Target) -> Iterator[Target]:
+    transaction.execute(f"SAVEPOINT {SAVEPOINT}")
     try:
-        _insert(database, file, table, plan, count)
-    except BaseException as error:
-        if plan.creates:
-            with suppress(QuorateError):
-                database.execute(f"DROP TABLE IF EXISTS {quoted(table)}")
-        elif done:
-            left = f"{table} has the first {done} rows of {file.path} already"
-            error.args = ("; ".join(filter(None, [str(error), left])),)
+        yield transaction
+    except BaseException:
+        with suppress(QuorateError):  # the whole transaction is lost
+            transaction.execute(f"ROLLBACK TO {SAVEPOINT}")
+            transaction.execute(f"RELEASE {SAVEPOINT}")
         raise
+    transaction.execute(f"RELEASE {SAVEPOINT}")
 
 
 def _insert(
@@ -234,7 +213,6 @@ def _insert(
             for row in fields
         ]
         try:
-            # One transaction, so that the number of rows that are in is certain.
             target.batch(
                 [
                     (statement, values)
