@@ -33,6 +33,7 @@ from quorate.cli.options import (
 from quorate.cli.progress_bars import progress_bars
 from quorate.client.async_client import AsyncClient
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.sorting.files.endings import check_ending
 
 SELECTIONS: Final = ("database", "map", "topic", "znode", "path", "prefix")
 UNITS: Final = {"maps": "entries of maps", "topics": "messages"}
@@ -146,6 +147,8 @@ def run(arguments: list[str]) -> int:
     if url := os.environ.get("QUORATE_FILES") if parsed.files_url is None else parsed.files_url:
         # A backup job may only be allowed to read objects, and a restore can't delete any yet.
         parsed.files_url = url + ("&" if "?" in url else "?") + "collect=no"
+    if parsed.command == "save" and not parsed.place.endswith("/"):
+        check_ending(parsed.place, "a directory (end its name with / if you want that)")
     body = _save if parsed.command == "save" else _restore
     return with_client(parsed, lambda client: body(client.backups(parsed.place), parsed))
 

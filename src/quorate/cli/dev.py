@@ -279,6 +279,8 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     directory = Path(parsed.data_dir)
     if parsed.command:
+        if parsed.json or parsed.open or (parsed.nodes, parsed.port) != (None, None):
+            raise InvalidRequest("--nodes, --port, --open and --json are only for starting")
         print(ask(directory, Ask(parsed.command, parsed.name)))
         return 0
     try:

@@ -56,6 +56,8 @@ def run(arguments: list[str]) -> int:
 
 
 async def _examine(parsed: argparse.Namespace) -> list[Finding]:
+    if parsed.url and (parsed.config or parsed.name or parsed.data_dir):
+        raise ConfigurationError("check a cluster with --url, or a node's settings, not both")
     if parsed.url or not (parsed.config or parsed.name or parsed.data_dir):
         url = resolve_url(parsed.url)
         if not url.startswith(SCHEME):

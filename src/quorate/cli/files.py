@@ -97,10 +97,11 @@ def build_parser() -> argparse.ArgumentParser:
         "With --days, files removed from a top directory can be restored for that many days.",
     )
     trash.add_argument("path", nargs="?", default="", metavar="PATH")
-    trash.add_argument(
+    change = trash.add_mutually_exclusive_group()
+    change.add_argument(
         "--days", type=float, help="keep removed files for this many days; 0 turns the trash off"
     )
-    trash.add_argument(
+    change.add_argument(
         "--empty", action="store_true", help="permanently delete the files in the trash"
     )
     restore = add("restore", "restore files and directories from the trash", "reports/2025.csv")
@@ -185,6 +186,8 @@ def _add_tops(add: Callable[..., argparse.ArgumentParser]) -> list[argparse.Argu
 def run(arguments: list[str]) -> int:
     """Run one `quorate files` command."""
     parsed = build_parser().parse_args(arguments)
+    if parsed.json and (parsed.command == "cat" or getattr(parsed, "target", "") == STANDARD):
+        raise InvalidRequest("files are printed as they are: leave out --json")
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Names may have bytes that are no UTF-8.
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
@@ -314,7 +317,10 @@ async def _restore(files: Files, arguments: argparse.Namespace) -> None:
 
 async def _quota(files: Files, arguments: argparse.Namespace) -> None:
     path = _path(arguments.path)
-    if arguments.none or arguments.bytes is not None or arguments.files is not None:
+    has_limit = arguments.bytes is not None or arguments.files is not None
+    if arguments.none and has_limit:
+        raise InvalidRequest("give limits or --none, not both")
+    if arguments.none or has_limit:
         await files.set_quota(path, max_bytes=arguments.bytes, max_files=arguments.files)
         return
     found = [await files.info(path)] if path else await files.list()

@@ -12,7 +12,7 @@ from typing import Any
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser
 from quorate.client.async_client import AsyncClient
-from quorate.errors import Compacted
+from quorate.errors import Compacted, InvalidRequest
 from quorate.store.types import EventKind, KeyValue, prefix_end
 
 
@@ -61,7 +61,6 @@ def build_parser() -> argparse.ArgumentParser:
         "revision",
         type=int,
         nargs="?",
-        default=0,
         help="compact up to this revision (default: the current one)",
     )
     add_connection(compact)
@@ -123,6 +122,8 @@ async def _watch(client: AsyncClient, arguments: argparse.Namespace) -> int:
 
 
 async def _compact(client: AsyncClient, arguments: argparse.Namespace) -> int:
+    if arguments.revision is not None and arguments.revision < 1:
+        raise InvalidRequest("the revision must be at least 1: leave it out to compact everything")
     revision = arguments.revision or (await client.kv.range("\0", limit=1)).revision
     with suppress(Compacted):  # it is done already
         await client.kv.compact(revision)

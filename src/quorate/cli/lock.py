@@ -44,6 +44,7 @@ def run(arguments: list[str]) -> int:
     parser = build_parser()
     if "--list" in split_command(arguments)[0]:
         parsed = parser.parse_args(arguments)
+        parsed.timeout = parsed.wait_timeout or parsed.timeout
         return with_client(parsed, lambda client: _list(client, parsed))
     return run_while_held(parser, arguments, _make, {"QUORATE_LOCK": "{name}"})
 

@@ -22,6 +22,7 @@ from quorate.cli.exit_codes import (
     EXIT_MISUSE,
     EXIT_UNAVAILABLE,
     EXIT_UNREAD,
+    SHORT_HELP,
 )
 from quorate.errors import (
     ConfigurationError,
@@ -89,6 +90,8 @@ def run(arguments: list[str]) -> int:
     if arguments[:1] == ["help"]:
         arguments = [*arguments[1:2], "--help"]
     arguments = _options_last(arguments)
+    if arguments[:1] == ["-h"] and arguments[2:]:
+        return _fail(SHORT_HELP, EXIT_MISUSE)
     if not arguments or arguments[0] in ("-h", "--help"):
         print(_overview())
         return 0 if arguments else EXIT_MISUSE

@@ -15,7 +15,14 @@ from rich.console import Console
 from rich.progress import Progress, TextColumn
 
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, add_maps, new_parser
+from quorate.cli.options import (
+    add_command,
+    add_commands,
+    add_connection,
+    add_maps,
+    json_field,
+    new_parser,
+)
 from quorate.client.async_client import AsyncClient
 from quorate.dht.client.backup import check_fits, read_about, restore_map, save_map
 from quorate.dht.client.external import ExternalEngine, maps_in
@@ -28,6 +35,7 @@ from quorate.errors import InvalidRequest
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement import Key
 from quorate.runtime.real.ports import real_ports
+from quorate.sorting.files.endings import check_ending
 
 LEVELS: Final = tuple(level.name.lower() for level in MapConsistency)
 EXIT_ABSENT: Final = 1
@@ -358,6 +366,7 @@ def _is_quiet(arguments: argparse.Namespace) -> bool:
 
 
 async def _save(client: AsyncClient, arguments: argparse.Namespace) -> int:
+    check_ending(arguments.file, "in the format of quorate map restore")
     kind = SERIAL if arguments.serial else MERGING if arguments.merging else PLAIN
     ports = real_ports()
     saved = save_map(
@@ -422,8 +431,8 @@ _COMMANDS = {
 def _print(key: Key, value: bytes, arguments: argparse.Namespace, named: str = "") -> None:
     typed = arguments.values == TYPED
     if arguments.json:
-        shown = msgspec.msgpack.decode(value) if typed else value.decode(errors="replace")
-        print(json.dumps({"key": key, "value": shown}, default=repr))
+        shown = {"value": msgspec.msgpack.decode(value)} if typed else json_field("value", value)
+        print(json.dumps({"key": key, **shown}, default=repr))
         return
     if typed:
         value = json.dumps(msgspec.msgpack.decode(value), default=repr).encode()

@@ -91,6 +91,8 @@ def _add_place(commands: Commands) -> None:
 def run(arguments: list[str]) -> int:
     """Run one `quorate member` command."""
     parsed = build_parser().parse_args(arguments)
+    if parsed.command == "place" and parsed.weight is None and parsed.zone is None:
+        raise InvalidRequest("specify --weight or --zone")
     return with_client(
         parsed,
         lambda client: _COMMANDS[parsed.command](cluster_store(client, "members"), parsed),
@@ -113,7 +115,7 @@ async def _list(store: ClusterStore, arguments: argparse.Namespace) -> int:
 async def _add(store: ClusterStore, arguments: argparse.Namespace) -> int:
     identifier = secrets.randbits(62) + 1
     await store.change_members(AddLearner(Member(identifier, arguments.name, arguments.address)))
-    print(f"{arguments.name} was added: start it with quorate serve --join, then promote it")
+    _report(arguments, "was added: start it with quorate serve --join, then promote it")
     return 0
 
 
@@ -122,9 +124,9 @@ async def _remove(store: ClusterStore, arguments: argparse.Namespace) -> int:
     await store.change_members(Remove(member.id), force=arguments.force)
     await wait_for_member(store, member.id, ("",))
     if arguments.force:
-        print(f"{arguments.name} was removed: keep its data, which may be the last copy")
+        _report(arguments, "was removed: keep its data, which may be the last copy")
     else:
-        print(f"{arguments.name} was removed: its node can be stopped and its data deleted")
+        _report(arguments, "was removed: its node can be stopped and its data deleted")
     return 0
 
 
@@ -133,28 +135,28 @@ async def _promote(store: ClusterStore, arguments: argparse.Namespace) -> int:
     await _caught_up(store, member, arguments)
     await store.change_members(Promote(member.id))
     await wait_for_member(store, member.id, ("voter",))
-    print(f"{arguments.name} has a vote")
+    _report(arguments, "has a vote")
     return 0
 
 
 async def _update(store: ClusterStore, arguments: argparse.Namespace) -> int:
     member = await _find(store, arguments.name)
     await store.change_members(UpdateAddress(member.id, arguments.address))
-    print(f"the others reach {arguments.name} at {arguments.address} now")
+    _report(arguments, f"is reached at {arguments.address} now")
     return 0
 
 
 async def _drain(store: ClusterStore, arguments: argparse.Namespace) -> int:
     member = await _find(store, arguments.name)
     await store.place_node(member.id, weight=0.0)
-    print(f"{arguments.name} moves its data to others: quorate status shows when it is drained")
+    _report(arguments, "moves its data to others: quorate status shows when it is drained")
     return 0
 
 
 async def _place(store: ClusterStore, arguments: argparse.Namespace) -> int:
     member = await _find(store, arguments.name)
     await store.place_node(member.id, weight=arguments.weight, zone=arguments.zone)
-    print(f"{arguments.name} was changed: quorate ring shows what moves")
+    _report(arguments, "was changed: quorate ring shows what moves")
     return 0
 
 
@@ -182,8 +184,12 @@ async def _transfer(store: ClusterStore, arguments: argparse.Namespace) -> int:
         raise Unavailable(
             f"{member.name} did not become the leader: it may be too far behind; see quorate status"
         ) from None
-    print(f"{member.name} leads")
+    _report(arguments, "leads")
     return 0
+
+
+def _report(arguments: argparse.Namespace, text: str) -> None:
+    print(json.dumps({"name": arguments.name}) if arguments.json else f"{arguments.name} {text}")
 
 
 async def _find(store: ClusterStore, name: str) -> MemberStatus:

@@ -40,14 +40,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from quorate.cli import migrate_maps, migrate_znodes
 from quorate.cli.connection import run_until_signal
-from quorate.cli.options import (
-    DEADLINE_SECONDS,
-    add_json,
-    add_tls,
-    client_tls_of,
-    new_parser,
-    tls_of,
-)
+from quorate.cli.options import add_json, add_timeout, add_tls, client_tls_of, new_parser, tls_of
 from quorate.client.async_client import AsyncClient
 from quorate.client.engine_table import need_store, shareable_url
 from quorate.dht.client.home_check import read_home
@@ -124,13 +117,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="NAME[:PASSWORD]",
         help="with --znodes: a digest login; can be repeated (prompts for a missing password)",
     )
-    parser.add_argument(
-        "--timeout",
-        type=float,
-        default=DEADLINE_SECONDS,
-        metavar="SECONDS",
-        help="give up if no node answers in this time (default: %(default)s)",
-    )
+    add_timeout(parser)
     add_json(parser)
     add_tls(parser, "source-")
     add_tls(parser, "target-")

@@ -19,7 +19,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.cli.connection import credentials_of
-from quorate.cli.options import DEADLINE_SECONDS, add_cluster, add_files, new_parser, tls_of
+from quorate.cli.options import (
+    add_cluster,
+    add_files,
+    add_timeout,
+    new_parser,
+    tls_of,
+)
 from quorate.client.async_client import AsyncClient
 from quorate.client.portal import LoopThread
 from quorate.drivers.mount.outages import ENDLESS_SECONDS
@@ -65,13 +71,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add_cluster(parser)
     add_files(parser)
-    parser.add_argument(
-        "--timeout",
-        type=float,
-        default=DEADLINE_SECONDS,
-        metavar="SECONDS",
-        help="fail a call if no node answers in this time (default: %(default)s)",
-    )
+    add_timeout(parser, "fail a call")
     return parser
 
 

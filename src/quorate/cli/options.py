@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import argparse
+import base64
 import json
 import logging
 import re
 import sys
 import textwrap
+from argparse import SUPPRESS
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
+from quorate.cli.exit_codes import SHORT_HELP
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import without_password
 
@@ -19,15 +23,58 @@ Result = TypeVar("Result")
 Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001  it has no public name
 DEADLINE_SECONDS: Final = 10.0
 UNITS: Final = {"": 0, "K": 10, "M": 20, "G": 30, "T": 40}
+OVERRIDABLE: Final = re.compile(r"--(url|user|timeout|tls-\w+|(files|maps)-url|memory|workers)")
+"""The options that an alias sets, and its user may set again."""
+
+
+class _Help(argparse.Action):
+    """Prints the help. Other tools mean something else by -h, so a request with it is refused."""
+
+    def __call__(self, parser: Any, _namespace: Any, _values: Any, option: Any = None) -> None:
+        if option == "-h" and not parser.has_only("-h"):
+            parser.error(SHORT_HELP)
+        parser.print_help()
+        parser.exit()
+
+
+class _Once(argparse.Action):
+    """Stores a value. A second one would replace it in silence, so it is refused."""
+
+    def __call__(self, parser: Any, namespace: Any, values: Any, _option: Any = None) -> None:
+        for name in self.option_strings[:1]:
+            if parser.values.setdefault(name, values) != values and not OVERRIDABLE.fullmatch(name):
+                parser.error(f"{name} is given twice, with different values: choose one")
+        setattr(namespace, self.dest, values)
 
 
 class _Parser(argparse.ArgumentParser):
-    """Hides the passwords of arguments that its errors quote."""
+    """Drops no argument, and hides the passwords of those that its errors quote."""
 
     _given: tuple[str, ...] = ()
 
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings, add_help=False)
+        self.values: dict[str, object] = {}
+        about = "show this help message and exit"
+        self.add_argument("-h", "--help", action=_Help, nargs=0, default=SUPPRESS, help=about)
+        # A service's command line overrides its defaults, and must start after an upgrade.
+        if self.prog != "quorate serve":
+            self.register("action", None, _Once)
+
+    def has_only(self, option: str) -> bool:
+        """Return whether nothing but this option was given, apart from those of an alias."""
+        return all(
+            each == option
+            or OVERRIDABLE.fullmatch(each.partition("=")[0])
+            or OVERRIDABLE.fullmatch(before)
+            for before, each in pairwise(("", *self._given))
+        )
+
     def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
-        self._given = tuple(sys.argv[1:] if args is None else args)
+        self._given, self.values = tuple(sys.argv[1:] if args is None else args), {}
+        for each in self._given:
+            if each.startswith("--no-") and (opposite := each.replace("no-", "", 1)) in self._given:
+                self.error(f"{opposite} and {each} contradict each other: choose one")
         return super().parse_known_args(self._given, namespace)
 
     def parse_known_intermixed_args(
@@ -84,14 +131,19 @@ def _help(about: str, example: str) -> dict[str, Any]:
 def add_connection(parser: argparse.ArgumentParser) -> None:
     """Add the options that say where the cluster is, how long to try, and how to print."""
     add_cluster(parser)
+    add_timeout(parser)
+    add_json(parser)
+
+
+def add_timeout(parser: argparse.ArgumentParser, what: str = "give up") -> None:
+    """Add the option that says how long to try."""
     parser.add_argument(
         "--timeout",
         type=float,
         default=DEADLINE_SECONDS,
         metavar="SECONDS",
-        help="give up if no node answers in this time (default: %(default)s)",
+        help=f"{what} if no node answers in this time (default: %(default)s)",
     )
-    add_json(parser)
 
 
 def add_cluster(parser: argparse.ArgumentParser) -> None:
@@ -140,6 +192,15 @@ def add_user(parser: argparse.ArgumentParser) -> None:
 def add_json(parser: argparse.ArgumentParser) -> None:
     """Add the option for output that programs read."""
     parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def json_field(name: str, data: bytes | None) -> dict[str, Any]:
+    """Return bytes for JSON; also in Base64, if text can't hold them."""
+    if data is None:
+        return {name: None}
+    text = data.decode(errors="replace")
+    exact = {} if text.encode() == data else {f"{name}_base64": base64.b64encode(data).decode()}
+    return {name: text, **exact}
 
 
 TLS_FILES: Final = {

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import base64
 import json
 import os
 import sys
 
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, new_parser
+from quorate.cli.options import add_command, add_commands, add_connection, json_field, new_parser
 from quorate.cli.run_command import EXIT_LOST, SupervisedCommand, need_supervisor, split_command
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
@@ -108,12 +107,12 @@ async def _size(client: AsyncClient, arguments: argparse.Namespace) -> int:
 
 async def _failed(client: AsyncClient, arguments: argparse.Namespace) -> int:
     queue = client.queue(arguments.name)
-    for identifier, act in ((arguments.retry, queue.retry), (arguments.delete, queue.delete)):
+    for identifier, act in ((arguments.retry, queue.retry), (arguments.drop, queue.delete)):
         if identifier is not None and not await act(identifier):
             raise InvalidRequest(f"no element {identifier!r} was set aside")
     if arguments.retry is None and arguments.drop is None:
         for element in await queue.failed():
-            row = {"id": element.id, **_document(element.value)}
+            row = {"id": element.id, **json_field("value", element.value)}
             print(json.dumps(row) if arguments.json else f"{element.id} {row['value']}")
     return 0
 
@@ -157,18 +156,10 @@ async def _work(command: list[str], element: Element) -> None:
         raise _CommandFailed(code)
 
 
-def _document(value: bytes) -> dict[str, str]:
-    """Return an element for JSON; also in Base64, if text can't hold it."""
-    text = value.decode(errors="replace")
-    if text.encode() == value:
-        return {"value": text}
-    return {"value": text, "value_base64": base64.b64encode(value).decode()}
-
-
 def _print(value: bytes, token: int, arguments: argparse.Namespace) -> None:
     if arguments.json:
         # The element is finished next: a write that fails must fail before that.
-        print(json.dumps({**_document(value), "token": token}), flush=True)
+        print(json.dumps({**json_field("value", value), "token": token}), flush=True)
     else:
         sys.stdout.buffer.write(value + b"\n")
         sys.stdout.buffer.flush()

@@ -28,6 +28,7 @@ from quorate.hosting.recovery import Damage, Loss
 from quorate.node.recovery import Recovery, disk_directories, recover_cluster
 from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.address import split_address
+from quorate.sorting.files.endings import check_ending
 
 SHOWN_MAX: Final = 10
 """How many losses of one service and one kind of damage the text names."""
@@ -83,6 +84,7 @@ def run(arguments: list[str]) -> int:
     """Report what a recovery would do, or do it."""
     parsed = build_parser().parse_args(arguments)
     split_address(parsed.address)
+    check_ending(parsed.losses, "JSON lines", "jsonl")
     ports = real_ports()
     with ExitStack() as stack:
         try:

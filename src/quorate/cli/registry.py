@@ -89,6 +89,10 @@ def run(arguments: list[str]) -> int:
                 parser.error(
                     f"invalid metadata {pair!r}: expected KEY=VALUE, such as --metadata zone=a"
                 )
+        if len({pair.partition("=")[0] for pair in parsed.metadata}) < len({*parsed.metadata}):
+            parser.error("a key of --metadata is given twice, with different values")
+    elif command:
+        parser.error(f"{parsed.command} runs no command")
 
     async def body(client: AsyncClient) -> int:
         if parsed.command == "register":

@@ -225,11 +225,13 @@ def run_while_held(
     arguments, command = split_command(arguments)
     if not command:
         if {"-h", "--help"}.intersection(arguments):
-            parser.parse_args(["--help"])
+            parser.parse_args(["--help"] if "--help" in arguments else arguments)
         parser.error(
             f'write "--" before the command to run: {parser.prog} NAME -- COMMAND ARGUMENT...'
         )
     parsed = parser.parse_args(arguments)
+    if getattr(parsed, "list", False):
+        parser.error("--list runs no command")
     if not parsed.name:
         parser.error(f"the name is missing: {parser.prog} NAME -- COMMAND ARGUMENT...")
     need_supervisor()

@@ -31,8 +31,10 @@ from quorate.simulation.shrink import shrink
 from quorate.simulation.timeline import page, timeline
 from quorate.simulation.workloads.mixes import OFFERED
 from quorate.simulation.world import Result, World
+from quorate.sorting.files.endings import check_ending
 
 HOUR: Final = 3600.0
+SEEDS: Final = "0-99"
 VIOLATIONS_SHOWN: Final = 5
 BATCH_PER_WORKER: Final = 16
 
@@ -61,7 +63,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run this seed only")
     parser.add_argument(
-        "--seeds", default="0-99", metavar="A-B", help="run these seeds (default: %(default)s)"
+        "--seeds", default=SEEDS, metavar="A-B", help="run these seeds (default: %(default)s)"
     )
     parser.add_argument(
         "--minutes",
@@ -109,6 +111,10 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Run the seeds; return 1 if a guarantee was broken."""
     parsed = build_parser().parse_args(arguments)
+    check_ending(parsed.trace or "", "plain text")
+    check_ending(parsed.html or "", "a web page", "html")
+    if parsed.seed is not None and (parsed.seeds != SEEDS or parsed.minutes is not None):
+        raise InvalidRequest("--seed runs one seed: leave out --seeds and --minutes")
     settings = Settings(parsed.nodes, parsed.seconds, _kinds(parsed.faults), parsed.workload)
     seeds = [parsed.seed] if parsed.seed is not None else _seeds(parsed.seeds, parsed.minutes)
     begin = time.perf_counter()
@@ -136,7 +142,7 @@ def _kinds(text: str) -> tuple[FaultKind, ...]:
 
 def _seeds(text: str, minutes: float | None) -> Iterator[int] | range:
     first, _, last = text.partition("-")
-    if not first.isdigit() or not (last or first).isdigit():
+    if not first.isdigit() or not (last or first).isdigit() or int(last or first) < int(first):
         raise InvalidRequest(f"invalid seed range {text!r}: expected A-B")
     if minutes is not None:
         return _until(int(first), time.monotonic() + 60 * minutes)

@@ -27,6 +27,7 @@ from quorate.runtime.disk.backup_file import BackupFile
 from quorate.runtime.disk.snapshots import SnapshotMeta
 from quorate.runtime.real.files import RealFiles
 from quorate.runtime.real.ports import RealRandomness
+from quorate.sorting.files.endings import check_ending
 
 LEFT_OUT = (
     "note: a snapshot leaves out maps, databases, topics, znodes and the contents of files: "
@@ -88,6 +89,7 @@ def run(arguments: list[str]) -> int:
     """Run one `quorate snapshot` command."""
     parsed = build_parser().parse_args(arguments)
     if parsed.command == "save":
+        check_ending(parsed.file, "a snapshot")
         return with_client(parsed, lambda client: _save(client, parsed))
     return _status(parsed) if parsed.command == "status" else _restore(parsed)
 

@@ -14,8 +14,11 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import os
+import select
 import shutil
 import signal
+import stat
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -24,7 +27,7 @@ from typing import Final, NoReturn, TextIO
 
 import msgspec
 
-from quorate.cli.exit_codes import EXIT_UNREAD
+from quorate.cli.exit_codes import EXIT_UNREAD, SHORT_HELP
 from quorate.cli.options import add_json, add_tls, client_tls_of, new_parser, size
 from quorate.errors import ConfigurationError
 from quorate.sorting import (
@@ -67,6 +70,7 @@ LINE_OPTIONS: Final = (
     ("b", "ignore-leading-blanks", "ignore leading blanks"),
     ("s", "stable", "keep the order of lines whose fields are equal"),
 )
+PIPE_SECONDS: Final = 1.0
 STDIN: Final = "/dev/stdin"
 STDOUT: Final = "/dev/stdout"
 
@@ -143,6 +147,10 @@ def build_parser() -> argparse.ArgumentParser:
 def run(arguments: list[str]) -> int:
     """Sort, and print a report."""
     parser = build_parser()
+    if "-h" in arguments and _has_input():
+        parser.error(SHORT_HELP)
+    if "--version" in arguments:  # it would be short for --version-sort
+        parser.error("use --version-sort, or quorate --version")
     parsed = parser.parse_intermixed_args(arguments)
     if not parsed.inputs and sys.stdin.isatty():
         parser.error("specify a FILE, or - to read standard input")
@@ -151,6 +159,14 @@ def run(arguments: list[str]) -> int:
     signal.signal(signal.SIGTERM, _interrupt)
     with logging_choices():
         return _check(inputs, parsed) if parsed.check else _sort(inputs, parsed)
+
+
+def _has_input() -> bool:
+    """Return whether standard input is a file or a pipe that has data, or may still get some."""
+    mode = os.fstat(0).st_mode
+    if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode)):
+        return False
+    return not select.select([0], [], [], PIPE_SECONDS)[0] or bool(os.read(0, 1))
 
 
 def _sort(inputs: list[str], parsed: argparse.Namespace) -> int:
@@ -184,6 +200,11 @@ def _check(inputs: list[str], parsed: argparse.Namespace) -> int:
     """Report whether a file is sorted, as `sort -c` does."""
     if len(inputs) > 1:
         raise ConfigurationError("-c checks one file at a time")
+    if parsed.output != "-" or parsed.files != 1 or parsed.json or parsed.engine != LOCAL:
+        raise ConfigurationError(
+            "-c writes nothing, and runs on this machine: leave out -o, --files, --engine and "
+            "--json, or use quorate sort-check"
+        )
     with tempfile.NamedTemporaryFile() as copy:
         path = inputs[0]
         if path == STDIN:
@@ -290,6 +311,7 @@ def format_of(parsed: argparse.Namespace) -> Format | Auto:
     """Return the format that the options name."""
     order = _line_order(parsed)
     keys = _column_keys(parsed.key, order)
+    _check_format(parsed, order)
     match parsed.format:
         case "records":
             return Records(parsed.record_size, *_place(keys or ["0:10"]))
@@ -313,6 +335,19 @@ def format_of(parsed: argparse.Namespace) -> Format | Auto:
             delimiter = parsed.delimiter or ""
             lines = None if keys else order
             return Auto(tuple(keys), delimiter, parsed.header, parsed.quotes, lines)
+
+
+def _check_format(parsed: argparse.Namespace, order: OrderedLines | None) -> None:
+    """Raise ConfigurationError for an option that the format would ignore."""
+    if parsed.record_size != Records().size and parsed.format != "records":
+        raise ConfigurationError("--record-size needs --format records")
+    if parsed.format == "records" and order and (order.keys or order.reverse):
+        raise ConfigurationError("records are sorted by the bytes of their --key, ascending")
+    is_csv = parsed.delimiter or not parsed.header or parsed.quotes is not None
+    if is_csv and parsed.format in ("records", *BY_COLUMNS):
+        raise ConfigurationError(f"-t, --no-header and --quotes are for csv, not {parsed.format}")
+    if parsed.quotes and not parsed.key:
+        raise ConfigurationError("--quotes needs a --key: in lines, quotes are part of the text")
 
 
 def _column_keys(keys: list[str], order: OrderedLines | None) -> list[str]:

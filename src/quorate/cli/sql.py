@@ -78,6 +78,10 @@ def run(arguments: list[str]) -> int:
     for option, needed in (("stale", "save"), ("replace", "load"), ("force", "recover")):
         if getattr(parsed, option) and not getattr(parsed, needed):
             raise InvalidRequest(f"--{option} needs --{needed}")
+    if "" in (parsed.load, parsed.save):
+        raise InvalidRequest("--load and --save need a file")
+    if parsed.list and parsed.database:
+        raise InvalidRequest("--list takes no database: see quorate database info")
     works = (
         (parsed.list, database.list_all),
         (parsed.load, load),
@@ -88,10 +92,10 @@ def run(arguments: list[str]) -> int:
         (parsed.copies is not None, database.set_copies),
     )
     if wanted := [work for is_wanted, work in works if is_wanted]:
-        if parsed.statement or wanted[1:]:
+        if parsed.statement or parsed.csv or wanted[1:]:
             raise InvalidRequest(
                 "--list, --load, --save, --recover, --check, --drop and --copies take no "
-                "statement, and can't be combined"
+                "statement and no --csv, and can't be combined"
             )
         if not parsed.load:
             need_store(parsed.url)

@@ -15,6 +15,7 @@ from quorate.cli.sql_session import progress
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.platforms import file_names
+from quorate.sorting.files.endings import check_ending
 from quorate.store.types import ReadConsistency
 
 UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
@@ -49,6 +50,8 @@ async def load(client: AsyncClient, parsed: argparse.Namespace) -> int:
 
 async def save(client: AsyncClient, parsed: argparse.Namespace) -> int:
     """Write a database to a file, or all databases to a directory."""
+    if not parsed.save.endswith(("/", os.sep)) and not os.path.isdir(parsed.save):  # noqa: ASYNC240, PTH112  nothing else runs
+        check_ending(parsed.save, "a SQLite file")
     known = [each.name for each in await client.list_databases()]
     if parsed.database and parsed.database not in known:
         raise unknown(parsed.database)

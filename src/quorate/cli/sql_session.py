@@ -31,6 +31,7 @@ READING: Final = ("SELECT", "VALUES", "EXPLAIN")
 QUERIES: Final = (*READING, "WITH")
 """Statements that probably only read. They are streamed, unless the node says that they write."""
 WRITING: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
+CHANGING: Final = (*WRITING, "CREATE", "ALTER", "DROP", ".IMPORT")
 ALONE: Final = (*CONTROLS, "PRAGMA", "VACUUM")
 """Statements that mean something else in a transaction."""
 TOGETHER: Final = "quorate_together"
@@ -76,10 +77,13 @@ class Session:
         self._waiting: list[str] = []
         """Statements of a script that are sent together."""
         self._waiting_size = 0
+        self._has_written = False
+        """Whether the open transaction has a statement that may have changed something."""
 
     def run(self, statement: str) -> None:
         """Run a statement or a command, and print the result. Raises QuorateError."""
         word = statement[: len(statement) - len(statement.lstrip(LETTERS))].upper()
+        self._has_written = self.connection.needs_end and (self._has_written or word in CHANGING)
         if word in WRITING and self.connection.needs_end and not self._talks:
             self._add(statement)
             return
@@ -93,12 +97,14 @@ class Session:
                 self._print_summary(rows, changed, time.monotonic() - begun)
 
     def close(self) -> None:
-        """Take back an open transaction."""
+        """Take back an open transaction. Raises InvalidRequest if a script loses writes by it."""
         self._send()
         if self.connection.needs_end:
             self.connection.roll_back()
             if self._talks:
                 print("the open transaction was rolled back")
+            elif self._has_written:
+                raise InvalidRequest("the script ends without COMMIT, so its transaction is undone")
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
@@ -158,6 +164,7 @@ class Session:
                 result = self._execute_revocably(statement)
             else:
                 result = connection.execute(statement)
+                self._has_written |= word in QUERIES
         except KeyboardInterrupt:
             connection.roll_back()
             raise
@@ -202,12 +209,12 @@ class Session:
         function(*arguments)
 
     def _tables(self) -> None:
-        for (name,) in self._ask(
+        found = self._ask(
             f"SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') AND {OWN} "  # noqa: S608  a constant
             "AND name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow') "
             "ORDER BY name"
-        ):
-            self._print(name)
+        )
+        self._print_list(found, "")
 
     def _schema(self, table: str = "") -> None:
         found = self._ask(
@@ -218,11 +225,17 @@ class Session:
         )
         if table and not found:
             raise InvalidRequest(f"there is no table {table}: see .tables")
-        for (text,) in found:
-            self._print(f"{text};")
+        self._print_list(found, ";")
 
-    def _ask(self, text: str, *parameters: str) -> list[tuple[str, ...]]:
-        return list(self.connection.execute(text, parameters))
+    def _ask(self, text: str, *parameters: str) -> Result:
+        return self.connection.execute(text, parameters)
+
+    def _print_list(self, found: Result, end: str) -> None:
+        if self._form is OutputFormat.JSON:
+            print_rows([found], self._form)
+        else:
+            for (text,) in found:
+                self._print(text + end)
 
     def _import(self, path: str, table: str, encoding: str = "") -> None:
         file = CsvFile(str(Path(path).expanduser()), encoding)
@@ -236,6 +249,8 @@ class Session:
             print(visible(f"{done.rows} rows inserted into {table}{note}"), file=sys.stderr)
 
     def _dump(self) -> None:
+        if self._form in (OutputFormat.JSON, OutputFormat.CSV) and not self._talks:
+            raise InvalidRequest(".dump prints SQL: leave out --json and --csv")
         # SQLite is needed only here and on nodes.
         from quorate.sql.client.dumping import dump
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import base64
 import codecs
 import json
 import os
@@ -11,8 +10,9 @@ import re
 import sys
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Final
 
+from quorate.cli.options import json_field
 from quorate.cli.sql_output import visible
 from quorate.cli.standard_input import read_input
 from quorate.client.async_client import AsyncClient
@@ -153,9 +153,11 @@ def _line(message: Message[bytes], arguments: argparse.Namespace) -> bytes:
             "partition": message.partition,
             "offset": message.offset,
             "time_ms": message.time_ms,
-            **_field("key", message.key),
-            **_field("value", message.data),
-            "headers": [{"name": name, **_field("value", data)} for name, data in message.headers],
+            **json_field("key", message.key),
+            **json_field("value", message.data),
+            "headers": [
+                {"name": name, **json_field("value", data)} for name, data in message.headers
+            ],
         }
         return json.dumps(document).encode()
     fields = [each or b"" for each in (message.key, message.data)[not arguments.keys :]]
@@ -163,12 +165,3 @@ def _line(message: Message[bytes], arguments: argparse.Namespace) -> bytes:
         return b"\t".join(fields)
     text = "\t".join(visible(each.decode(errors="backslashreplace")) for each in fields)
     return text.encode(sys.stdout.encoding, "backslashreplace")
-
-
-def _field(name: str, data: bytes | None) -> dict[str, Any]:
-    """Return bytes for JSON; also in Base64, if text can't hold them."""
-    if data is None:
-        return {name: None}
-    text = data.decode(errors="replace")
-    exact = {} if text.encode() == data else {f"{name}_base64": base64.b64encode(data).decode()}
-    return {name: text, **exact}
