@@ -142,7 +142,8 @@ async def _promote(store: ClusterStore, arguments: argparse.Namespace) -> int:
 async def _update(store: ClusterStore, arguments: argparse.Namespace) -> int:
     member = await _find(store, arguments.name)
     await store.change_members(UpdateAddress(member.id, arguments.address))
-    _report(arguments, f"is reached at {arguments.address} now")
+    done = f"the others reach {arguments.name} at {arguments.address} now"
+    print(json.dumps({"name": arguments.name}) if arguments.json else done)
     return 0
 
 
