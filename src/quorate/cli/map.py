@@ -15,14 +15,8 @@ from rich.console import Console
 from rich.progress import Progress, TextColumn
 
 from quorate.cli.connection import with_client
-from quorate.cli.options import (
-    add_command,
-    add_commands,
-    add_connection,
-    add_maps,
-    json_field,
-    new_parser,
-)
+from quorate.cli.options import add_command, add_commands, add_connection, add_maps, new_parser
+from quorate.cli.sql_output import json_field
 from quorate.client.async_client import AsyncClient
 from quorate.dht.client.backup import check_fits, read_about, restore_map, save_map
 from quorate.dht.client.external import ExternalEngine, maps_in

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import base64
 import json
 import logging
 import re
@@ -192,15 +191,6 @@ def add_user(parser: argparse.ArgumentParser) -> None:
 def add_json(parser: argparse.ArgumentParser) -> None:
     """Add the option for output that programs read."""
     parser.add_argument("--json", action="store_true", help="print JSON")
-
-
-def json_field(name: str, data: bytes | None) -> dict[str, Any]:
-    """Return bytes for JSON; also in Base64, if text can't hold them."""
-    if data is None:
-        return {name: None}
-    text = data.decode(errors="replace")
-    exact = {} if text.encode() == data else {f"{name}_base64": base64.b64encode(data).decode()}
-    return {name: text, **exact}
 
 
 TLS_FILES: Final = {

@@ -8,8 +8,9 @@ import os
 import sys
 
 from quorate.cli.connection import with_client
-from quorate.cli.options import add_command, add_commands, add_connection, json_field, new_parser
+from quorate.cli.options import add_command, add_commands, add_connection, new_parser
 from quorate.cli.run_command import EXIT_LOST, SupervisedCommand, need_supervisor, split_command
+from quorate.cli.sql_output import json_field
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest
 from quorate.recipes import Element

@@ -201,10 +201,7 @@ def _check(inputs: list[str], parsed: argparse.Namespace) -> int:
     if len(inputs) > 1:
         raise ConfigurationError("-c checks one file at a time")
     if parsed.output != "-" or parsed.files != 1 or parsed.json or parsed.engine != LOCAL:
-        raise ConfigurationError(
-            "-c writes nothing, and runs on this machine: leave out -o, --files, --engine and "
-            "--json, or use quorate sort-check"
-        )
+        raise ConfigurationError("-c writes nothing: leave out -o, --files, --engine and --json")
     with tempfile.NamedTemporaryFile() as copy:
         path = inputs[0]
         if path == STDIN:

@@ -5,6 +5,7 @@ Users' text stays text: what could control a terminal is shown by its code.
 
 from __future__ import annotations
 
+import base64
 import enum
 import re
 import shutil
@@ -66,6 +67,15 @@ def print_rows(results: Iterable[Result], form: OutputFormat, out: TextIO | None
 def visible(text: str) -> str:
     """Return text in which characters that control a terminal are replaced by their codes."""
     return CONTROLS.sub(_code_of, text)
+
+
+def json_field(name: str, data: bytes | None) -> dict[str, Any]:
+    """Return bytes for JSON; also in Base64, if text can't hold them."""
+    if data is None:
+        return {name: None}
+    text = data.decode(errors="replace")
+    exact = {} if text.encode() == data else {f"{name}_base64": base64.b64encode(data).decode()}
+    return {name: text, **exact}
 
 
 def harmless(text: str, out: TextIO) -> str:

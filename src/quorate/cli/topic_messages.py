@@ -12,8 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
-from quorate.cli.options import json_field
-from quorate.cli.sql_output import visible
+from quorate.cli.sql_output import json_field, visible
 from quorate.cli.standard_input import read_input
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, LimitExceeded
