@@ -115,6 +115,18 @@ def test_a_dump_is_a_script(sql: Sql, name: str, capfd: pytest.CaptureFixture[st
     assert "REFERENCES parent" in other(".schema CHILD").out
 
 
+@pytest.mark.slow
+def test_the_largest_rows_of_a_dump_are_read_back(
+    sql: Sql, name: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    sql("CREATE TABLE t AS SELECT randomblob(15000000), printf('%.20000c', '''') || 'x', x'00'")
+    dump = sql(".dump").out
+    other = Sql(f"{name}-copy", capfd)
+    assert other.script(dump).stderr == ""
+    is_same = other(".dump").out == dump
+    assert is_same
+
+
 def test_files_are_loaded_and_saved(sql: Sql, tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "old.db")) as file:
         file.executescript("CREATE TABLE t(x); INSERT INTO t VALUES (1), (2)")

@@ -213,13 +213,8 @@ def _insert(
             for row in fields
         ]
         try:
-            target.batch(
-                [
-                    (statement, values)
-                    for statement, given in inserts(table, names, rows)
-                    for values in given
-                ]
-            )
+            statements = inserts(table, names, rows)
+            target.batch([(text, values) for text, given in statements for values in given])
         except StatementFailed as error:
             raise StatementFailed(
                 f"{file.path}, lines {first} to {last}: {error}", error.code

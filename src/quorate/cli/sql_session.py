@@ -18,6 +18,7 @@ from quorate.cli.csv_file import CsvFile
 from quorate.cli.sql_connection import ShellConnection
 from quorate.cli.sql_import import import_file
 from quorate.cli.sql_output import OutputFormat, harmless, print_rows, visible
+from quorate.cli.sql_statements import with_parameters
 from quorate.client.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest, StatementFailed
 from quorate.platforms.file_names import split_words
@@ -130,7 +131,7 @@ class Session:
         connection = self.connection
         connection.execute(f"SAVEPOINT {TOGETHER}")
         try:
-            results = connection.batch(statements)
+            results = connection.batch(map(with_parameters, statements))
         except (StatementFailed, InvalidRequest) as failure:
             if not connection.in_transaction or getattr(failure, "code", 0) == BUSY:
                 raise
@@ -138,7 +139,7 @@ class Session:
             connection.execute(f"ROLLBACK TO {TOGETHER}")
             for statement in statements:
                 try:
-                    print_rows([connection.execute(statement)], self._form)
+                    print_rows([connection.execute(*with_parameters(statement))], self._form)
                 except StatementFailed as error:
                     shown = " ".join(statement.rstrip(";").split())
                     shown = f"{shown[:SHOWN]}..." if len(shown) > SHOWN else shown

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
+from typing import Final
 
-from quorate.sql.lexer import OPAQUE_OR_SEMICOLON, TRIGGER, skip_space
+from quorate.sql.lexer import OPAQUE, OPAQUE_OR_SEMICOLON, TRIGGER, skip_space, unquoted
+
+LONG: Final = 16 * 1024
+LITERAL: Final = re.compile(rf"\b[xX]'((?:[0-9a-fA-F]{{2}})*+)'|('[^']*+')++|{OPAQUE.pattern}")
 
 
 class Statements:
@@ -59,6 +64,19 @@ class Statements:
         if not TRIGGER.match(self._text, begin):
             return True
         return sqlite3.complete_statement(self._text[begin:end])
+
+
+def with_parameters(statement: str) -> tuple[str, list[str | bytes]]:
+    """Turn the long literals of a write into parameters: megabytes of SQL would stall a node."""
+    values: list[str | bytes] = []
+
+    def replace(found: re.Match[str]) -> str:
+        if len(found[0]) < LONG or not found.lastindex:
+            return found[0]
+        values.append(bytes.fromhex(found[1]) if found[1] else unquoted(found[0]))
+        return "? "
+
+    return statement if len(statement) < LONG else LITERAL.sub(replace, statement), values
 
 
 def without_comments(text: str) -> str:
