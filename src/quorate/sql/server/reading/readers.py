@@ -23,7 +23,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.runtime.ports import Background
 from quorate.sql.requests import RunStatements
 from quorate.sql.server.statements.brief import STATEMENTS_MAX, NotBriefError
-from quorate.sql.server.statements.connection import NOT_CACHED, UserConnection
+from quorate.sql.server.statements.connection import UserConnection, is_cached
 from quorate.sql.server.statements.errors import (
     NeedsWriterError,
     TooSlowError,
@@ -163,7 +163,7 @@ class Reader:
     ) -> Outcome | TooSlowError:
         # A single statement reads one state by itself, unless it is judged by the schema first.
         statements = query.request.statements
-        shares = len(statements) > 1 or any(NOT_CACHED.search(each.text) for each in statements)
+        shares = len(statements) > 1 or not all(is_cached(each.text) for each in statements)
         try:
             if shares:
                 connection.own("BEGIN")

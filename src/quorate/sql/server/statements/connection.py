@@ -52,6 +52,7 @@ from quorate.sql.server.statements.interruption import NEVER, Interruption, Stop
 from quorate.sql.server.statements.rules import STATE_TABLE, Kind, Rules
 from quorate.sql.server.statements.scripts import ScriptResult
 from quorate.sql.server.statements.temporary import TemporaryObjects
+from quorate.sql.server.statements.text_search import AnyOf, whole_word
 from quorate.sql.server.statements.visible_schema import MENTION, VisibleSchema, restored
 from quorate.sql.settings import NO_TRIGGERS
 
@@ -65,13 +66,15 @@ LOG_BYTES_KEPT: Final = 64 * 1024 * 1024
 VALUE_BYTES: Final = 16
 """What a value takes at least."""
 
-NOT_CACHED: Final = re.compile(
-    r"\b(pragma|create|drop|alter|analyze|reindex)\b|pragma_|;\s*\S", re.IGNORECASE
+NOT_CACHED: Final = AnyOf(
+    *map(whole_word, ("pragma", "create", "drop", "alter", "analyze", "reindex")),
+    "pragma_",
+    r";\s*\S",
 )
 """Texts that are prepared anew for each run. What these statements do depends on the schema, and
 SQLite prepares a cached one again only after the rules have judged it. Run them in a transaction,
 so that the schema stays the same."""
-UNUSUAL: Final = re.compile(f"{NOT_CACHED.pattern}|{MENTION.pattern}", re.IGNORECASE)
+UNUSUAL: Final = AnyOf(*NOT_CACHED.patterns, *MENTION.patterns)
 SEVERAL: Final = re.compile(r";\s*\S")
 """Finds texts that may have several statements."""
 TEXT_KEPT: Final = 2_000
@@ -254,7 +257,7 @@ class UserConnection:
 
     def _run_unusual(self, statement: Statement, rows: list[Any], room: int) -> tuple[int, int]:
         """Do the same for a statement that is about the schema, or for several."""
-        text, lists = statement.text, MENTION.search(statement.text) is not None
+        text, lists = statement.text, MENTION.search(statement.text)
         # Looking would fix the state that a private transaction sees. The rules guard that one.
         if self.recorder.capture is not None or not self.private:
             self.own(RELOAD_SCHEMA)
@@ -568,7 +571,17 @@ class UserConnection:
 
 @lru_cache(maxsize=1_024)
 def _is_usual(text: str) -> bool:
-    return not is_vacuum(text) and UNUSUAL.search(text) is None
+    return not is_vacuum(text) and not UNUSUAL.search(text)
+
+
+@lru_cache(maxsize=1_024)
+def _is_short_and_cached(text: str) -> bool:
+    return not NOT_CACHED.search(text)
+
+
+def is_cached(text: str) -> bool:
+    """Return False for the texts that `NOT_CACHED` finds."""
+    return _is_short_and_cached(text) if len(text) < TEXT_KEPT else not NOT_CACHED.search(text)
 
 
 def _size_of(row: Sequence[Value]) -> int:

@@ -16,12 +16,13 @@ import apsw
 from quorate.sql.entry import Value
 from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.statements.table_names import Tokens, statements_in
+from quorate.sql.server.statements.text_search import AnyOf
 
 Row: TypeAlias = tuple[Value, ...]
 Ask: TypeAlias = Callable[[str], list[Row]]
 
 PREFIX: Final = "quorate_visible_"
-MENTION: Final = re.compile(r"sqlite_master|sqlite_schema|table_list", re.IGNORECASE)
+MENTION: Final = AnyOf("sqlite_master", "sqlite_schema", "table_list")
 """Finds the statements that may show own tables."""
 _LISTS: Final = ("sqlite_master", "sqlite_schema", "pragma_table_list")
 _READERS: Final = ("select", "values", "with", "insert", "replace", "update", "delete")
