@@ -144,3 +144,10 @@ def test_a_damaged_fence_file_refuses_all_writes(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="highest token"):
         fenced_write(path, b"new", 8)
     assert path.read_bytes() == b"old"
+
+
+def test_a_file_on_nfs_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.platforms.machine._mounts", lambda: [(tmp_path, "nfs4")])
+    with pytest.raises(ConfigurationError, match="NFS"):
+        fenced_write(tmp_path / "report", b"", 1)
+    assert not list(tmp_path.iterdir())

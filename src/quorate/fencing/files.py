@@ -16,6 +16,7 @@ from quorate.errors import ConfigurationError, StaleToken
 from quorate.fencing.fence import check_names
 from quorate.platforms import syncs
 from quorate.platforms.file_locks import open_locked
+from quorate.platforms.machine import file_system_of
 
 
 def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
@@ -23,11 +24,16 @@ def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
 
     Blocks the thread while another process or thread writes this file with this function. Raises
     StaleToken if a higher token was accepted before, ConfigurationError if the file with the token
-    is damaged, and OSError for disk errors. Even then the file is complete, either the old or the
-    new one.
+    is damaged or on NFS, and OSError for disk errors. Even then the file is complete, either the
+    old or the new one.
     """
     target = Path(path).resolve()
     check_names(target.name, token)
+    if file_system_of(target.parent) in ("nfs", "nfs4"):
+        raise ConfigurationError(
+            f"{target} is on NFS, where a paused writer can lose its lock and still write: use a "
+            "local disk"
+        )
     with _alone(target):
         fence = _beside(target, ".fence")
         highest = _highest(fence)

@@ -22,35 +22,15 @@ The behaviour with concurrent transactions:
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.errors import ConfigurationError, InvalidRequest, StaleToken
 from quorate.fencing.fence import check_names
 from quorate.runtime.interpreter.callbacks import plain_function
 
-# What a fence says to a database: one small table of statements.
-#
-# Every dialect does the same in two statements. The first raises the fence and never lowers it:
-# a first token is inserted, an older row becomes the greater of both; either way the row is
-# locked until the transaction ends. The second reads what it came to. The token was let in if
-# that is the token itself. No row count decides, since drivers count rows that did not change
-# differently.
-#
-# The second one also reports whether the transaction of the first is still open: outside of one the
-# lock is gone already, and the guarded write would stand alone.
-#
-# What concurrency does to it:
-#
-# - PostgreSQL, READ COMMITTED: the first statement waits for another's row and then sees it as it
-#   was committed. REPEATABLE READ and above: it fails with a serialization error if the row changed
-#   since the transaction's snapshot. The second sees the row that the first has locked.
-# - MariaDB and MySQL, every level: the first statement changes the newest row, not the snapshot's;
-#   the second has to say FOR UPDATE, since a plain read would see the snapshot's.
-# - SQLite: the first statement takes the one write lock of the file; a transaction that had read
-#   before another's commit gets SQLITE_BUSY.
-
 TABLE: Final = "quorate_fences"
+ER_SP_DOES_NOT_EXIST: Final = 1305
 TABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*)?")
 
 
@@ -107,8 +87,8 @@ DIALECTS: Final[dict[str, Statements]] = {
     "mysql": Statements(
         create=_MYSQL_CREATE,
         lift=_MYSQL_LIFT,
-        # MySQL can't tell whether a transaction is open.
-        read="SELECT token, 1 FROM {table} WHERE resource = {resource} FOR UPDATE",
+        # With autocommit, only `has_savepoints` can tell whether a transaction is open.
+        read="SELECT token, @@autocommit = 0 FROM {table} WHERE resource = {resource} FOR UPDATE",
     ),
 }
 
@@ -162,7 +142,7 @@ class SqlFence:
         resource, token = PLACEHOLDERS[paramstyle]
         self._statements = statements_of(dialect).filled(table, resource, token)
         self._by_name = paramstyle in {"named", "pyformat"}
-        self._in_sqlite = dialect == "sqlite"
+        self._dialect = dialect
 
     def create(self, cursor: Cursor) -> None:
         """Create the table if it does not exist. MariaDB and MySQL commit an open transaction."""
@@ -182,12 +162,27 @@ class SqlFence:
         execute(self._statements.read, self._parameters(resource=resource))
         row = cursor.fetchone()
         highest, is_open = row.values() if isinstance(row, Mapping) else row
-        if self._in_sqlite:
+        if self._dialect == "sqlite":
             is_open = cursor.connection.in_transaction
+        elif self._dialect == "mysql":
+            is_open = is_open or has_savepoints(execute)
         check_stored_token(resource, token, highest=highest, is_open=is_open)
 
     def _parameters(self, **values: str | int) -> Any:
         return values if self._by_name else tuple(values.values())
+
+
+def has_savepoints(execute: Callable[[str], object]) -> bool:
+    """Return whether a savepoint outlasts its statement. In MySQL, only a transaction's does."""
+    execute("SAVEPOINT quorate_fence")
+    try:
+        execute("RELEASE SAVEPOINT quorate_fence")
+    except Exception as error:
+        cause = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's error
+        if ER_SP_DOES_NOT_EXIST in (*cause.args[:1], getattr(cause, "errno", None)):
+            return False
+        raise
+    return True
 
 
 def check_stored_token(resource: str, token: int, *, highest: int, is_open: object) -> None:

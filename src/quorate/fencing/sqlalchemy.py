@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.fencing.fence import check_names
-from quorate.fencing.sql import TABLE, check_stored_token, statements_of
+from quorate.fencing.sql import TABLE, check_stored_token, has_savepoints, statements_of
 from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 
 try:
@@ -59,6 +59,8 @@ class SqlAlchemyFence:
         if dialect == "sqlite":
             driver = connection.connection.driver_connection
             is_open = driver is not None and driver.in_transaction
+        elif dialect == "mysql":
+            is_open = is_open or has_savepoints(connection.exec_driver_sql)
         check_stored_token(resource, token, highest=highest, is_open=is_open)
 
 
