@@ -6,6 +6,8 @@ import pytest
 from tests.gateways.kafka.wire import LONG_MS, Wire, batch, values_of
 from tests.waiting import until
 
+from quorate.codecs.kafka import batches
+from quorate.codecs.kafka.compression import GZIP
 from quorate.codecs.kafka.error_codes import ErrorCode
 
 pytestmark = pytest.mark.system
@@ -88,3 +90,16 @@ def test_offsets_are_found_by_time_and_records_are_deleted(wire: Wire, topic: st
     assert [wire.fetch(topic, offset).error_code for offset in (1, 2, 3, 4)] == [1, 0, 0, 1]
     epochs = [{"topic": topic, "partitions": [{"partition": 0, "leader_epoch": 0}]}]
     assert wire.ask("OffsetForLeaderEpoch", topics=epochs).topics[0].partitions[0].end_offset == 3
+
+
+@pytest.mark.parametrize("fault", ["length of the value", "trailing bytes", "compression"])
+def test_a_batch_with_malformed_records_is_rejected(wire: Wire, topic: str, fault: str) -> None:
+    good = batch(b"abc")
+    header, records = batches.header_of(good), good[batches.HEADER_BYTES :]
+    bad = {
+        "length of the value": batches.assemble(header, records.replace(b"\x06abc", b"\x20abc")),
+        "trailing bytes": batches.assemble(header, records + b"\0"),
+        "compression": batches._with_header(header._replace(attributes=GZIP), records),
+    }[fault]
+    assert wire.produce(topic, bad).error_code == ErrorCode.INVALID_RECORD
+    assert wire.produce(topic, good).base_offset == 0

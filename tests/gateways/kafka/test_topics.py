@@ -107,3 +107,8 @@ def test_configs_follow_what_our_own_clients_have_changed() -> None:
     assert configs_of(TopicSettings(labels=labels)) == {}
     changed = TopicSettings(keep_ms=9, compact=True, labels=labels)
     assert configs_of(changed) == {"cleanup.policy": "compact,delete", "retention.ms": "9"}
+
+
+def test_configs_of_another_clusters_brokers_and_formats_are_ignored() -> None:
+    given = {"message.format.version": "3.0-IV1", "leader.replication.throttled.replicas": "0:1"}
+    assert settings_of(given) == settings_of({})

@@ -24,6 +24,10 @@ FIRST_GUESS: Final = 64 * 1024
 _LENGTH: Final = struct.Struct(">I")
 
 
+class UnpackError(ValueError):
+    """Compressed records are damaged, or too large."""
+
+
 def compress(codec: int, data: bytes) -> bytes:
     """Return the compressed form of a batch's records."""
     if codec == GZIP:
@@ -62,7 +66,7 @@ def decompress(codec: int, data: bytes, limit: int) -> bytes:
 
 
 def _refusal(limit: int) -> ValueError:
-    return ValueError(f"its compressed records are damaged, or take more than {limit} bytes")
+    return UnpackError(f"its compressed records are damaged, or take more than {limit} bytes")
 
 
 def _gunzip(data: bytes, limit: int) -> bytes:

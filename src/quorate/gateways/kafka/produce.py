@@ -28,6 +28,7 @@ from quorate.errors import PermissionDenied, QuorateError
 from quorate.gateways.kafka.callers import Call, Caller, Right
 from quorate.gateways.kafka.catalog import Catalog, Topics
 from quorate.gateways.kafka.errors import data_error, partition_code
+from quorate.gateways.kafka.records import why_malformed
 from quorate.gateways.kafka.transactional_produce import ADDS_PARTITIONS_FROM, OpenPartitions
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.sender import SEQUENCES
@@ -179,6 +180,8 @@ class ProducePipeline:
             result.error_code = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
         elif len(batch) > BATCH_BYTES_MAX:
             result.error_code = ErrorCode.MESSAGE_TOO_LARGE
+        elif reason := why_malformed(batch, header):
+            result.error_code, result.error_message = ErrorCode.INVALID_RECORD, reason
         else:
             shard, partition = place
             if shard not in self._queues:

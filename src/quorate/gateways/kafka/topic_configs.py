@@ -1,7 +1,7 @@
 """Translates between the configs of Kafka's topics and `TopicSettings`.
 
 A config is honoured, or changes nothing that a client can see and is kept as a label, or has only
-some values that are true here. All else is refused.
+some values that are true here. All else is refused, except for `IGNORED`.
 """
 
 from __future__ import annotations
@@ -99,11 +99,20 @@ CONFIGS: Final = {
     "segment.ms": Config(LONG, "604800000", 1),
     "unclean.leader.election.enable": Config(BOOLEAN, "false", allowed=_TRUTH),
 }
+IGNORED: Final = frozenset(
+    (
+        "follower.replication.throttled.replicas",
+        "leader.replication.throttled.replicas",
+        "message.downconversion.enable",
+        "message.format.version",
+    )
+)
+"""They name another cluster's brokers, or formats before Kafka 4. MirrorMaker may copy them."""
 
 
 def settings_of(given: Mapping[str, str]) -> TopicSettings:
     """Return the settings of a topic with these configs. Raises RefusedError."""
-    configs = {name: _parsed(name, value) for name, value in given.items()}
+    configs = {name: _parsed(name, value) for name, value in given.items() if name not in IGNORED}
     values = {name: config.default for name, config in CONFIGS.items()} | configs
 
     def limit(name: str) -> int:
