@@ -44,6 +44,7 @@ class PutKeys(msgspec.Struct, frozen=True, array_like=True, tag=200):
     upto: int = 0
     """They get no greater one than this, or the answer is `PutTooLate`; 0: any. Older nodes ignore
     both fields."""
+    epoch: int = 0
 
 
 class GetKeys(msgspec.Struct, frozen=True, array_like=True, tag=201):
@@ -68,6 +69,7 @@ class ChangeKey(msgspec.Struct, frozen=True, array_like=True, tag=202):
     expected: tuple[bytes | None] | None = None
     """The value that the encoded key must have for the write to happen; None: any value."""
     move: int = 0
+    epoch: int = 0
 
 
 class UpdateKey(msgspec.Struct, frozen=True, array_like=True, tag=218):
@@ -82,6 +84,7 @@ class UpdateKey(msgspec.Struct, frozen=True, array_like=True, tag=218):
     form: ValueEncoding
     shape: bytes = b""
     """What the new value must look like (`dht.shapes`). Older nodes skip this field."""
+    epoch: int = 0
 
 
 class ResolveKey(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=205):
@@ -140,6 +143,7 @@ class JoinKey(msgspec.Struct, frozen=True, array_like=True, tag=219):
     level: MapConsistency
     encoded_key: bytes
     state: bytes
+    epoch: int = 0
 
 
 class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag=220):
@@ -182,7 +186,12 @@ class DropMap(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=222):
     id: int
     prefix: bytes
     move: int = 0
+    epoch: int = 0
 
+
+FencedWrite: TypeAlias = PutKeys | ChangeKey | UpdateKey | JoinKey | DropMap
+"""The writes that clients send again. If the map was dropped after their `epoch`, the answer is
+`DroppedSince`. Older clients send no epoch, and older nodes ignore it."""
 
 MapRequest: TypeAlias = (
     PutKeys
@@ -369,6 +378,13 @@ class MapDropped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=224
     epoch: int
 
 
+class DroppedSince(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=226):
+    """A write was not made: its map may have been dropped after its epoch. This is the new one."""
+
+    id: int
+    epoch: int
+
+
 MapResponse: TypeAlias = (
     KeysPut
     | PutTooLate
@@ -380,5 +396,6 @@ MapResponse: TypeAlias = (
     | ChangedKeys
     | MapsListed
     | MapDropped
+    | DroppedSince
     | Failed
 )

@@ -8,6 +8,8 @@ from tests.conformance.kinds.kind import Kind, on_keys, restoring
 
 from quorate import AsyncClient, MapWrites
 from quorate.backup.backups import Backups
+from quorate.dht.keys import SERIAL, map_prefix
+from quorate.dht.requests import DropMap
 
 KEYS = range(8)
 """A map has several keys, so that every node is the first owner of some."""
@@ -35,6 +37,14 @@ async def swap_entry(client: AsyncClient, name: str) -> None:
     await client.map(name, writes=MapWrites.SERIAL).compare_and_set(0, b"new", b"late")
 
 
+async def send_drop(client: AsyncClient, name: str) -> None:
+    """Send only the last request of `drop`."""
+    prefix = map_prefix(name, SERIAL)
+    await client.map(name, writes=MapWrites.SERIAL)._encoded_keys.router.ask(
+        partial(DropMap, prefix=prefix)
+    )
+
+
 async def list_maps(client: AsyncClient) -> list[str]:
     return [each.name for each in await client.list_maps()]
 
@@ -44,6 +54,7 @@ def map_kind(name: str, writes: MapWrites) -> Kind:
     conditional = {"removal": lambda client, name: client.map(name, writes=writes).delete(0)}
     if writes is MapWrites.SERIAL:
         conditional["failed comparison"] = swap_entry
+        conditional["drop"] = send_drop
     permission, restore = partial(on_keys, "maps/"), restoring(Backups.restore_map)
     return Kind(name, *calls, list_maps, permission, "maps", restore, conditional)
 

@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import Any
+from urllib.parse import urlsplit
 
 import cassandra
 import pymongo
 import pytest
 from tests.dht.engines.places import Places, once_answered
+from tests.late_relay import LateRelay
 
 from quorate import (
     AsyncClient,
@@ -174,6 +176,34 @@ def test_mongodb_makes_a_change_once_whose_connection_breaks(places: Places) -> 
         assert await stock.get_entry("tea") == (3, version)
 
     with_two_clients(places.new("mongodb"), body)
+
+
+def test_mongodb_reports_no_failed_comparison_that_a_late_copy_can_undo(places: Places) -> None:
+    url = urlsplit(places.new("mongodb"))
+
+    async def main() -> None:
+        async with (
+            LateRelay(url.port).running() as relay,
+            AsyncClient("memory:", maps=url.geturl(), timeout=30) as direct,
+            AsyncClient(
+                "memory:",
+                maps=f"mongodb://127.0.0.1:{relay.port}{url.path}?directConnection=true",
+                timeout=30,
+            ) as relayed,
+        ):
+            stock, other = (
+                each.map("stock", values=int, writes=MapWrites.SERIAL) for each in (relayed, direct)
+            )
+            await stock.put("tea", 1)
+            relay.trap = b"$cond"
+            with pytest.raises(OutcomeUnknown):
+                await stock.compare_and_set("tea", 2, 3)
+            await other.put("tea", 2)
+            await relay.deliver()
+            assert await other.get("tea") == 3
+            assert not await stock.compare_and_set("tea", 7, 8)
+
+    asyncio.run(main())
 
 
 def test_a_write_that_no_majority_of_mongodb_confirms_has_an_unknown_outcome(

@@ -21,6 +21,7 @@ from quorate import (
     MapWrites,
 )
 from quorate.dht import functions
+from quorate.dht.keys import encoded_key_of
 from quorate.runtime.real.ports import real_ports
 
 SERIAL = MapWrites.SERIAL
@@ -160,3 +161,17 @@ def test_a_node_runs_only_allowed_functions(tmp_path: Path) -> None:
 def test_a_node_does_not_start_with_an_invalid_function_path(path: str) -> None:
     with pytest.raises(ConfigurationError, match=r"can't load the function|not a function"):
         functions.FunctionAllowlist([path])
+
+
+def test_an_update_keeps_the_expiry_of_its_entry() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            stock = client.map("stock", values=int, writes=SERIAL)
+            await stock.put("apples", 10, ttl=600)
+            key = encoded_key_of(stock._prefix, "apples")
+            before = await stock._encoded_keys.get(key, None)
+            await stock.update("apples", take, 3)
+            after = await stock._encoded_keys.get(key, None)
+            assert after.expires_ms == before.expires_ms > 0
+
+    asyncio.run(main())

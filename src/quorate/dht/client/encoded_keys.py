@@ -11,6 +11,7 @@ from quorate.dht.client.changes import Item, KeyT, MapChange, Value, changes
 from quorate.dht.client.listing import drop_map
 from quorate.dht.client.plain_puts import PlainPuts
 from quorate.dht.client.router import Router
+from quorate.dht.client.routes import Make
 from quorate.dht.functions import ValueEncoding
 from quorate.dht.keys import PLAIN, SERIAL
 from quorate.dht.requests import (
@@ -332,13 +333,25 @@ class SerialKeyClient(NodeKeyClient):
         make: Callable[[int, Operation], ChangeKey | UpdateKey],
         until: float,
     ) -> KeyChanged:
+        doubts: list[None] = []
+
+        async def ask(make: Make) -> KeyChanged:
+            answer = await self.router.ask(make, until, lambda: doubts.append(None))
+            assert isinstance(answer, KeyChanged)
+            return answer
+
         try:
-            answer = await self.router.ask(lambda number: make(number, operation), until)
-        except OutcomeUnknown as error:
+            answer = await ask(lambda number: make(number, operation))
+            # A change that writes nothing leaves no outcome, so an earlier attempt could still run.
+            is_open = doubts and not answer.applied
+            if is_open and (await ask(lambda at: ResolveKey(at, operation, encoded_key))).applied:
+                answer = await ask(lambda number: make(number, operation))
+        except QuorateError as error:
+            if not doubts and not isinstance(error, OutcomeUnknown):
+                raise
             raise ChangeUnknown(
                 str(error), encoded_key, operation.caller, operation.number
             ) from error
-        assert isinstance(answer, KeyChanged)
         return answer
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final, cast
 
+from quorate.dht.client.bulk_order import BulkOrder
 from quorate.dht.client.codecs import Codec, Value
 from quorate.dht.client.encoded_keys import EncodedKeyClient, NodeKeyClient
 from quorate.dht.client.engine import MapEngine
@@ -31,6 +32,7 @@ class MapClient:
     def __init__(self, engine: MapEngine) -> None:
         self.engine: MapEngine = engine
         self._near: dict[str, NearKeyClient] = {}
+        self._order = BulkOrder()
 
     @property
     def capabilities(self) -> MapCapabilities:
@@ -46,14 +48,14 @@ class MapClient:
             _require("near_cache", near_cache, NearCache)
         encoded_keys = self.key_client(PLAIN if writes is MapWrites.PLAIN else SERIAL)
         if near_cache is None:
-            return Map(encoded_keys, name, codec)
+            return Map(encoded_keys, name, codec, self._order)
         if writes is not MapWrites.PLAIN:
             raise InvalidRequest("a serial map can't have a near cache: reads must ask the nodes")
         if name not in self._near:
             router = self.engine.nodes("near cache")
             prefix = map_prefix(name, PLAIN)
             self._near[name] = NearKeyClient(encoded_keys, router, prefix, near_cache)
-        return Map(self._near[name], name, codec)
+        return Map(self._near[name], name, codec, self._order)
 
     def merging_map(self, name: str) -> MergingMap[Key]:
         """Return a merging map."""

@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 import msgspec
 
 from quorate.dht.client.batches import Write, in_batches
+from quorate.dht.client.bulk_order import BulkOrder
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.codecs import Codec, decodes_to, form_of, is_canonical, shape_for
 from quorate.dht.client.encoded_keys import EncodedKeyClient
@@ -50,12 +51,19 @@ class Map(Generic[KeyT, Value]):
     UnsupportedByEngine.
     """
 
-    def __init__(self, encoded_keys: EncodedKeyClient, name: str, codec: Codec[Value]) -> None:
+    def __init__(
+        self,
+        encoded_keys: EncodedKeyClient,
+        name: str,
+        codec: Codec[Value],
+        order: BulkOrder | None = None,
+    ) -> None:
         if not name:
             raise InvalidRequest("the name of a map can't be empty")
         self.name: str = name
         self._encoded_keys = encoded_keys
         self._codec = codec
+        self._order = order or BulkOrder()
         self._prefix = map_prefix(name, encoded_keys.kind)
 
     @overload
@@ -100,13 +108,15 @@ class Map(Generic[KeyT, Value]):
         consistency: MapConsistency | None = None,
     ) -> Version:
         """Write a key. It expires `ttl` seconds from now, or `max_idle` seconds after a read."""
-        return await self._encoded_keys.put(self._write(key, value, ttl, max_idle), consistency)
+        write = self._write(key, value, ttl, max_idle)
+        await self._order.wait(write[0])
+        return await self._encoded_keys.put(write, consistency)
 
     async def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a key, if it exists."""
-        return await self._encoded_keys.put(
-            (encoded_key_of(self._prefix, key), None, 0, 0), consistency
-        )
+        encoded_key = encoded_key_of(self._prefix, key)
+        await self._order.wait(encoded_key)
+        return await self._encoded_keys.put((encoded_key, None, 0, 0), consistency)
 
     async def pop(self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.
@@ -139,6 +149,7 @@ class Map(Generic[KeyT, Value]):
 
     async def _replace(self, write: Write, expected: bytes | None) -> bool:
         """Write a key if its value is as expected. Plain maps can't tell, and always write."""
+        await self._order.wait(write[0])
         if self._encoded_keys.kind == SERIAL:
             return await self._encoded_keys.compare_and_set(write, expected)
         await self._encoded_keys.put(write, None)
@@ -183,6 +194,7 @@ class Map(Generic[KeyT, Value]):
         before = None if expected is None else self._encode(expected)
         after = None if new is None else self._encode(new)
         write = encoded_key_of(self._prefix, key), after, _milliseconds("ttl", ttl), 0
+        await self._order.wait(write[0])
         # Nodes compare bytes. If these differ, the value may still be equal.
         stored = before
         while not await self._encoded_keys.compare_and_set(write, stored):
@@ -200,13 +212,14 @@ class Map(Generic[KeyT, Value]):
         """Run a function on a key's entry, on a node, and return its result.
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
-        (`--map-function`). Each update takes effect exactly once. Only for serial maps; raises
-        `InvalidRequest` for others, when the function raises an error, and when its value does not
-        have the map's type.
+        (`--map-function`). Each update takes effect exactly once, and keeps the entry's expiry.
+        Only for serial maps; raises `InvalidRequest` for others, when the function raises an
+        error, and when its value does not have the map's type.
         """
         path = _path(function)
         encoded_key, packed = encoded_key_of(self._prefix, key), encode_arguments(arguments)
         form, shape = form_of(self._codec), shape_for(self._codec)
+        await self._order.wait(encoded_key)
         result = await self._encoded_keys.update(encoded_key, path, packed, form, shape)
         return msgspec.msgpack.decode(result)
 
@@ -272,8 +285,12 @@ class Map(Generic[KeyT, Value]):
         if not hasattr(items, "items"):
             raise InvalidRequest(f"put_many(): items must be a dict, not a {type(items).__name__}")
         writes = [self._write(key, value, ttl, max_idle) for key, value in items.items()]
-        for batch in in_batches(writes):
-            await self._encoded_keys.put_many(batch, consistency)
+        batches = list(in_batches(writes))
+        # A single batch of a plain map is queued at once, which keeps its order.
+        is_slow = len(batches) > 1 or self._encoded_keys.kind == SERIAL or self._order.queues
+        async with self._order.holding([each[0] for each in writes] if is_slow else ()):
+            for batch in batches:
+                await self._encoded_keys.put_many(batch, consistency)
 
     @whole_or_error
     async def items(

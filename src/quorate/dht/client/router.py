@@ -9,8 +9,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from quorate.dht.client.drop_fence import DropFence
 from quorate.dht.client.routes import Make, Routes, key_in, retry_of
-from quorate.dht.requests import AskMaps, MapResponse, MapsStatus
+from quorate.dht.requests import AskMaps, FencedWrite, MapResponse, MapsStatus
 from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
 from quorate.errors import QuorateError
@@ -49,10 +50,10 @@ class Router(Protocol):
         """Return the `until` of a call that begins now, for one that has several requests."""
         return asyncio.get_running_loop().time() + self.timeout
 
-    async def ask(self, make: Make, until: float = 0.0) -> MapResponse:
+    async def ask(self, make: Make, until: float = 0.0, on_doubt: OnDoubt = None) -> MapResponse:
         """Return the answer. Raises the nodes' refusals, Unavailable, and OutcomeUnknown."""
         answer: MapResponse | QuorateError = await result_of(
-            partial(self.submit, make, until=until)
+            partial(self.submit, make, until=until, on_doubt=on_doubt)
         )
         if isinstance(answer, QuorateError):
             raise answer
@@ -89,6 +90,7 @@ class NodeRouter(Router):
         self._routes = Routes()
         self._routes_until = 0.0
         self._partitions = 0
+        self._fence = DropFence(pool)
 
     def submit(self, make: Make, done: Done, until: float = 0.0, on_doubt: OnDoubt = None) -> None:
         """Send a request; `done` gets the answer or the error."""
@@ -98,9 +100,11 @@ class NodeRouter(Router):
             self.scope.clean_up(self._find_routes(), "map-routes")
         request = make(0)
         route = AnyNode(self._routes.address_of(key_in(request)))
-        self._pool.submit(
-            route, make, done, retry=retry_of(request), until=until, on_doubt=on_doubt
-        )
+        if isinstance(request, FencedWrite):
+            self._fence.submit(route, make, done, until or now + self.timeout, on_doubt)
+        else:
+            retry = retry_of(request)
+            self._pool.submit(route, make, done, retry=retry, until=until, on_doubt=on_doubt)
 
     def take_line(self, encoded_key: bytes) -> OpenLine | None:
         """Return the direct line to a key's first owner, if it is free. Any thread may call it."""
@@ -140,5 +144,7 @@ class NodeRouter(Router):
             ring = await self._pool.call(AnyNode(), AskRing)
             members = await self._pool.call(AnyNode(), AskMembers)
             if ring.view:
-                self._routes.learn(decode_view(ring.view), members.members)
+                view = decode_view(ring.view)
+                self._routes.learn(view, members.members)
+                self._fence.epoch = view.epoch
                 self._routes_until = self._now() + ROUTES_SECONDS

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.dht.keys import map_of, past
+from quorate.dht.requests import DropMap, FencedWrite, PutKeys
 from quorate.dht.server.pieces import pairs_under
 from quorate.runtime.concurrency.tasks import end_of
 from quorate.runtime.disk.storage import LOCAL, SLICE, Change, Storage
@@ -52,6 +53,8 @@ class DroppingStorage:
         self.last_drop = int.from_bytes(storage.get(APPLIED) or b"")
         """The epoch of the last drop of any map."""
         self._epochs: dict[bytes, int] = {}
+        self._forgotten = self.last_drop
+        """The epoch of the last drop that is not in `_epochs`."""
         self._pending: dict[bytes, set[bytes]] = {}
         """By map that has old records: the partitions where new ones have replaced these."""
         for key in self._keys(PENDING):
@@ -115,13 +118,23 @@ class DroppingStorage:
         self._epochs.pop(drop.prefix, None)
         self._epochs[drop.prefix] = drop.epoch
         if len(self._epochs) > REMEMBERED_MAX:
-            del self._epochs[next(iter(self._epochs))]
+            self._forgotten = self._epochs.pop(next(iter(self._epochs)))
         applied = (APPLIED, drop.epoch.to_bytes(8))
         self._storage.write([*notes, (PENDING + drop.prefix, b"1"), applied], done)
 
     def dropped_since(self, key: bytes, epoch: int) -> bool:
         """Return whether a key's map was dropped after an epoch that this process has used."""
         return self.last_drop > epoch and self._epochs.get(map_of(key[PREFIX_BYTES:]), 0) > epoch
+
+    def rejects(self, write: FencedWrite) -> bool:
+        """Return whether a map may have been dropped after the epoch of a client's write to it."""
+        if not 0 < write.epoch < self.last_drop:
+            return False
+        if isinstance(write, PutKeys):
+            keys = [each[0] for each in write.encoded_keys]
+        else:
+            keys = [write.prefix if isinstance(write, DropMap) else write.encoded_key]
+        return any(self._epochs.get(map_of(key), self._forgotten) > write.epoch for key in keys)
 
     async def reclaim(self, partitions: int) -> None:
         """Delete all hidden records, at the pace of the disk. It writes nothing but deletions."""

@@ -57,6 +57,7 @@ class EntryProcessor:
             self._placement().place(request.encoded_key),
             update.decide,
             lambda ending: tell(update.answer(ending)),
+            request.epoch,
         )
 
 
@@ -73,8 +74,9 @@ class _Update:
         self._last: bytes | Refusal = forgotten()
         """The result or the error of the last run."""
 
-    def decide(self, current: bytes | None, decided: Decided) -> None:
-        """Run the function, and write the new value if it changed."""
+    def decide(self, held: StoredValue | None, decided: Decided) -> None:
+        """Run the function, and write the new value if it changed. The entry keeps its expiry."""
+        current, expires_ms = (None, 0) if held is None else (held.value, held.expires_ms)
 
         def edited(outcome: FunctionResult | QuorateError) -> None:
             if isinstance(outcome, QuorateError):
@@ -85,9 +87,8 @@ class _Update:
             else:
                 self._last = outcome.result
                 if outcome.value != current:
-                    value = (
-                        None if outcome.value is None else encode_stored(StoredValue(outcome.value))
-                    )
+                    new = outcome.value
+                    value = None if new is None else encode_stored(StoredValue(new, expires_ms))
                     decided(Write(self._now(), value, outcome.result))
                     return
             decided(Keep(self._now()))

@@ -6,6 +6,7 @@ proposers only slow each other down.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -52,7 +53,7 @@ _NO_MAJORITY: Final = (
 )
 
 Decided: TypeAlias = Callable[[Write | Keep | Abandon], None]
-Decide: TypeAlias = Callable[[bytes | None, Decided], None]
+Decide: TypeAlias = Callable[[StoredValue | None, Decided], None]
 """Gets the current value, and calls its second argument with the decision, at once or later."""
 Done: TypeAlias = Callable[["Ending | Refusal"], None]
 
@@ -65,9 +66,16 @@ class SerialCoordinator:
         self.jitter = partial(randomness.uniform, 0.0, 1.0)
         self._queues: dict[bytes, deque[_Run]] = {}
 
-    def change(self, operation: Operation, key: bytes, decide: Decide, done: Done) -> None:
-        """Write the value that `decide` chooses. A repeated operation is carried out once."""
-        self._queue(_Run(self, Purpose.WRITE, operation, key, decide, done))
+    def change(
+        self, operation: Operation, key: bytes, decide: Decide, done: Done, epoch: int = 0
+    ) -> None:
+        """Write the value that `decide` chooses. A repeated operation is carried out once.
+
+        It fails if the map is dropped after `epoch`, unless that is 0.
+        """
+        run = _Run(self, Purpose.WRITE, operation, key, decide, done)
+        run.client_epoch = epoch
+        self._queue(run)
 
     def read_all(
         self, keys: Sequence[bytes], done: Callable[[Sequence[Found | None] | Refusal], None]
@@ -89,7 +97,7 @@ class SerialCoordinator:
             decided = outcome.current
             if decided is not None:
                 known = found_in(decided)
-                found[place] = known._replace(value=self.value_of(decided))
+                found[place] = known if self.value_of(decided) else known._replace(value=None)
             if not left:
                 done(found)
 
@@ -107,13 +115,13 @@ class SerialCoordinator:
         run.asks_first = holders
         self._queue(run)
 
-    def value_of(self, proposal: Proposal | None) -> bytes | None:
+    def value_of(self, proposal: Proposal | None) -> StoredValue | None:
         """Return the value of a decision; None if it was a deletion, or the value has expired."""
         if proposal is None or proposal.value is None:
             return None
         held = decode_stored(proposal.value)
         expired = 0 < held.expires_ms <= self.coordinator.clock.now_ms
-        return None if expired else held.value
+        return None if expired else held
 
     def next_after(self, run: _Run) -> None:
         """Start the next operation on a key after one has ended."""
@@ -146,6 +154,8 @@ class _Run:
         self.key = key
         self.purpose = purpose
         self.asks_first: Sequence[int] = ()
+        self.client_epoch = 0
+        self._has_proposed = False
         self._serial = serial
         self._coordinator = serial.coordinator
         self._operations = serial.coordinator.operations
@@ -161,6 +171,11 @@ class _Run:
 
     def begin(self) -> None:
         """Start a proposer, or start another one under a new placement."""
+        if self.client_epoch and self._coordinator.drops.dropped_since(self.key, self.client_epoch):
+            code = RefusalCode.OUTCOME_UNKNOWN if self._has_proposed else RefusalCode.UNAVAILABLE
+            # Not recursively: the whole queue of the key may end like this.
+            asyncio.get_running_loop().call_soon(self._end, Refusal(code, "the map was dropped"))
+            return
         self._until = self._until or self._operations.now() + CALL_TIMEOUT_NS
         self._operations.begin(self._make)
 
@@ -218,6 +233,7 @@ class _Run:
 
     def _decided(self, ask: Ask, decision: Write | Keep | Abandon) -> None:
         if self._asked is ask and not self._ended:
+            self._has_proposed |= isinstance(decision, Write)
             self._take(self._proposer.step(decision))
 
     def _finish(self, ending: Ending) -> None:
@@ -271,5 +287,5 @@ def forgotten() -> Refusal:
     return Refusal(RefusalCode.OUTCOME_UNKNOWN, message)
 
 
-def _keep(_: bytes | None, decided: Decided) -> None:
+def _keep(_: StoredValue | None, decided: Decided) -> None:
     decided(Keep(0))

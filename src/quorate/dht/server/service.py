@@ -30,6 +30,8 @@ from quorate.dht.requests import (
     AskMaps,
     ChangeKey,
     DropMap,
+    DroppedSince,
+    FencedWrite,
     FindKeys,
     Found,
     GetKeys,
@@ -309,6 +311,9 @@ class MapService:
         if refusal is not None:
             tell(Failed(request.id, refusal))
             return
+        if isinstance(request, FencedWrite) and self._drops.rejects(request):
+            tell(DroppedSince(request.id, self._placement.epoch))
+            return
         self._usage.note(request)
         self._handlers[type(request)](request, tell)
 
@@ -523,8 +528,8 @@ class MapService:
             None if request.value is None else encode_stored(StoredValue(request.value, expires))
         )
 
-        def decide(current: bytes | None, decided: Decided) -> None:
-            at = self._operations.now()
+        def decide(held: StoredValue | None, decided: Decided) -> None:
+            at, current = self._operations.now(), None if held is None else held.value
             is_other = request.expected is not None and request.expected[0] != current
             decided(Keep(at) if is_other else Write(at, value))
 
@@ -560,7 +565,8 @@ class MapService:
                 tell(KeyChanged(request.id, applied, Version(stamp.number, stamp.node)))
 
         key = self._known_placement().place(request.encoded_key)
-        self._serial.change(request.operation, key, decide, done)
+        epoch = request.epoch if isinstance(request, ChangeKey) else 0
+        self._serial.change(request.operation, key, decide, done, epoch)
 
     def _read(self, request: ReadSerialKey, tell: Tell) -> None:
         def done(outcome: Sequence[Found | None] | Refusal) -> None:

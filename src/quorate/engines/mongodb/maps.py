@@ -43,7 +43,7 @@ from quorate.engines.mongodb.setup import (
 )
 from quorate.engines.mongodb.together import Together
 from quorate.engines.mongodb.writes import Outcome, Writer
-from quorate.errors import PermissionDenied, QuorateError
+from quorate.errors import OutcomeUnknown, PermissionDenied, QuorateError
 from quorate.protocol.leaderless import MapConsistency
 
 KEYS_PER_REQUEST: Final = 500
@@ -174,15 +174,24 @@ class MongoMaps(MapStore):
         key, value, ttl_ms = write
         call, identifier = self._connection.call(), id_of(name, key)
         chosen = [{"$eq": [LIVE_VALUE, expected]}, replacement(value, ttl_ms), "$$ROOT"]
-        change = partial(
-            self._entries[MapConsistency.SERIAL].update_one,
-            {"_id": identifier},
-            [{"$replaceWith": {"$cond": chosen}}],
-            upsert=expected is None,
-        )
+        entries = self._entries[MapConsistency.SERIAL]
+
+        async def change() -> bool:
+            async with entries.database.client.start_session(causal_consistency=False) as session:
+                pipeline = [{"$replaceWith": {"$cond": chosen}}]
+                result = await entries.update_one(
+                    {"_id": identifier}, pipeline, upsert=expected is None, session=session
+                )
+                if result.modified_count or result.did_upsert:
+                    return True
+                # MongoDB does not remember a write that changed nothing. So if the driver has sent
+                # it twice, the first copy may still arrive, and find the expected value.
+                if session._server_session.dirty:  # noqa: SLF001  the only sign of a retry
+                    raise OutcomeUnknown(f"a write that was sent to {self.url} may still happen")
+                return False
+
         while True:
-            result = await self._connection.run(call, change, writes=True)
-            if result.modified_count or result.did_upsert:
+            if await self._connection.run(call, change, writes=True):
                 return True
             # An update that changes nothing asks no other server, so its value may have been old.
             entry = await self._get(call, identifier, MapConsistency.SERIAL)
