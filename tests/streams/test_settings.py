@@ -9,7 +9,7 @@ import pytest
 from tests.conformance.cluster import Cluster, until
 from tests.streams.test_shards import lead_on, leader_of, small
 
-from quorate import AsyncClient
+from quorate import AsyncClient, Client
 from quorate.codecs.kafka import batches
 from quorate.codecs.kafka.compression import ZSTD
 from quorate.errors import InvalidRequest
@@ -154,3 +154,14 @@ def test_new_settings_wait_until_all_nodes_keep_them(settings: TopicSettings) ->
                 await broker.alter("t", settings=SettingsChange(TopicSettings(), settings))
 
     small().run(test)
+
+
+def test_settings_that_an_existing_topic_lacks_cause_one_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    with Client("memory:") as client:
+        client.topic("orders").send(b"")
+        for _ in range(2):
+            client.topic("orders", partitions=3).send(b"")
+        assert not client.topic("orders", compact=True).create()
+    assert ["(partitions)" in each for each in caplog.messages] == [True, False]

@@ -94,7 +94,34 @@ def test_a_compacted_topic_follows_one_table() -> None:
             items.follow(shop, "other", wait=False)
 
 
-def test_no_row_is_so_large_that_it_stops_a_follower_for_good() -> None:
+def test_a_compacted_topic_rejects_rows_with_equal_keys() -> None:
+    with Client("memory:", timeout=60) as client:
+        shop, tags = client.database("shop"), client.topic("tags", compact=True)
+        shop.execute("CREATE TABLE tag (name TEXT PRIMARY KEY, uses)")
+        shop.execute("INSERT INTO tag VALUES (NULL, 1), (NULL, 2)")
+        with pytest.raises(InvalidRequest, match="replace every NULL"):
+            tags.follow(shop, "tag", wait=False)
+        shop.execute("UPDATE tag SET name = uses")
+        tags.follow(shop, "tag", wait=False)
+        assert {b'{"name":"1"}', b'{"name":"2"}'} <= {e.key for e in tags.consume(wait=False)}
+
+
+def test_a_large_row_waits_for_a_topic_that_takes_it() -> None:
+    with Client("memory:", timeout=60) as client:
+        shop = client.database("shop")
+        items = client.topic("items", values=dict, message_bytes=4 * 2**20)
+        shop.batch([TABLE, "INSERT INTO item VALUES (1, zeroblob(3300000))"])
+        with pytest.raises(InvalidRequest, match="message_bytes"):
+            items.follow(shop, "item", wait=False)
+        items.configure(message_bytes=5 * 2**20)
+        items.follow(shop, "item", wait=False)
+        assert [len(e.value["after"]["count"]) for e in items.consume(wait=False)] == [4400000]
+
+
+def test_no_row_is_so_large_that_it_stops_a_follower_for_good(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.streams.client.table_feed.BATCH_BYTES_MAX", 4 * 2**20)
     with Client("memory:", timeout=60) as client:
         shop, items = client.database("shop"), client.topic("items", values=dict)
         shop.batch([TABLE, "INSERT INTO item VALUES (1, zeroblob(3300000)), (2, 2)"])

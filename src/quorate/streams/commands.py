@@ -17,6 +17,8 @@ class Code(enum.IntEnum):
     OUT_OF_RANGE = 1
     CORRUPT = 2
     UNKNOWN_PARTITION = 3
+    IN_DOUBT = 7
+    """A retry was rejected, but an earlier attempt may take effect. Only clients set it."""
     TOO_LARGE = 10
     INVALID_TIMESTAMP = 32
     OUT_OF_SEQUENCE = 45
@@ -43,6 +45,25 @@ class Written(msgspec.Struct, array_like=True, frozen=True, gc=False):
     message: str = ""
     time_ms: int = -1
     """The time that the messages have got, in a topic that stamps them."""
+
+
+def after_doubt(outcome: Written) -> Written:
+    """Return the outcome of an append or a trim whose earlier attempt had no answer."""
+    if outcome.code not in _OF_THE_MOMENT:
+        return outcome
+    message = f"an earlier attempt may succeed; the last one failed with: {outcome.message}"
+    return Written(Code.IN_DOUBT, message=message)
+
+
+_OF_THE_MOMENT: Final = (
+    Code.OUT_OF_RANGE,
+    Code.UNKNOWN_PARTITION,
+    Code.TOO_LARGE,
+    Code.INVALID_TIMESTAMP,
+    Code.STORAGE,
+    Code.INVALID_RECORD,
+)
+"""Rejections that another copy of the request may escape, since the topic or the time changes."""
 
 
 class Cursor(msgspec.Struct, array_like=True, frozen=True, gc=False):

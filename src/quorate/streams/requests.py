@@ -48,6 +48,8 @@ class CreateTopic(_Message, frozen=True, tag=501):
     partitions: int
     settings: TopicSettings
     token: int
+    revision: int | None = None
+    """That of a `TopicsDescribed` from before the first attempt. Older nodes ignore it."""
 
 
 class AlterTopic(_Message, frozen=True, tag=502):
@@ -56,6 +58,8 @@ class AlterTopic(_Message, frozen=True, tag=502):
     name: str
     partitions: int
     settings: SettingsChange | None
+    revision: int | None = None
+    """As in `CreateTopic`."""
 
 
 class DeleteTopic(_Message, frozen=True, tag=503):
@@ -158,6 +162,10 @@ class TopicsDescribed(_Message, frozen=True, tag=520):
     topics: tuple[TopicRecord, ...] = ()
     denied: tuple[str, ...] = ()
     """Those of the names that the user may neither read nor write."""
+    revision: int | None = None
+    """That of the store. None from older nodes."""
+    is_stale: bool = False
+    """A change was not made, because the topic may have changed after the request's revision."""
 
 
 class WriteDone(_Message, frozen=True, tag=521):

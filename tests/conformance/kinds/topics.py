@@ -26,6 +26,10 @@ async def delete_topic(client: AsyncClient, name: str) -> None:
     await client.topic(name).delete()
 
 
+async def trim_topic(client: AsyncClient, name: str) -> None:
+    await client.topic(name).trim("latest")
+
+
 async def list_topics(client: AsyncClient) -> list[str]:
     return [each.name for each in await client.topics()]
 
@@ -45,6 +49,6 @@ TOPIC = Kind(
     partial(on_keys, "topics/"),
     "streams",
     restoring(Backups.restore_topic),
-    {},
+    {"trim": trim_topic},
     recover=recover_topic,
 )

@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
+from aiokafka.conn import AIOKafkaConnection
+from aiokafka.protocol.admin import DeleteTopicsRequest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 from tests.engines.kafka_servers import HOW_TO_GET, JARS, KafkaServers
@@ -14,7 +16,7 @@ from tests.gateways.kafka.programs.observer import SECONDS, Observer, numbered, 
 from tests.gateways.kafka.test_our_client import send_and_repeat
 from tests.waiting import until
 
-from quorate import Client, Compacted, InvalidRequest
+from quorate import Client, Compacted, InvalidRequest, OutcomeUnknown
 from quorate.errors import TransactionConflict
 from quorate.streams.offsets import Committed, decode_committed, encode_committed, offset_key
 from quorate.streams.topics import KAFKA_TOPIC_ID
@@ -208,3 +210,19 @@ def test_a_group_is_shared_with_versions_that_note_no_id(client, topic):
 def test_kafka_recognizes_the_batches_that_a_worker_sends_again(kafka, client, tmp_path):
     sent = send_and_repeat(kafka.url, name := uuid4().hex, tmp_path)
     assert values(client.topic(name)) == sent
+
+
+def test_a_deletion_that_may_still_arrive_has_an_unknown_outcome(client, monkeypatch):
+    topic, send = client.topic(uuid4().hex), AIOKafkaConnection.send
+    topic.create()
+
+    def break_once(connection, request, *rest):
+        if isinstance(request, DeleteTopicsRequest):
+            monkeypatch.undo()
+            raise ConnectionResetError
+        return send(connection, request, *rest)
+
+    monkeypatch.setattr(AIOKafkaConnection, "send", break_once)
+    with pytest.raises(OutcomeUnknown):
+        topic.drop()
+    assert topic.drop()

@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, Retry
+from quorate.errors import OutcomeUnknown
 from quorate.runtime.ports import Clock, Randomness
 from quorate.streams.client.broker import Broker
-from quorate.streams.commands import ClientCommand, Written
+from quorate.streams.commands import Append, ClientCommand, Trim, Written, after_doubt
 from quorate.streams.requests import (
     FETCH_BYTES_MAX,
     WAIT_SECONDS_MAX,
@@ -66,22 +70,38 @@ class ClusterBroker(Broker):
     ) -> tuple[TopicRecord, bool]:
         """Ask the store's leader."""
         token = self._pool.randomness.bits(53)
-        answer: TopicsDescribed = await self._pool.call(
-            self._cluster, lambda number: CreateTopic(number, name, partitions, settings, token)
-        )
+        answer = await self._change(CreateTopic(0, name, partitions, settings, token), Retry.READ)
         return answer.topics[0], answer.topics[0].token == token
 
     async def alter(
         self, name: str, *, partitions: int = 0, settings: SettingsChange | None = None
     ) -> TopicRecord:
         """Ask the store's leader."""
-        answer: TopicsDescribed = await self._pool.call(
-            self._cluster,
-            lambda number: AlterTopic(number, name, partitions, settings),
-            retry=Retry.SAFE,
-        )
+        answer = await self._change(AlterTopic(0, name, partitions, settings), Retry.SAFE)
         await self._tell_all(name)
         return answer.topics[0]
+
+    async def _change(self, request: CreateTopic | AlterTopic, retry: Retry) -> TopicsDescribed:
+        """Send a change with the store's revision, so that its late copy undoes no later one."""
+        until = self._pool.deadline()
+        doubts: list[None] = []
+        while True:
+            revision = (await self.describe([request.name])).revision
+            answer: TopicsDescribed = await self._pool.call(
+                self._cluster,
+                partial(_numbered, replace(request, revision=revision)),
+                retry=retry,
+                until=until,
+                on_doubt=lambda: doubts.append(None),
+            )
+            if not answer.is_stale:
+                return answer
+            if doubts and isinstance(request, AlterTopic):
+                if _is_altered(answer.topics[0], request):
+                    return answer
+                raise OutcomeUnknown(
+                    f"the topic {request.name!r} was changed, perhaps after this call took effect"
+                )
 
     async def delete(self, name: str) -> bool:
         """Ask the store's leader."""
@@ -109,13 +129,18 @@ class ClusterBroker(Broker):
         self, shard: int, commands: Sequence[ClientCommand], *, retries: bool = True
     ) -> Sequence[Written]:
         """Ask the shard's leader."""
+        doubts: list[None] = []
         answer = await self._pool.call(
             self._shards[shard],
             lambda number: Write(number, shard, tuple(commands)),
             retry=Retry.SAFE if retries else Retry.NEVER,
+            on_doubt=lambda: doubts.append(None),
         )
         outcomes: list[Written] = answer.outcomes
-        return outcomes
+        return [
+            after_doubt(outcome) if doubts and isinstance(command, Append | Trim) else outcome
+            for command, outcome in zip(commands, outcomes, strict=True)
+        ]
 
     async def fetch(
         self,
@@ -175,3 +200,13 @@ class ClusterBroker(Broker):
     async def close(self) -> None:
         """Close the connections."""
         await self._pool.close()
+
+
+def _numbered(request: CreateTopic | AlterTopic, number: int) -> CreateTopic | AlterTopic:
+    return replace(request, id=number)
+
+
+def _is_altered(topic: TopicRecord, request: AlterTopic) -> bool:
+    """Return whether a topic is as a request wants it."""
+    wanted = request.settings.applied_to(topic.settings) if request.settings else topic.settings
+    return wanted == topic.settings and request.partitions in (0, len(topic.shards))

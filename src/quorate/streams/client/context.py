@@ -42,5 +42,7 @@ class StreamContext:
     lookups: WeakValueDictionary[str, Lookup] = field(default_factory=WeakValueDictionary)
     senders: dict[str, Sender] = field(default_factory=dict)
     """Those of `Topic.send`, by the topic's name."""
+    warned: set[tuple[str, ...]] = field(default_factory=set)
+    """Topics, each with the settings that it does not have as a handle wanted them."""
     closers: dict[Callable[[], Awaitable[None]], None] = field(default_factory=dict)
     """They end the producers and consumers that are still open when the client is closed."""

@@ -52,6 +52,7 @@ class Destination:
         self.codec = codec
         self._partitions = partitions
         self._wanted = wanted
+        self._is_compared = partitions is None and not wanted
         self._wall = context.clock.wall
         self._now = context.clock.monotonic
 
@@ -69,6 +70,7 @@ class Destination:
     async def create(self) -> tuple[TopicRecord, bool]:
         """Return the topic, and whether this call has created it."""
         if (topic := await self.find()) is not None:
+            self._warn_if_unlike(topic)
             return topic, False
         wanted = self._partitions or 1, TopicSettings(**self._wanted)
         topic, is_new = await self.context.broker.create(self.name, *wanted)
@@ -109,14 +111,12 @@ class Destination:
                     raise Unavailable(f"the message was not sent: {lookup.failure}")
                 topic = None if anew else self.known()
                 if topic is None or misfit(topic, message) is not None:
-                    is_first = self.name not in self.context.topics
                     try:
                         topic, _ = await self.create()
                     except (Unavailable, OutcomeUnknown) as failure:
                         lookup.failure = failure
                         raise
-                    if is_first:
-                        self._warn_if_unlike(topic)
+        self._warn_if_unlike(topic)
         if (error := misfit(topic, message)) is not None:
             raise error
         return topic
@@ -170,9 +170,13 @@ class Destination:
         return topic
 
     def _warn_if_unlike(self, topic: TopicRecord) -> None:
+        if self._is_compared:
+            return
+        self._is_compared = True
         unlike = [e for e, value in self._wanted.items() if getattr(topic.settings, e) != value]
         unlike += ["partitions"] if self._partitions not in (None, len(topic.shards)) else []
-        if unlike:
+        if unlike and (self.name, *unlike) not in self.context.warned:
+            self.context.warned.add((self.name, *unlike))
             logger.warning(
                 "the topic %r already exists with different settings (%s): use configure() to "
                 "change them",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from quorate.errors import FileDamaged, InvalidRequest, LimitExceeded, QuorateError
+from quorate.errors import FileDamaged, InvalidRequest, LimitExceeded, OutcomeUnknown, QuorateError
 from quorate.streams.client.broker import Broker
 from quorate.streams.commands import Code
 from quorate.streams.requests import NO_TIME, PartitionInfo
@@ -20,6 +20,8 @@ def error_of(partition: Partition, code: Code, message: str) -> QuorateError:
     """Return the error for a code other than OK."""
     if code is Code.UNKNOWN_PARTITION:
         return TopicGoneError(f"the topic {partition.topic!r} was deleted")
+    if code is Code.IN_DOUBT:
+        return OutcomeUnknown(f"{partition}: {message}")
     kind = {Code.TOO_LARGE: LimitExceeded, Code.STORAGE: FileDamaged}.get(code, InvalidRequest)
     return kind(f"{partition}: {message}")
 

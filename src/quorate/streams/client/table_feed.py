@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from quorate.codecs.kafka.batches import RECORDS_MAX, BatchBuilder
+from quorate.codecs.kafka.batches import HEADER_BYTES, RECORDS_MAX, BatchBuilder
 from quorate.errors import (
     Compacted,
     InvalidRequest,
@@ -33,7 +33,7 @@ from quorate.streams.client.sender import BATCH_BYTES, REQUEST_BYTES, Outgoing
 from quorate.streams.client.table_rows import Place, Row, Source, Table
 from quorate.streams.client.values import codec_for
 from quorate.streams.commands import Append, Code, Cursor
-from quorate.streams.topics import LARGE_BATCH_BYTES, TopicRecord
+from quorate.streams.topics import BATCH_BYTES_MAX, LARGE_BATCH_BYTES, TopicRecord
 
 ROWS: Final = 0
 CHANGES: Final = 1
@@ -170,6 +170,7 @@ class TableFeed:
                 continue
             if not changes:
                 await self._check_database()
+            await self._check_keys(table, [each.after for each in changes if each.after])
             events = [
                 ((CHANGES, *each.position), self._message(table, each.before, each.after))
                 for each in changes
@@ -181,10 +182,20 @@ class TableFeed:
         if await self._source.identity() != self._plan.database:
             raise Compacted("its database was replaced", 0)
 
+    async def _check_keys(self, table: Table, rows: Sequence[Row]) -> None:
+        """Raise InvalidRequest if compaction would merge rows. SQLite lets NULL keys repeat."""
+        keys = map(table.key_of, rows) if self._topic.settings.compact else ()
+        if any(None in key.values() for key in keys) and await table.has_equal_keys():
+            raise InvalidRequest(
+                f"{self._name} has rows with the same primary key, of which a compacted topic "
+                "would keep only one: replace every NULL in that key"
+            )
+
     async def _copy_rows(self, table: Table) -> None:
         count, gone = 0, await self._live_keys() if self._plan.epoch > 1 else {}
         async with aclosing(table.rows_at(self._plan.base)) as pages:
             async for rows in pages:
+                await self._check_keys(table, rows)
                 events = [
                     ((ROWS, number, 0), self._message(table, None, row, "read"))
                     for number, row in enumerate(rows, count + 1)
@@ -228,7 +239,8 @@ class TableFeed:
         before, after = _finite(before), _finite(after)
         key = _encode(table.key_of(after or before or {}))
         message = self._outgoing(key, operation, before, after)
-        if self._topic.settings.batch_bytes < LARGE_BATCH_BYTES or not misfit(self._topic, message):
+        fits_a_topic = message[5] + HEADER_BYTES <= BATCH_BYTES_MAX
+        if fits_a_topic or self._topic.settings.batch_bytes < LARGE_BATCH_BYTES:
             return message
         logger.warning("%s: the row %s is too large for a message", self._name, key.decode())
         value = _encode({"op": operation, "before": None, "after": None, "too_large": True})

@@ -72,6 +72,12 @@ class Table:
         """Return the columns of a row's primary key."""
         return {column: row[column] for column in self._key}
 
+    async def has_equal_keys(self) -> bool:
+        """Return whether two rows have the same primary key."""
+        key = ", ".join(f"{_quoted(each)} COLLATE BINARY" for each in self._key)
+        query = f"SELECT 1 FROM {_quoted(self._name)} GROUP BY {key} HAVING count(*) > 1 LIMIT 1"  # noqa: S608  quoted
+        return any([rows async for rows in self._source.batches(query)])
+
     async def rows_at(self, position: Place) -> AsyncGenerator[list[Row], None]:
         """Iterate over the rows that it had then, always in the same order. Raises Compacted.
 

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 from aiokafka.protocol import admin
 
+from quorate.errors import OutcomeUnknown
 from quorate.streams import topics
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.configs import changed_configs, configs_of, settings_of
@@ -165,7 +166,13 @@ class Admin:
         return state
 
     async def _control(self, request: Any, deadline: float) -> Any:
-        return await self._connections.ask(self._connections.controller, request, deadline)
+        try:
+            return await self._connections.ask(self._connections.controller, request, deadline)
+        except RetryError as error:
+            # Its late copy would go by the topic's name, and undo what was done after a retry.
+            if error.was_sent and not isinstance(request, admin.CreateTopicsRequest):
+                raise OutcomeUnknown(f"Kafka may still change the topic: {error}") from error
+            raise
 
     async def _spread(self, name: str, fits: Callable[[TopicState, TopicSettings], bool]) -> None:
         """Wait until all brokers show a change, so that any client sees it after this call.

@@ -21,7 +21,7 @@ from quorate.store.port import Store
 from quorate.streams.client.broker import Broker
 from quorate.streams.client.capabilities import TopicCapabilities
 from quorate.streams.client.listing import delete_offsets
-from quorate.streams.commands import Append, ClientCommand, Code, Trim, Written
+from quorate.streams.commands import Append, ClientCommand, Code, Trim, Written, after_doubt
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.address import KafkaAddress
 from quorate.streams.kafka.admin import Admin
@@ -115,7 +115,9 @@ class KafkaBroker(Broker):
         """Report each partition when its leader has answered: others may lack their copies."""
         fields = {each.partition: (each.batch,) for each in commands}
         call = LeaderCall(self._connections, fields, self._produce)
-        call.on_answer = lambda place, answer: on_outcome(place, _written(answer))
+        call.on_answer = lambda place, answer: on_outcome(
+            place, after_doubt(_written(answer)) if call.is_unsure else _written(answer)
+        )
         await call.write(appends=True, retries=retries)
 
     async def _produce(self, broker: int, wanted: ByTopic, deadline: float) -> Any:

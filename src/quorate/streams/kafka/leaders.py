@@ -33,7 +33,7 @@ class LeaderCall:
         self._answers: dict[tuple[str, int], Answer] = {}
         self._reason = ""
         """Why the last partition has no answer yet."""
-        self._is_unsure = False
+        self.is_unsure = False
         """Whether a write without an answer may have taken effect."""
         self._appends = False
         self.on_answer: Callable[[int, Answer], None] | None = None
@@ -51,7 +51,7 @@ class LeaderCall:
             return await self._run(self._connections.timeout, retries=retries)
         except QuorateError as failure:
             unreported = (each for at, each in self._answers.items() if at in self._unreported)
-            if self._is_unsure or any(not code for code, _ in unreported):
+            if self.is_unsure or any(not code for code, _ in unreported):
                 raise OutcomeUnknown(str(failure)) from failure
             raise
 
@@ -75,7 +75,7 @@ class LeaderCall:
                     raise failure
             if len(self._answers) == len(self._fields):
                 return [self._answers[each.topic, each.index] for each in self._fields]
-            if self._is_unsure and not retries:
+            if self.is_unsure and not retries:
                 break
         raise self._connections.unavailable(self._reason)
 
@@ -88,7 +88,7 @@ class LeaderCall:
         """Note a leader's response. Return an error that no retry can help."""
         if isinstance(response, RetryError):
             self._reason = str(response)
-            self._is_unsure |= response.was_sent
+            self.is_unsure |= response.was_sent
             return None
         if isinstance(response, BaseException):
             return response
@@ -99,7 +99,7 @@ class LeaderCall:
                     refusal = codes.refusal(code, name)
                 elif code in codes.PASSING or code in codes.UNKNOWN_HERE:
                     self._reason = codes.text_of(code)
-                    self._is_unsure |= code in codes.MAY_HAVE_HAPPENED
+                    self.is_unsure |= code in codes.MAY_HAVE_HAPPENED
                 else:
                     self._answers[name, index] = code, rest
         return refusal
@@ -118,7 +118,7 @@ class LeaderCall:
             exists = index < len(state.leaders)
             # Kafka appends by name. So a later topic may have the batch, and only a repetition
             # with the same sequence keeps it from being there twice.
-            is_repeated = self._appends and self._is_unsure and exists
+            is_repeated = self._appends and self.is_unsure and exists
             is_replaced = not state.code and state.id != partition.topic_id and not is_repeated
             if state.code == codes.NO_TOPIC or is_replaced:
                 self._answers[name, index] = codes.NO_TOPIC, ()

@@ -39,6 +39,7 @@ from quorate.streams.requests import (
     CreateTopic,
     DeleteTopic,
     TopicRequest,
+    TopicsDescribed,
 )
 from quorate.streams.server.messages import TopicDropped
 from quorate.streams.topics import (
@@ -62,6 +63,7 @@ SLICE: Final = 1_000
 """How many keys are read in one turn of the event loop."""
 CREATION_POLL_SECONDS: Final = 0.005
 CREATION_POLLS: Final = 400
+DELETIONS_MAX: Final = 1_000
 
 
 class Catalog:
@@ -75,6 +77,10 @@ class Catalog:
         self._load: Counter[int] = Counter()
         self._load_of = (0, -1)
         """The term and the number of topics for which `_load` holds."""
+        self._deletions: dict[str, int] = {}
+        """By topic: the revision of its last deletion by this leader."""
+        self._deletions_since = (0, 0)
+        """The term and the revision since which `_deletions` is complete."""
 
     async def is_current(self) -> bool:
         """Wait until this node has all that the store has committed. False: it has no leader."""
@@ -135,7 +141,7 @@ class Catalog:
         elif host.store.leader:
             host.post(host.store.leader, TopicDropped(shard, topic_id))
 
-    async def change(self, request: TopicRequest) -> TopicRecord | None:
+    async def change(self, request: TopicRequest) -> TopicsDescribed:
         """Create, alter or delete a topic, and return what it is then. Raises QuorateError."""
         check_name(request.name)
         async with self._turn:
@@ -145,12 +151,27 @@ class Catalog:
             if isinstance(request, DeleteTopic):
                 if topic is not None and topic.id == request.topic_id:
                     await self._delete(topic)
-                return None
-            if isinstance(request, CreateTopic):
-                return topic or await self._create(request)
-            if topic is None:
+                return TopicsDescribed(request.id)
+            if topic is None and isinstance(request, AlterTopic):
                 raise no_topic(request.name)
-            return await self._alter(topic, request)
+            if topic is not None and isinstance(request, CreateTopic):
+                return TopicsDescribed(request.id, (topic,))
+            # This may be the late copy of a request that was answered.
+            if request.revision is not None and request.revision < self._changed_at(request.name):
+                return TopicsDescribed(request.id, (topic,) if topic else (), is_stale=True)
+            if isinstance(request, CreateTopic):
+                return TopicsDescribed(request.id, (await self._create(request),))
+            assert topic is not None
+            return TopicsDescribed(request.id, (await self._alter(topic, request),))
+
+    def _changed_at(self, name: str) -> int:
+        """Return a revision after which a topic was not created, altered or deleted."""
+        history, term = self._host.machine.history, self._host.store.term
+        if found := history.live.get(TOPICS + name.encode()):
+            return found.mod_revision
+        if self._deletions_since[0] != term:
+            self._deletions, self._deletions_since = {}, (term, history.revision)
+        return self._deletions.get(name, self._deletions_since[1])
 
     async def _create(self, request: CreateTopic) -> TopicRecord:
         host = self._host
@@ -250,6 +271,9 @@ class Catalog:
         await self._host.store.require_commit([Delete(TOPICS + topic.name.encode()), *marks])
         if self.topic(topic.name) is not None:
             raise QuotaExceeded("the store is not accepting new keys: see quorate status")
+        if len(self._deletions) >= DELETIONS_MAX:
+            self._deletions, self._deletions_since = {}, (0, 0)
+        self._deletions[topic.name] = self._host.machine.history.revision
         # Offsets that stay after a crash have the old topic's id, so nobody uses them.
         own: dict[str, list[bytes]] = {}
         in_kafka: set[str] = set()

@@ -195,16 +195,17 @@ class Streams(GroupService[ShardReplica]):
         found = catalog.topics() if names is None else filter(None, map(catalog.topic, names))
         topics = tuple(each for each in found if may_use(each.name, caller.rights))
         denied = tuple(name for name in names or () if not may_use(name, caller.rights))
-        caller.reply(TopicsDescribed(request.id, topics, denied))
+        revision = self.host.machine.history.revision
+        caller.reply(TopicsDescribed(request.id, topics, denied, revision))
 
     async def _change(self, request: TopicRequest, caller: Caller) -> None:
         try:
-            topic = await self.catalog.change(request)
+            answer = await self.catalog.change(request)
         except QuorateError as error:
             leader = self.host.address_of(self.host.store.leader)
             caller.reply(Failed(request.id, refusal_of(error), leader))
         else:
-            caller.reply(TopicsDescribed(request.id, (topic,) if topic else ()))
+            caller.reply(answer)
 
     def knows(self, request: ShardRequest) -> bool:
         """Return whether this node's store has the topics and the keys that a request names."""
