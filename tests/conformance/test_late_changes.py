@@ -7,7 +7,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from quorate import AsyncClient, OutcomeUnknown
+from quorate import AsyncClient, EditableEntry, MapWrites, OutcomeUnknown
+from quorate.dht.functions import FunctionAllowlist
+from quorate.dht.requests import UpdateKey
 from quorate.engines.cluster.node_link import NodeLink
 from quorate.simulation.disk import VirtualFiles
 from quorate.simulation.process import Process
@@ -92,3 +94,27 @@ def test_a_message_that_may_still_arrive_is_not_reported_as_rejected(
         assert len([each async for each in client.topic("orders").consume(wait=False)]) <= 1
 
     with_late_copy(monkeypatch, Write, story, check)
+
+
+def take_one(entry: EditableEntry) -> bool:
+    if has_any := bool(entry.value):
+        entry.value -= 1
+    return has_any
+
+
+def test_an_update_that_changed_nothing_does_not_run_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FunctionAllowlist, "find", lambda *_: take_one)
+
+    async def story(client: AsyncClient) -> None:
+        stock = client.map("stock", values=int, writes=MapWrites.SERIAL)
+        for _ in range(2):  # the second one goes to the key's owner, as the update does
+            await stock.put("tea", 0)
+        assert not await stock.update("tea", take_one)
+        keys = stock._encoded_keys
+        keys._caller += 1  # goes on as another client, whose outcome does not replace this one's
+        await stock.put("tea", 5)
+
+    async def check(client: AsyncClient) -> None:
+        assert await client.map("stock", values=int, writes=MapWrites.SERIAL).get("tea") == 5
+
+    with_late_copy(monkeypatch, UpdateKey, story, check)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from uuid import uuid4
 
 import pytest
 from sqlalchemy import Connection, create_engine
 from tests.shared_servers import SharedServers
-from tests.transactions.conftest import _create
 
 from quorate import InvalidRequest
 from quorate.fencing import SqlFence
@@ -19,12 +19,17 @@ pytestmark = pytest.mark.peer
 
 @pytest.fixture
 def autocommit(shared_servers: SharedServers) -> Iterator[Connection]:
-    engine = create_engine(_create(shared_servers, "mariadb"), isolation_level="AUTOCOMMIT")
+    name = f"fenced_{uuid4().hex}"
+    engine = create_engine(
+        f"mysql+pymysql://{shared_servers.mariadb()}", isolation_level="AUTOCOMMIT"
+    )
     with engine.connect() as connection:
+        connection.exec_driver_sql(f"CREATE DATABASE {name}")
+        connection.exec_driver_sql(f"USE {name}")
         engine.dialect.is_mariadb = False
         SqlAlchemyFence().create(connection)
         yield connection
-        connection.exec_driver_sql("DROP TABLE quorate_fences")
+        connection.exec_driver_sql(f"DROP DATABASE {name}")
     engine.dispose()
 
 
