@@ -103,3 +103,14 @@ def test_a_batch_with_malformed_records_is_rejected(wire: Wire, topic: str, faul
     }[fault]
     assert wire.produce(topic, bad).error_code == ErrorCode.INVALID_RECORD
     assert wire.produce(topic, good).base_offset == 0
+
+
+def test_a_producer_may_go_on_counting_after_its_first_batch_was_rejected(
+    wire: Wire, name: str
+) -> None:
+    assert wire.create(name, configs={"max.message.bytes": "100"}) == 0
+    producer = wire.ask("InitProducerId", transactional_id=None)
+    by = producer.producer_id, producer.producer_epoch
+    large = wire.produce(name, batch(bytes(200), by=by, sequence=0))
+    assert large.error_code == ErrorCode.MESSAGE_TOO_LARGE
+    assert wire.produce(name, batch(b"a", by=by, sequence=1)).base_offset == 0

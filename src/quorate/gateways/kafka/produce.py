@@ -48,6 +48,8 @@ GATEWAY_BYTES_MAX: Final = 128 * 1024 * 1024
 APPENDS_MAX: Final = 1_000
 WRITE_BYTES: Final = 4 * 1024 * 1024
 """Both are of one write, which the shard applies in one go. A larger batch goes alone."""
+FINAL: Final = (Code.TOO_LARGE, Code.INVALID_RECORD, Code.INVALID_TIMESTAMP)
+"""The rejections after which no producer sends the same batch again."""
 
 
 class InFlight:
@@ -189,6 +191,8 @@ class ProducePipeline:
                 self._scope.spawn(self._drain(shard), "produce")
             self._queues[shard].append(_Batch(Append(partition, batch), header, request, result))
             request.open += 1
+        if header is not None:
+            self._skip_if_rejected((name, index), header, result.error_code)
         return result
 
     async def _drain(self, shard: int) -> None:
@@ -258,8 +262,14 @@ class ProducePipeline:
             following = (header.sequence + header.records) % SEQUENCES
             self._oldest[_place(batch)] = header.producer, header.epoch, following
         result.error_code = partition_code(outcome.code)
+        self._skip_if_rejected(_place(batch), header, result.error_code)
         result.base_offset, result.log_start_offset = outcome.offset, outcome.start
         result.log_append_time_ms, result.error_message = outcome.time_ms, outcome.message or None
+
+    def _skip_if_rejected(self, place: tuple[str, int], header: Header, code: int) -> None:
+        """Let the next batch be the oldest: aiokafka goes on counting after a final rejection."""
+        if code in FINAL and self._oldest.get(place) == _sequence_of(header):
+            del self._oldest[place]
 
     def _is_oldest(self, batch: _Batch) -> bool:
         return self._oldest.get(_place(batch)) == _sequence_of(batch.header)
