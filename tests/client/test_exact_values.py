@@ -59,6 +59,7 @@ def test_a_map_refuses_what_would_read_back_changed(
         (JsonCodec(dict), {"at": datetime(2024, 1, 31, tzinfo=UTC)}),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*will be read as text:FutureWarning")
 def test_a_map_accepts_what_reads_back_whole_in_another_form(
     client: quorate.Client, kind: Any, value: Any
 ) -> None:

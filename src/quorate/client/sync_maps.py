@@ -146,9 +146,9 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         """Run a function on a key's entry, on a node, and return its result.
 
         The function gets an `EditableEntry` and the arguments. All nodes must allow it
-        (`--map-function`). Each update takes effect exactly once. Only for serial maps; raises
-        `InvalidRequest` for others, when the function raises an error, and when its value does not
-        have the map's type.
+        (`--map-function`). Each update takes effect exactly once, and keeps the entry's expiry.
+        Only for serial maps; raises `InvalidRequest` for others, when the function raises an
+        error, and when its value does not have the map's type.
         """
         return self._portal.call(
             lambda: self._wrapped.update(key, function, *arguments), goes_on=True
