@@ -59,8 +59,9 @@ def test_a_producer_may_go_on_counting_in_a_new_topic(wire: Wire, topic: str) ->
     producer = wire.ask("InitProducerId", transactional_id=None)
     by = producer.producer_id, producer.producer_epoch
     assert wire.produce(topic, batch(b"a", by=by, sequence=7)).error_code == 0
-    # But no batch overtakes one that was refused.
-    assert wire.produce(topic, batch(bytes(2**20 + 99), by=by, sequence=7), 1).error_code == 10
+    # But no batch overtakes one that its producer will retry.
+    damaged = batch(b"a", by=by, sequence=7)[:-1] + b"\1"
+    assert wire.produce(topic, damaged, 1).error_code == ErrorCode.CORRUPT_MESSAGE
     assert wire.produce(topic, batch(b"b", by=by, sequence=8), 1).error_code == 45
 
 
