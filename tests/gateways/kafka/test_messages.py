@@ -6,6 +6,8 @@ import pytest
 from tests.gateways.kafka.wire import LONG_MS, Wire, batch, values_of
 from tests.waiting import until
 
+from quorate.codecs.kafka import batches
+from quorate.codecs.kafka.compression import GZIP
 from quorate.codecs.kafka.error_codes import ErrorCode
 
 pytestmark = pytest.mark.system
@@ -57,8 +59,9 @@ def test_a_producer_may_go_on_counting_in_a_new_topic(wire: Wire, topic: str) ->
     producer = wire.ask("InitProducerId", transactional_id=None)
     by = producer.producer_id, producer.producer_epoch
     assert wire.produce(topic, batch(b"a", by=by, sequence=7)).error_code == 0
-    # But no batch overtakes one that was refused.
-    assert wire.produce(topic, batch(bytes(2**20 + 99), by=by, sequence=7), 1).error_code == 10
+    # But no batch overtakes one that its producer will retry.
+    damaged = batch(b"a", by=by, sequence=7)[:-1] + b"\1"
+    assert wire.produce(topic, damaged, 1).error_code == ErrorCode.CORRUPT_MESSAGE
     assert wire.produce(topic, batch(b"b", by=by, sequence=8), 1).error_code == 45
 
 
@@ -88,3 +91,27 @@ def test_offsets_are_found_by_time_and_records_are_deleted(wire: Wire, topic: st
     assert [wire.fetch(topic, offset).error_code for offset in (1, 2, 3, 4)] == [1, 0, 0, 1]
     epochs = [{"topic": topic, "partitions": [{"partition": 0, "leader_epoch": 0}]}]
     assert wire.ask("OffsetForLeaderEpoch", topics=epochs).topics[0].partitions[0].end_offset == 3
+
+
+@pytest.mark.parametrize("fault", ["length of the value", "trailing bytes", "compression"])
+def test_a_batch_with_malformed_records_is_rejected(wire: Wire, topic: str, fault: str) -> None:
+    good = batch(b"abc")
+    header, records = batches.header_of(good), good[batches.HEADER_BYTES :]
+    bad = {
+        "length of the value": batches.assemble(header, records.replace(b"\x06abc", b"\x20abc")),
+        "trailing bytes": batches.assemble(header, records + b"\0"),
+        "compression": batches._with_header(header._replace(attributes=GZIP), records),
+    }[fault]
+    assert wire.produce(topic, bad).error_code == ErrorCode.INVALID_RECORD
+    assert wire.produce(topic, good).base_offset == 0
+
+
+def test_a_producer_may_go_on_counting_after_its_first_batch_was_rejected(
+    wire: Wire, name: str
+) -> None:
+    assert wire.create(name, configs={"max.message.bytes": "100"}) == 0
+    producer = wire.ask("InitProducerId", transactional_id=None)
+    by = producer.producer_id, producer.producer_epoch
+    large = wire.produce(name, batch(bytes(200), by=by, sequence=0))
+    assert large.error_code == ErrorCode.MESSAGE_TOO_LARGE
+    assert wire.produce(name, batch(b"a", by=by, sequence=1)).base_offset == 0

@@ -28,6 +28,7 @@ from quorate.errors import PermissionDenied, QuorateError
 from quorate.gateways.kafka.callers import Call, Caller, Right
 from quorate.gateways.kafka.catalog import Catalog, Topics
 from quorate.gateways.kafka.errors import data_error, partition_code
+from quorate.gateways.kafka.records import why_malformed
 from quorate.gateways.kafka.transactional_produce import ADDS_PARTITIONS_FROM, OpenPartitions
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.streams.client.sender import SEQUENCES
@@ -47,6 +48,8 @@ GATEWAY_BYTES_MAX: Final = 128 * 1024 * 1024
 APPENDS_MAX: Final = 1_000
 WRITE_BYTES: Final = 4 * 1024 * 1024
 """Both are of one write, which the shard applies in one go. A larger batch goes alone."""
+FINAL: Final = (Code.TOO_LARGE, Code.INVALID_RECORD, Code.INVALID_TIMESTAMP)
+"""The rejections after which no producer sends the same batch again."""
 
 
 class InFlight:
@@ -179,6 +182,8 @@ class ProducePipeline:
             result.error_code = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
         elif len(batch) > BATCH_BYTES_MAX:
             result.error_code = ErrorCode.MESSAGE_TOO_LARGE
+        elif reason := why_malformed(batch, header):
+            result.error_code, result.error_message = ErrorCode.INVALID_RECORD, reason
         else:
             shard, partition = place
             if shard not in self._queues:
@@ -186,6 +191,8 @@ class ProducePipeline:
                 self._scope.spawn(self._drain(shard), "produce")
             self._queues[shard].append(_Batch(Append(partition, batch), header, request, result))
             request.open += 1
+        if header is not None:
+            self._skip_if_rejected((name, index), header, result.error_code)
         return result
 
     async def _drain(self, shard: int) -> None:
@@ -255,8 +262,14 @@ class ProducePipeline:
             following = (header.sequence + header.records) % SEQUENCES
             self._oldest[_place(batch)] = header.producer, header.epoch, following
         result.error_code = partition_code(outcome.code)
+        self._skip_if_rejected(_place(batch), header, result.error_code)
         result.base_offset, result.log_start_offset = outcome.offset, outcome.start
         result.log_append_time_ms, result.error_message = outcome.time_ms, outcome.message or None
+
+    def _skip_if_rejected(self, place: tuple[str, int], header: Header, code: int) -> None:
+        """Let the next batch be the oldest: aiokafka goes on counting after a final rejection."""
+        if code in FINAL and self._oldest.get(place) == _sequence_of(header):
+            del self._oldest[place]
 
     def _is_oldest(self, batch: _Batch) -> bool:
         return self._oldest.get(_place(batch)) == _sequence_of(batch.header)
