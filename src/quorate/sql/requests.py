@@ -159,7 +159,7 @@ class RunStatements(msgspec.Struct, array_like=True, frozen=True, tag=300):
     """Whether it only says that nobody waits any more for the request with these numbers."""
     group: int = 0
     """It may write only if the database has this group, as in `StatementsRan`. 0: in any."""
-    queue_seconds: float | None = None
+    queue_ms: int | None = None
     """Without a `wait`: when it gives up the write lock, so that its client learns that in time."""
 
 
@@ -206,7 +206,7 @@ class RunInTransaction(msgspec.Struct, array_like=True, frozen=True, tag=301):
     """Whether the client takes provisional results. Nodes of earlier releases ignore the field."""
     group: int = 0
     """As in `RunStatements`. It matters only for the decision about a prepared transaction."""
-    queue_seconds: float | None = None
+    queue_ms: int | None = None
 
 
 class OpenStream(msgspec.Struct, array_like=True, frozen=True, tag=302):

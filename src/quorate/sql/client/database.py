@@ -111,6 +111,8 @@ ROLLBACK_SECONDS: Final = 0.1
 A node rolls back by itself when the connection ends, or its client is silent."""
 LOAD_SECONDS: Final = 900.0
 """How long one step of a load may take. An index of a large table needs some minutes."""
+ENDLESS_SECONDS: Final = 1e9
+"""A longer timeout, such as infinity, is no limit."""
 ANSWER_SECONDS: Final = 0.5
 """How much of a call's time is left for the way to the node and back."""
 
@@ -519,7 +521,7 @@ class Database:
                 sequence,
                 session.acked_upto,
                 group=self._sender.group,
-                queue_seconds=self._queue_seconds(until),
+                queue_ms=self._queue_ms(until),
             )
 
         try:
@@ -540,10 +542,11 @@ class Database:
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + self.timeout
 
-    def _queue_seconds(self, until: float) -> float:
+    def _queue_ms(self, until: float) -> int | None:
         """Return how long a write may wait for the lock, so that the node's refusal is in time."""
         margin = self.timeout - self._statement_seconds
-        return max(until - asyncio.get_running_loop().time() - margin, 0.0)
+        seconds = max(until - asyncio.get_running_loop().time() - margin, 0.0)
+        return int(seconds * 1000) if seconds < ENDLESS_SECONDS else None
 
     async def _ask_in_transaction(  # noqa: PLR0913  the fields of its request
         self,
@@ -583,7 +586,7 @@ class Database:
                 private,
                 on_provisional is not None,
                 self._sender.group,
-                self._queue_seconds(until),
+                self._queue_ms(until),
             )
 
         is_safe = begins or end not in (End.NOT, End.ROLL_BACK, End.PREPARE)

@@ -39,8 +39,8 @@ class BusyTimeouts:
         if waiter.busy_timeout is not None:
             left = max(waiter.waiting_since + waiter.busy_timeout - now, 0.0)
             waiter.timer = self._loop.call_later(left, self._expire, waiter)
-        elif waiter.queue_seconds is not None:
-            waiter.timer = self._loop.call_at(now + waiter.queue_seconds, self._reject, waiter)
+        elif waiter.queue_ms is not None:
+            waiter.timer = self._loop.call_later(waiter.queue_ms / 1000, self._reject, waiter)
 
     def _expire(self, waiter: Queued) -> None:
         """Reject a waiter, unless only a quick write is before it."""

@@ -27,7 +27,7 @@ class Waiter:
     timer: asyncio.TimerHandle | None = None
     waiting_since = 0.0
     """By the loop's clock; 0 if it has not had to wait."""
-    queue_seconds: float | None = None
+    queue_ms: int | None = None
     """Without a `busy_timeout`: how long it may wait until its client would give up."""
 
     def __init__(
@@ -62,7 +62,7 @@ class QueuedWrite(Waiter):
         super().__init__(owner, request.wait if is_autocommit else None, private)
         statements = request.statements if is_autocommit else statements_of(served)
         self.write = Write(statements, receipt_of(request), self.stop, private, served)
-        self.queue_seconds = request.queue_seconds if is_autocommit else None
+        self.queue_ms = request.queue_ms if is_autocommit else None
         self.request_id = request.id
         self.seconds = request.seconds
         self.reply = reply
@@ -75,7 +75,7 @@ class InteractiveTransaction(Waiter):
         self, owner: object, first: RunInTransaction, private: PrivateConnection | None
     ) -> None:
         super().__init__(owner, first.wait, private)
-        self.queue_seconds = first.queue_seconds
+        self.queue_ms = first.queue_ms
         self.key = owner, first.transaction
         self.calls: deque[Call] = deque()
         """The requests that have not run yet."""
