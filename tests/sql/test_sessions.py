@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from tests.conformance.cluster import Cluster
 
+from quorate.errors import StatementFailed
 from quorate.simulation.scheduler import SECOND
 from quorate.sql.client import sender
 from quorate.sql.server.applying import replica
@@ -44,5 +45,21 @@ def test_the_late_copy_of_a_rollback_spares_a_later_transaction_of_that_name() -
         await transaction.prepare("order")
         await asyncio.sleep(12)
         assert await other.prepared() == "order"
+
+    Cluster(1).run(test)
+
+
+def test_a_prepare_that_was_said_to_be_rolled_back_does_not_arrive_later() -> None:
+    async def test(cluster: Cluster) -> None:
+        shop = cluster.client().database("shop")
+        await shop.execute("CREATE TABLE t(a)")
+        transaction = shop.transaction()
+        await transaction.execute("INSERT INTO t VALUES (1)")
+        for stream in cluster.process.host.streams:
+            stream.stall(cluster.world.scheduler.now + 4 * SECOND)
+        with pytest.raises(StatementFailed, match="rolled back"):
+            await transaction.prepare("order")
+        await asyncio.sleep(10)
+        assert await shop.prepared() is None
 
     Cluster(1).run(test)

@@ -602,6 +602,8 @@ class Database:
                 raise waited_too_long(error, self.timeout) from error
             raise
         except ConnectionBrokenError as error:
+            if end is End.PREPARE:
+                await self._revoke_prepare(name, error)
             raise StatementFailed(
                 f"the transaction was rolled back, as its node is gone: run it again ({error})",
                 ROLLED_BACK,
@@ -613,6 +615,18 @@ class Database:
         if on_provisional is not None:
             on_provisional(answer.is_provisional)
         return results_of(answer)
+
+    async def _revoke_prepare(self, name: str, cause: Exception) -> None:
+        """Roll back a transaction whose `prepare` got no answer. Raises OutcomeUnknown.
+
+        The leader decides only when no transaction is open, so a late request finds none.
+        """
+        try:
+            await self.rollback_prepared(name)
+        except QuorateError as error:
+            raise OutcomeUnknown(
+                f"the transaction {name!r} may be prepared: roll it back by its name ({cause})"
+            ) from error
 
 
 class Tries:
