@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from sqlalchemy import create_engine
 from tests.shared_servers import SharedServers
+from tests.waiting import until
 
 from quorate import Client
-from quorate.errors import InvalidRequest, StatementFailed, TransactionConflict
+from quorate.errors import InvalidRequest, OutcomeUnknown, StatementFailed, TransactionConflict
+from quorate.sql.client.database import Database
+from quorate.sql.requests import End
+from quorate.sql.server.writing import timeouts
 from quorate.store.compare import version
+from quorate.transactions.enlisting import enlistments
 
 NAMES = [f"{side}-{os.getpid()}" for side in ("left", "right")]
 ADD = "INSERT INTO t VALUES (?)"
@@ -87,3 +94,105 @@ def test_an_engine_for_a_database_of_quorate_commits_in_two_phases(store: str) -
             assert connection.exec_driver_sql("SELECT x FROM t").all() == [(0,)]
             connection.exec_driver_sql("DROP TABLE t")
     engine.dispose()
+
+
+@pytest.fixture(params=["database", "engine"])
+def shop(request: pytest.FixtureRequest, tmp_path: Path):
+    """A client, its database, and a function that enlists this and runs a statement there."""
+    url = f"memory:{tmp_path.name}"
+    engine = create_engine(f"quorate:///{url}/shop", connect_args={"timeout": 3600})
+    with Client(url) as client:
+        database = client.database("shop")
+        database.execute("CREATE TABLE t (x)")
+
+        def run(tx, sql: str) -> None:
+            if request.param == "engine":
+                tx.enlist(engine).exec_driver_sql(sql)
+            else:
+                tx.enlist(database).execute(sql)
+
+        yield client, database, run
+        engine.dispose()
+
+
+def test_a_branch_that_has_only_read_keeps_the_lock_until_the_decision(shop, monkeypatch) -> None:
+    client, database, run = shop
+    ask, waiting = Database._ask_in_transaction, []
+
+    async def watched(self, number, statements, end, **named):
+        results = await ask(self, number, statements, end, **named)
+        if end is End.PREPARE:
+            waiting.append(await self.prepared())
+        return results
+
+    monkeypatch.setattr(Database, "_ask_in_transaction", watched)
+    with client.transaction() as tx:
+        run(tx, "SELECT * FROM t")
+        tx.put("paid", "yes")
+    assert [tx.id in name for name in filter(None, waiting)] == [True]
+    assert database.prepared() is None
+    database.execute("INSERT INTO t VALUES (1)")
+
+
+def test_a_branch_is_not_idle_while_its_body_does_something_else(shop, monkeypatch) -> None:
+    client, database, run = shop
+    monkeypatch.setattr(enlistments, "KEEP_ALIVE_SECONDS", 0.01)
+    keep_alive, answered = Database._keep_alive, []
+
+    async def counted(self, number):
+        await keep_alive(self, number)
+        answered.append(number)
+
+    monkeypatch.setattr(Database, "_keep_alive", counted)
+    watch, idle_since = timeouts.IdleTimeout.watch, set()
+
+    def watched(self):
+        idle_since.add(getattr(self._scheduler.current, "idle_since", None))
+        watch(self)
+
+    monkeypatch.setattr(timeouts.IdleTimeout, "watch", watched)
+    with ThreadPoolExecutor() as pool, client.transaction() as tx:
+        run(tx, "INSERT INTO t VALUES (1)")
+        other = pool.submit(database.execute, "INSERT INTO t VALUES (2)")
+        idle_since.clear()
+        until(lambda: len(answered) > 5 and len(idle_since) > 5)
+        run(tx, "INSERT INTO t VALUES (3)")
+    other.result()
+    assert [x for (x,) in database.execute("SELECT x FROM t")] == [1, 3, 2]
+
+
+def test_the_timeout_ends_the_wait_for_another_writer(tmp_path: Path) -> None:
+    url, is_over = f"memory:{tmp_path.name}", threading.Event()
+    engine = create_engine(f"quorate:///{url}/shop", connect_args={"timeout": 3600})
+    with Client(url) as client, client.database("shop").transaction() as writer:
+        writer.execute("CREATE TABLE t (x)")
+
+        def stay_busy() -> None:
+            while not is_over.wait(0.1):
+                writer.execute("SELECT 1")
+
+        with ThreadPoolExecutor() as pool:
+            busy = pool.submit(stay_busy)
+            try:
+                with pytest.raises(TimeoutError), client.transaction(timeout=0.3) as tx:
+                    tx.enlist(engine)
+            finally:
+                is_over.set()
+            busy.result()
+    engine.dispose()
+
+
+def test_a_commit_without_an_answer_is_not_reported_as_refused(shop, monkeypatch) -> None:
+    client, database, run = shop
+    ask = Database._ask_in_transaction
+
+    async def unanswered(self, number, statements, end, **named):
+        results = await ask(self, number, statements, end, **named)
+        if end is End.COMMIT:
+            raise OutcomeUnknown("no answer")
+        return results
+
+    monkeypatch.setattr(Database, "_ask_in_transaction", unanswered)
+    with pytest.raises(OutcomeUnknown), client.transaction() as tx:
+        run(tx, "INSERT INTO t VALUES (1)")
+    assert database.execute("SELECT x FROM t").scalar() == 1

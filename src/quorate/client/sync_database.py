@@ -51,13 +51,16 @@ class SyncTransaction(TransactionBody):
         """
         self._portal.call(self._wrapped.commit, goes_on=True)
 
-    def prepare(self, name: str) -> bool:
+    def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
         """Prepare the transaction for a two-phase commit, under this `name`.
 
         Nobody else can write until it is committed or rolled back by that name. Returns False if
-        the transaction changed nothing, in which case it has ended.
+        the transaction changed nothing, in which case it has ended. With `keep_lock`, one that has
+        only read is prepared too, so that what it has read stays true until the decision.
         """
-        return self._portal.call(lambda: self._wrapped.prepare(name), goes_on=True)
+        return self._portal.call(
+            lambda: self._wrapped.prepare(name, keep_lock=keep_lock), goes_on=True
+        )
 
     def rollback(self) -> None:
         """Roll back the transaction. An exception in the `with` also does this."""

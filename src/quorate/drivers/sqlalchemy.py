@@ -315,9 +315,9 @@ class LoopLink(Link):
         """Call a function, let SQLAlchemy await its coroutine, and return the result."""
         return await_only(function())
 
-    def interrupt(self) -> None:
-        """Stop the call of another task."""
-        self._loop.call_soon_threadsafe(self.connection.stop)
+    def post(self, function: Callable[[], None]) -> None:
+        """Let the engine's event loop call a function."""
+        self._loop.call_soon_threadsafe(function)
 
     def close(self) -> None:
         """Roll back, and close the client."""

@@ -207,6 +207,8 @@ class RunInTransaction(msgspec.Struct, array_like=True, frozen=True, tag=301):
     group: int = 0
     """As in `RunStatements`. It matters only for the decision about a prepared transaction."""
     queue_ms: int | None = None
+    keeps_lock: bool = False
+    """Whether it is prepared even if it has changed nothing, so that what it read stays true."""
 
 
 class OpenStream(msgspec.Struct, array_like=True, frozen=True, tag=302):

@@ -29,6 +29,11 @@ def enter(transaction: object) -> Any:
     return before
 
 
+def surrounding_transaction() -> Any:
+    """Return the current transaction or None. Threads and tasks of a body may outlive it."""
+    return _current.get()
+
+
 def open_transaction() -> Any:
     """Return the current transaction if it is still open, or else None."""
     transaction = _current.get()

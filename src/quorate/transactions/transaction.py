@@ -409,9 +409,14 @@ class DistributedTransaction:
         return branch.connection
 
     def _django_connection(self, alias: str) -> Any:
-        """Return Django's enlisted connection, of this transaction or of one around it."""
-        found = self._enlistments.django_connection(alias)
-        if found is None and self._before is not None and self._before.is_open:
+        """Return Django's enlisted connection, of this transaction or of one around it.
+
+        What is left of a failed body gets it too, and is refused there. On Django's own connection
+        it would commit the second half of the body's work.
+        """
+        is_routed = self.is_open or self._enlistments.has_failed
+        found = self._enlistments.django_connection(alias) if is_routed else None
+        if found is None and self._before is not None:
             return self._before._django_connection(alias)  # noqa: SLF001  the same class
         return found
 

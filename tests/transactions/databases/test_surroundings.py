@@ -380,6 +380,20 @@ def test_a_commit_without_an_answer_is_completed_on_another_connection(
     assert sql(server, "SELECT balance FROM account") == [(2,)]
 
 
+@pytest.mark.slow
+def test_enlisting_gives_up_when_a_pooled_connection_has_gone_silent(client, server) -> None:
+    relay = Relay(server.port)
+    engine = create_engine(server.set(port=relay.port), max_overflow=-1)
+    deposit(client, engine)
+    vars(engine.dialect)[two_phase.SETUP].begin_seconds = 1
+    event.listen(engine, "checkout", lambda driver, *_: driver.cursor().execute("SELECT 'ping'"))
+    relay.at("'ping'", effect="silent")
+    with pytest.raises(TimeoutError, match="did not answer"):
+        deposit(client, engine)
+    relay.close()
+    engine.dispose()
+
+
 def test_a_branch_that_was_never_prepared_needs_no_server_to_end(client, relayed) -> None:
     relay, engine = relayed
     relay.at("UPDATE account", lambda: setattr(relay, "to", None))

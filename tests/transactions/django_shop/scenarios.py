@@ -167,6 +167,31 @@ def tasks_of_the_async_orm_do_not_mix() -> None:
     assert names() == ["max"]
 
 
+def what_is_left_of_a_failed_body_commits_nothing() -> None:
+    async def main() -> None:
+        has_failed = asyncio.Event()
+
+        async def second_half() -> None:
+            await has_failed.wait()
+            await Customer.objects.acreate(name="lee")
+
+        async with AsyncClient("memory:") as waiting:
+            with suppress(LookupError):
+                async with waiting.transaction() as tx:
+                    await tx.enlist("default", undo=UNDO)
+                    await Customer.objects.acreate(name="kim")
+                    left = asyncio.create_task(second_half())
+                    raise LookupError
+        has_failed.set()
+        with pytest.raises(InvalidRequest, match="has ended"):
+            await left
+        await Customer.objects.acreate(name="max")
+        await sync_to_async(connections.close_all)()
+
+    asyncio.run(main())
+    assert names() == ["max"]
+
+
 def tasks_that_want_one_row_take_turns() -> None:
     async def main() -> None:
         async def pay() -> None:
@@ -310,6 +335,7 @@ SCENARIOS = [
     hooks_wait_for_the_whole_transaction,
     what_would_commit_apart_is_refused,
     tasks_of_the_async_orm_do_not_mix,
+    what_is_left_of_a_failed_body_commits_nothing,
     tasks_that_want_one_row_take_turns,
     an_inner_transaction_and_an_open_iterator_change_nothing,
     what_middleware_has_put_on_the_connection_sees_the_branch,

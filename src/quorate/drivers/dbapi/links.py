@@ -61,8 +61,12 @@ class Link(Protocol):
         """Return False in the thread of the async code, where a collector may free a connection."""
         return True
 
+    def post(self, function: Callable[[], None]) -> None:
+        """Let the event loop of the connection call a function. Any thread may ask for it."""
+
     def interrupt(self) -> None:
-        """Stop the call of another thread."""
+        """Stop the call of another thread or task."""
+        self.post(self.connection.stop)
 
     def close(self) -> None:
         """Give up the connection. Its transaction is rolled back."""
@@ -234,9 +238,9 @@ class ThreadLink(Link):
         """Return False in the client's thread, and while Python shuts down."""
         return self._portal.can_wait
 
-    def interrupt(self) -> None:
-        """Stop the call of another thread."""
-        self._portal.post(self.connection.stop)
+    def post(self, function: Callable[[], None]) -> None:
+        """Let the client's thread call a function."""
+        self._portal.post(function)
 
     def close(self) -> None:
         """Give up the connection. The last one closes the client."""

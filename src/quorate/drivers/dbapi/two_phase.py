@@ -19,9 +19,13 @@ class TwoPhase:
         found = self._link.call(lambda: self._link.store.get(STORE))
         return self._database.name, "" if found is None else found.value.decode()
 
-    def prepare(self, name: str) -> bool:
-        """Let the open transaction wait under a name. Return False if it has changed nothing."""
-        return self._link.call(lambda: self._link.connection.prepare(name))
+    def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
+        """Let the open transaction wait under a name, as `DatabaseConnection.prepare` does."""
+        return self._link.call(lambda: self._link.connection.prepare(name, keep_lock=keep_lock))
+
+    def keep_alive(self) -> None:
+        """Let the open transaction not count as idle. Any thread may call it, and does not wait."""
+        self._link.post(self._link.connection.keep_alive)
 
     def commit(self, name: str) -> None:
         """Commit a prepared transaction of any process. Raises BranchLost if it is gone."""

@@ -141,12 +141,16 @@ class Channel:
                 self._committing = None
         return self._noted([result.content for result in results])
 
-    async def prepare(self, number: int, name: str) -> bool:
+    async def prepare(self, number: int, name: str, *, keep_lock: bool) -> bool:
         """Let a transaction wait for its decision. Return False if it has changed nothing."""
         (found,) = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
-            number, (), End.PREPARE, begins=False, name=name
+            number, (), End.PREPARE, begins=False, name=name, keeps_lock=keep_lock
         )
         return found.scalar() is not None
+
+    async def keep_alive(self, number: int) -> None:
+        """Let a transaction not count as idle. Raises nothing."""
+        await self._database._keep_alive(number)  # noqa: SLF001  two classes, one idea
 
     async def stream(self, query: Statement, patience: float | None) -> AsyncGenerator[Rows, None]:
         """Give the result of a query in parts. It sees no transaction and no temporary objects."""

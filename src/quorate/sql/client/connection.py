@@ -75,6 +75,7 @@ class DatabaseConnection:
         self._control = TransactionControl(state, reads, self._writes)
         self._statements = StatementRunner(state, reads, self._writes, self._control)
         self._pragmas = PragmaRunner(state, self._control, self._statements)
+        self._pinging: asyncio.Task[None] | None = None
 
     @property
     def settings(self) -> dict[str, int]:
@@ -271,10 +272,11 @@ class DatabaseConnection:
         """Commit the transaction, if there is one. As in SQLite, it may stay open if that fails."""
         await self._end_if_open(End.COMMIT)
 
-    async def prepare(self, name: str) -> bool:
+    async def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
         """Let the transaction wait until it is committed or rolled back by its name.
 
-        Return False if it has changed nothing. Either way the connection has none afterwards.
+        Return False if it has changed nothing, unless it is to `keep_lock`. Either way the
+        connection has none afterwards.
         """
         async with self._calls.exclusive():
             self._state.check_lost()
@@ -283,9 +285,18 @@ class DatabaseConnection:
                     "a connection with temporary tables can't commit in two phases"
                 )
             number = self._state.transaction.number if self._state.transaction is not None else 0
-            is_prepared = bool(number) and await self._channel.prepare(number, name)
+            is_prepared = bool(number) and await self._channel.prepare(
+                number, name, keep_lock=keep_lock
+            )
             self._state.forget_transaction(is_undone=False)
             return is_prepared
+
+    def keep_alive(self) -> None:
+        """Let a transaction that has the write lock not count as idle. It waits for nothing."""
+        transaction = self._state.transaction
+        is_busy = self._calls.mutex.locked() or (self._pinging and not self._pinging.done())
+        if transaction is not None and transaction.number and not is_busy:
+            self._pinging = asyncio.create_task(self._channel.keep_alive(transaction.number))
 
     async def roll_back(self) -> None:
         """Roll the transaction back, if there is one."""
@@ -308,6 +319,8 @@ class DatabaseConnection:
     def abandon(self, *, begins_again: bool = False) -> None:
         """Roll back, and free all that a node keeps for this connection, without waiting for it."""
         self._calls.cancel_shielded()
+        if self._pinging is not None:
+            self._pinging.cancel()
         self._state.abandon()
         if begins_again:
             self._state.transaction = OpenTransaction(Isolation.DEFERRED)

@@ -559,6 +559,7 @@ class Database:
         wait: float | None = None,
         private: PrivateConnectionId | None = None,
         on_provisional: Callable[[bool], None] | None = None,
+        keeps_lock: bool = False,
     ) -> list[Result]:
         """Send a request of a transaction. Only a commit may be sent again.
 
@@ -587,6 +588,7 @@ class Database:
                 on_provisional is not None,
                 self._sender.group,
                 self._queue_ms(until),
+                keeps_lock,
             )
 
         is_safe = begins or end not in (End.NOT, End.ROLL_BACK, End.PREPARE)
@@ -615,6 +617,12 @@ class Database:
         if on_provisional is not None:
             on_provisional(answer.is_provisional)
         return results_of(answer)
+
+    async def _keep_alive(self, number: int) -> None:
+        """Tell the leader that a transaction's client is still there. Raises nothing."""
+        with suppress(QuorateError, TimeoutError):  # its next statement finds out what is wrong
+            async with asyncio.timeout(self.timeout):
+                await self._ask_in_transaction(number, (), End.NOT, begins=False)
 
     async def _revoke_prepare(self, name: str, cause: Exception) -> None:
         """Roll back a transaction whose `prepare` got no answer. Raises OutcomeUnknown.
@@ -655,6 +663,8 @@ class Transaction:
         self._database = database
         self._number = number
         self._begun = False
+        self._has_lock = False
+        """Whether a request has been answered, and no other is on its way."""
         self._ended = False
         self._is_lost = False
         """Whether its node has failed to answer, or has rolled it back."""
@@ -692,11 +702,12 @@ class Transaction:
             raise self._failed_commit
         await self._end(End.COMMIT)
 
-    async def prepare(self, name: str) -> bool:
+    async def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
         """Prepare the transaction for a two-phase commit, under this `name`.
 
         Nobody else can write until it is committed or rolled back by that name. Returns False if
-        the transaction changed nothing, in which case it has ended.
+        the transaction changed nothing, in which case it has ended. With `keep_lock`, one that has
+        only read is prepared too, so that what it has read stays true until the decision.
         """
         if self._ended:
             raise InvalidRequest("the transaction has ended, and can no longer be prepared")
@@ -706,7 +717,7 @@ class Transaction:
         if not self._begun:
             return False
         (found,) = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
-            self._number, (), End.PREPARE, begins=False, name=name
+            self._number, (), End.PREPARE, begins=False, name=name, keeps_lock=keep_lock
         )
         return found.scalar() is not None
 
@@ -739,6 +750,11 @@ class Transaction:
                     await self._end(End.ROLL_BACK)
         if self._is_provisional and (error is None or _is_conclusion(error)):
             raise StatementFailed(UNCONFIRMED, ROLLED_BACK) from error
+
+    async def _keep_alive(self) -> None:
+        """Let it not count as idle, if it has the write lock."""
+        if self._has_lock and not self._ended:
+            await self._database._keep_alive(self._number)  # noqa: SLF001  two classes, one idea
 
     async def _run(self, statements: tuple[Statement, ...]) -> list[Result]:
         if self._ended:
@@ -829,15 +845,18 @@ class Transaction:
     ) -> list[Result]:
         conflict, self._conflict = self._conflict, None
         on_provisional = self._on_provisional if end is End.NOT else None
+        self._has_lock = False
         try:
             results = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
                 self._number, statements, end, begins=begins, on_provisional=on_provisional
             )
+            self._has_lock = True
             self._note_counters(statements, results)
         except asyncio.CancelledError:
             self._is_cut = True
             raise
         except StatementFailed as error:
+            self._has_lock = error.code != ROLLED_BACK
             if _is_conflict(error):
                 self._conflict = error
             elif error.code == ROLLED_BACK and conflict is not None:

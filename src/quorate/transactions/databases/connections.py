@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
@@ -14,7 +15,7 @@ from quorate.runtime.concurrency.tasks import shielded
 from quorate.transactions.steps.threads import in_background
 
 try:
-    from sqlalchemy import Connection, Engine
+    from sqlalchemy import Connection, Engine, QueuePool
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 except ModuleNotFoundError as _missing:
     raise ModuleNotFoundError(
@@ -61,8 +62,28 @@ def is_autocommit(connection: Connection) -> bool:
     return bool(detect(connection.connection.dbapi_connection))
 
 
-async def connect(engine: AnyEngine) -> AnyConnection:
-    """Take a connection from the engine's pool."""
+async def connect(engine: AnyEngine, seconds: float = ANSWER_SECONDS) -> AnyConnection:
+    """Take a connection from the engine's pool.
+
+    Raises TimeoutError after `seconds` plus the time for which a full pool lets its callers wait.
+    """
+    pool = sync_engine(engine).pool
+    if isinstance(pool, QueuePool) and pool._max_overflow >= 0:  # noqa: SLF001  it has no getter
+        seconds += math.inf if pool.timeout() is None else pool.timeout()
+    return await _connect_within(seconds, engine)
+
+
+async def _connect_within(seconds: float, engine: AnyEngine) -> AnyConnection:
+    try:
+        async with asyncio.timeout(seconds if math.isfinite(seconds) else None) as limit:
+            return await _connect(engine)
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        raise TimeoutError(f"the database did not answer in {seconds:g} seconds") from None
+
+
+async def _connect(engine: AnyEngine) -> AnyConnection:
     if isinstance(engine, AsyncEngine):
         return await engine.connect()
     connecting = in_background(engine.connect)
@@ -141,14 +162,22 @@ def cut_after(seconds: float, connection: AnyConnection) -> Iterator[None]:
 
 
 def cut(connection: AnyConnection) -> None:
-    """Shut the socket of a connection, from any thread. Without a socket, nothing happens."""
+    """Shut the socket of a connection, from any thread. Without a socket, nothing happens.
+
+    Quorate's connections share their sockets, so their statement is interrupted instead.
+    """
     with suppress(Exception):  # it is closed already
         blocking = sync_connection(connection)
-        if not blocking.closed and not blocking.invalidated:
-            number = _socket_holder(blocking.connection.driver_connection).fileno()
-            blocking.info[IS_CUT] = True
-            with socket.socket(fileno=socket.dup(number)) as own:
-                own.shutdown(socket.SHUT_RDWR)
+        if blocking.closed or blocking.invalidated:
+            return
+        driver: Any = blocking.connection.driver_connection
+        if is_quorate(blocking.engine):
+            driver.interrupt()
+            return
+        number = _socket_holder(driver).fileno()
+        blocking.info[IS_CUT] = True
+        with socket.socket(fileno=socket.dup(number)) as own:
+            own.shutdown(socket.SHUT_RDWR)
 
 
 def _socket_holder(driver: Any) -> Any:
@@ -172,15 +201,9 @@ async def apart(
     blocking = sync_engine(engine)
     own = Engine(blocking.pool.recreate(), blocking.dialect, blocking.url)
     async with turn(engine, purpose, APART_MAX):
-        try:
-            async with asyncio.timeout(ANSWER_SECONDS) as limit:
-                connection = await connect(AsyncEngine(own) if engine is not blocking else own)
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise TimeoutError(
-                f"the database did not answer in {ANSWER_SECONDS:g} seconds"
-            ) from None
+        connection = await _connect_within(
+            ANSWER_SECONDS, AsyncEngine(own) if engine is not blocking else own
+        )
         try:
             with cut_after(seconds, connection):
                 yield connection

@@ -122,6 +122,10 @@ class Participant(ABC):
         except BranchRefused:
             raise
         except Exception as error:
+            if isinstance(error.__cause__, OutcomeUnknown):  # from Quorate's own driver
+                raise OutcomeUnknown(
+                    f"the commit of {self.name} got no answer: check whether its changes are there"
+                ) from error
             is_lost: Callable[..., bool] = connection.dialect.is_disconnect
             # A driver that gives up waiting, as after asyncpg's command_timeout, knows nothing.
             if isinstance(error, OSError) or IS_CUT in info or is_lost(error, driver, None):
@@ -176,6 +180,10 @@ class Participant(ABC):
         observed, self._observed = self._observed, None
         if self.state is State.ACTIVE and statement != observed:
             self._check_text(statement)
+
+    def keep_alive(self) -> None:
+        """Tell a database that ends idle transactions that the body still runs. It never blocks."""
+        return
 
     def has_written(self, connection: Connection) -> bool:
         """Return whether a function that a query has called may have changed a row."""

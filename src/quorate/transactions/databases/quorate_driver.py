@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import Connection
 
 from quorate.sql.lexer import Token
 from quorate.transactions.databases.guards import statements_in
-from quorate.transactions.databases.participant import Participant, Setup, Vote, driver_connection
+from quorate.transactions.databases.participant import (
+    Participant,
+    Setup,
+    State,
+    Vote,
+    driver_connection,
+)
 
 
+@dataclass
 class QuorateSetup(Setup):
     """Every database of Quorate commits in two phases."""
+
+    begin_seconds: float = 86_400.0
+    """It waits for the write lock, for as long as the driver's own `timeout` allows."""
 
     def participant(self, name: str) -> Participant:
         """Return a branch that has not begun."""
@@ -23,7 +34,15 @@ class QuorateSetup(Setup):
 class QuorateParticipant(Participant):
     """A branch in a database of Quorate. Nobody else writes there from its begin to its end."""
 
+    _two_phase: Any = None
+
+    def keep_alive(self) -> None:
+        """Keep the database from taking the branch for an idle one."""
+        if self.state is State.ACTIVE:
+            self._two_phase.keep_alive()
+
     def _begin(self, connection: Connection) -> None:
+        self._two_phase = _driver(connection).two_phase()
         _driver(connection).begin("IMMEDIATE")
         self._guard_commit(connection)
 
@@ -35,7 +54,7 @@ class QuorateParticipant(Participant):
 
     def _prepare(self, connection: Connection, seconds: float) -> Vote:
         self.may_be_prepared = True
-        return Vote(_driver(connection).two_phase().prepare(self.name), "")
+        return Vote(_driver(connection).two_phase().prepare(self.name, keep_lock=True), "")
 
     def _commit_alone(self, connection: Connection, seconds: float) -> None:
         _driver(connection).commit()

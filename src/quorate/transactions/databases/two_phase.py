@@ -156,7 +156,7 @@ async def open_branch(engine: AnyEngine, name: str) -> Branch:
     is_retried = False
     while True:
         work = setup.participant(name)
-        connection = await connect(guarded)
+        connection = await connect(guarded, min(setup.begin_seconds, postgresql.POOLED_SECONDS))
         try:
             await run_within(setup.begin_seconds, connection, work.open)
         except BaseException as error:

@@ -23,7 +23,7 @@ from django.db.backends.sqlite3.base import register_functions
 from sqlalchemy import URL, Connection, Engine, NullPool, QueuePool, create_engine, event
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
-from quorate.transactions.current import open_transaction
+from quorate.transactions.current import surrounding_transaction
 from quorate.transactions.databases.participant import find_participant
 from quorate.transactions.enlisting import NAME_OPTION
 from quorate.transactions.steps.django_threads import own_thread
@@ -330,7 +330,7 @@ def _route() -> None:
         served = _served.get()
         if served is not None and served.alias == alias and served.connection is not None:
             return served
-        current = open_transaction()
+        current = surrounding_transaction()
         lent = None if current is None else current._django_connection(alias)  # noqa: SLF001  programs never need it
         return handler.__getitem__(self, alias) if lent is None else lent
 

@@ -30,6 +30,9 @@ DEADLOCK_SECONDS: Final = 1.0
 """How often a body with several connections to one PostgreSQL is checked for a deadlock."""
 CUT_SECONDS: Final = 2.0
 """How long a body keeps its connections after its time is over."""
+KEEP_ALIVE_SECONDS: Final = 1.5
+"""How often Quorate's databases hear that the body runs. They end a branch that is idle for 5 s."""
+KEEP_ALIVE: Final = "transaction-keep-alive"
 
 logger: logging.Logger = logging.getLogger("quorate.transactions")
 
@@ -49,6 +52,8 @@ class _Enlisted:
     """The sessions that were returned for sessions and for their factories."""
     django: Any = None
     """The `LentConnection`, whose module imports transactions."""
+    django_wrapper: Any = None
+    """Django's own object for it. It stays after the end, and refuses all queries then."""
 
     def flush(self, _: object = None) -> None:
         """Write what the ORMs still hold. Raises what keeps them from committing."""
@@ -56,6 +61,17 @@ class _Enlisted:
             self.sessions.flush()
         if self.django is not None:
             self.django.check()
+
+    async def keep_alive(self) -> None:
+        """Keep its branch from counting as idle."""
+        if isinstance(self.engine, Database):
+            await self.connection._keep_alive()  # noqa: SLF001  programs never need it
+            return
+        from quorate.transactions.databases.connections import sync_connection
+        from quorate.transactions.databases.participant import find_participant
+
+        if (participant := find_participant(sync_connection(self.connection))) is not None:
+            participant.keep_alive()
 
     def detach(self) -> None:
         """Take the connection from the ORMs, since the body has ended."""
@@ -97,7 +113,11 @@ class Enlistments:
         self._aliases: dict[tuple[str, object], _Enlisted] = {}
         """Django's databases, by their alias and the step that has enlisted them, if any."""
         self._watchers: dict[str, asyncio.Task[None]] = {}
+        self._opening = 0
+        """How many branches are being opened."""
         self._is_left = False
+        self.has_failed: bool = False
+        """Whether the body has ended without a commit."""
         self.has_commit_hooks: bool = False
         """Whether hooks of the ORMs are to be called. The end of the transaction may clear it."""
 
@@ -137,7 +157,7 @@ class Enlistments:
         A step has its own undo, so its queries are not part of the body's branch.
         """
         found = self._aliases.get((alias, find_call()))
-        return None if found is None or found.django is None else found.django.wrapper
+        return None if found is None else found.django_wrapper
 
     def savepoints(self) -> Iterator[Savepoints]:
         """Give those of the caller's connections and sessions. Other tasks have their own."""
@@ -175,6 +195,7 @@ class Enlistments:
         except BaseException as raised:  # noqa: BLE001  raised again after the undo
             error = failure = raised
         self._stop_watching()
+        self.has_failed = error is not None
         try:
             for each in reversed(self._all):
                 each.detach()
@@ -182,6 +203,7 @@ class Enlistments:
             await end(None if error is None else type(error), error, None)
             is_committed = error is None
         finally:
+            self.has_failed = not is_committed
             for each in self._all:
                 each.conclude(is_committed=is_committed, with_hooks=self.has_commit_hooks)
         if failure is not None:
@@ -225,6 +247,8 @@ class Enlistments:
         If the body does not end then, its connections are cut: their answers may never come.
         """
         asyncio.get_running_loop().call_later(CUT_SECONDS, self._cut)
+        if (keeping_alive := self._watchers.get(KEEP_ALIVE)) is not None:
+            keeping_alive.cancel()
         cancellations = []
         for each in self._all:
             if not isinstance(each.engine, Database) and _needs_cancelling(each.connection.dialect):
@@ -243,12 +267,31 @@ class Enlistments:
 
                 cut(each.connection)
 
+    async def _open(self, engine: Any, database: str, *, undo: bool) -> Any:
+        self._opening += 1
+        try:
+            connection = await self._open_branch(engine, database, undo)
+        finally:
+            self._opening -= 1
+        is_ours = isinstance(engine, Database) or engine.dialect.driver.startswith("quorate")
+        if is_ours and not undo and KEEP_ALIVE not in self._watchers:
+            self._watchers[KEEP_ALIVE] = self._scope.spawn(self._keep_alive(), name=KEEP_ALIVE)
+        return connection
+
+    async def _keep_alive(self) -> None:
+        """Keep the branches in Quorate's databases open while the body does something else."""
+        while not self._is_left:
+            await asyncio.sleep(KEEP_ALIVE_SECONDS)
+            # Bodies that wait for each other's databases have to lose theirs.
+            if not self._opening:
+                await asyncio.gather(*(each.keep_alive() for each in self._all if not each.undo))
+
     async def _own_database(self, database: Database, *, undo: bool) -> Any:
         name = await self._engines.identify(database, undo=undo)
         for each in self._all:
             if each.database == name and each.undo == undo:
                 return each.connection
-        connection = await self._open_branch(database, name, undo)
+        connection = await self._open(database, name, undo=undo)
         self._all.append(_Enlisted(name, database, undo, current_owner(), connection))
         return connection
 
@@ -260,6 +303,7 @@ class Enlistments:
             own = await django.own_connection_async(alias) if is_async else None
             enlisted = await self._connect(django.engine_of(alias), undo=undo, is_shared=False)
             enlisted.django = django.LentConnection(alias, enlisted.connection, undo=undo)
+            enlisted.django_wrapper = enlisted.django.wrapper
             self._aliases[alias, find_call()] = enlisted
             if is_async:
                 django.inherit(enlisted.django.wrapper, own)
@@ -280,7 +324,7 @@ class Enlistments:
             # With undo the program ends local transactions itself, so these can't be shared.
             if is_same and not (undo and (each.sessions or not self._share(each.connection))):
                 return each
-        connection = await self._open_branch(engine, database, undo)
+        connection = await self._open(engine, database, undo=undo)
         from quorate.transactions.databases.sessions import Sessions
 
         sessions = Sessions(engine, connection, is_two_phase=not undo)

@@ -56,7 +56,7 @@ class DatabaseBranch:
         del seconds
         self._may_be_prepared = True
         try:
-            return Vote(await self.connection.prepare(self._name))
+            return Vote(await self.connection.prepare(self._name, keep_lock=True))
         except PermissionDenied:
             self._may_be_prepared = False
             raise

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 import apsw
 
@@ -24,6 +25,10 @@ from quorate.sql.server.writing.timeouts import IdleTimeout
 from quorate.sql.server.writing.waiters import Call, InteractiveTransaction, QueuedWrite, receipt_of
 from quorate.sql.server.writing.write_lock import WriteLock
 from quorate.sql.server.writing.writer import NO_RESULTS, BatchResult, rolled_back
+
+TOO_LATE: Final = Refusal(
+    RefusalCode.STATEMENT_FAILED, "the transaction has ended: begin another one", apsw.SQLITE_ERROR
+)
 
 
 class InteractiveTransactions:
@@ -166,6 +171,9 @@ class InteractiveTransactions:
         elif isinstance(outcome, BatchResult):
             self._scheduler.finish(transaction)
             transaction.cancel_timer()
+            for late, tell in transaction.calls:
+                if late.end is End.NOT:  # a keep-alive that has crossed the commit
+                    rejections.reject(late.id, tell, TOO_LATE)
             end = QueuedWrite(request, reply, private=transaction.private)
             self._group_commit.commit([end], outcome)
         else:

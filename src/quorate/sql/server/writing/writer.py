@@ -325,21 +325,23 @@ class Writer:
         capture = self._connection.recorder.capture
         assert capture is not None
         if request.end is End.PREPARE:
-            return self._prepare(request.name, capture, number, wall_ms)
+            return self._prepare(request, capture, number, wall_ms)
         return self._make_entry(capture.finish(), [results], [_receipt(number, results)], wall_ms)
 
-    def _prepare(self, name: str, capture: Capture, number: Receipt, wall_ms: int) -> BatchResult:
+    def _prepare(
+        self, request: RunInTransaction, capture: Capture, number: Receipt, wall_ms: int
+    ) -> BatchResult:
         """Let the open transaction wait for its decision in the log instead of in the file.
 
         The result has a row if there is anything to decide.
         """
-        self._effects = capture.finish()
+        name, self._effects = request.name, capture.finish()
         with self._connection.trusted():
             taken, is_all = first_effects(self._effects)
         self.roll_back()
         if not is_all:
             raise too_large("for one over several databases")
-        if not taken:
+        if not taken and not request.keeps_lock:
             # Like a commit that changes nothing, it has to wait until the leadership is confirmed.
             return BatchResult([prepared_names([])], b"")
         # All copies apply these effects later, this one too. None would have a way around them.
