@@ -58,6 +58,14 @@ UNFIT = {
     "class Address(BaseModel):\n town: str = ''": "city no longer exists",
     "class Address(BaseModel): ...": "has no field city",
     "@dataclass\nclass Order: ...": "has no field amount",
+    "class Address(BaseModel):\n town: str = ''\n city = property(id)": "city no longer exists",
+    "@dataclass\nclass Order:\n cents: int = 0\n def __post_init__(self): self.amount = 0": (
+        "amount no longer exists"
+    ),
+    "class Address(BaseModel):\n city: bytes": "the record has str",
+    "@dataclass\nclass Order:\n amount: str": "the record has int",
+    "from dataclasses import field\n@dataclass\nclass Order:\n amount: int\n"
+    " tax: int = field(init=False)\n def __post_init__(self): self.tax = 1": "tax has no default",
 }
 FIT = [
     "async def ship(n, by, address, fast=False): ...",
@@ -65,6 +73,10 @@ FIT = [
     "async def ship(number: float, carrier: str | None, to: Address): ...",
     "async def receipt(order, result): ...",
     "@dataclass\nclass Order:\n amount: int\n tax: int = 0",
+    (
+        "from pydantic import Field\nclass Address(BaseModel):\n city: str\n"
+        " county: str = Field(default_factory=lambda data: data['city'])"
+    ),
 ]
 
 

@@ -235,3 +235,20 @@ def test_an_attribute_that_the_program_has_added_is_no_unknown_field() -> None:
     basket, parcel = Basket(2), Parcel(weight=1).model_copy(update={"note": "fragile"})
     basket.note = "gift"
     assert [vars(each) for each in again([basket, parcel])] == [vars(basket), vars(parcel)]
+
+
+@dataclasses.dataclass
+class Loose:
+    price: Decimal
+    paid: bool = dataclasses.field(init=False)
+
+    def __post_init__(self) -> None: ...
+
+
+def test_a_field_may_be_unset_or_differ_from_its_annotation() -> None:
+    assert vars(again(Loose(3))) == {"price": 3}
+
+
+def test_an_earlier_record_keeps_what_its_class_has_derived() -> None:
+    state = msgspec.msgpack.encode([f"{__name__}:Basket", {"amount": 2, "doubled": 5}])
+    assert values.decode(msgspec.msgpack.encode(msgspec.msgpack.Ext(0, state))).doubled == 5

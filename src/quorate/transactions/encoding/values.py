@@ -9,10 +9,13 @@ from __future__ import annotations
 import copy
 import dataclasses
 import enum
+import functools
+import inspect
 import ipaddress
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from fractions import Fraction
@@ -25,6 +28,7 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.ledger.records import TYPED
+from quorate.transactions.encoding.annotations import misfits
 from quorate.transactions.encoding.imports import find, import_path
 
 _SCALARS: Final = frozenset({type(None), bool, float, str, bytes})
@@ -37,7 +41,9 @@ _AS_TEXT: Final = (
 
 
 _EXTRAS: Final = "_quorate_extras"
-"""Names the attributes that a program has put on an instance, beside those of its class."""
+"""Names the attributes of an instance that are no fields, and the fields that it has not set."""
+_AS_ANNOTATED: Final = 1
+"""The code of an extension whose fields were of their annotations, which nothing enforces."""
 
 
 class _Kind(NamedTuple):
@@ -110,15 +116,19 @@ def _flat(value: Any, extended: list[None]) -> Any:
     if kind is None:
         raise TypeError(f"it has a {cls.__module__}.{cls.__qualname__}")
     extended.append(None)
-    return msgspec.msgpack.Ext(0, _pack([_class_path(cls), _flat(kind.state(value), extended)]))
+    state = kind.state(value)
+    code = _AS_ANNOTATED if misfits(cls, state) == [] else 0
+    return msgspec.msgpack.Ext(code, _pack([_class_path(cls), _flat(state, extended)]))
 
 
-def _built(_: int, data: memoryview) -> Any:
+def _built(code: int, data: memoryview) -> Any:
     path, state = _unpack(data)
     cls = _class_at(path)
     kind = _kind(cls)
     if kind is None:
         raise InvalidRequest(f"{path!r} is not a class whose values can be stored")
+    if code == _AS_ANNOTATED and (changed := misfits(cls, state)):
+        raise InvalidRequest(f"the class {path!r} no longer matches its stored value: {changed[0]}")
     try:
         return kind.build(cls, state)
     except Exception as error:
@@ -226,23 +236,19 @@ def _attributes(value: Any) -> dict[str, Any]:
         name: getattr(value, name) for name in _field_names(type(value)) if hasattr(value, name)
     }
     state = fields | getattr(value, "__dict__", {})
-    return state | _extras(type(value), state, fields)
+    unset = {*_field_names(type(value))} - {*fields} if _post_init(type(value)) else ()
+    return state | _extras([*state, *unset], fields)
 
 
 def _model_state(value: Any) -> dict[str, Any]:
     state: dict[str, Any] = value.__getstate__()
-    return state | _extras(type(value), state["__dict__"], type(value).model_fields)
+    return state | _extras(state["__dict__"], type(value).model_fields)
 
 
-def _extras(cls: Any, names: Collection[str], fields: Collection[str]) -> dict[str, list[str]]:
-    """Return what tells a reader that some attributes are no fields of a later release."""
-    extras = [name for name in _unknown(cls, names, fields) if name != _EXTRAS]
+def _extras(names: Collection[str], fields: Collection[str]) -> dict[str, list[str]]:
+    """Return what tells a reader that some attributes are no fields of another release."""
+    extras = sorted(name for name in names if name not in fields and name != _EXTRAS)
     return {_EXTRAS: extras} if extras else {}
-
-
-def _unknown(cls: Any, names: Collection[str], fields: Collection[str]) -> list[str]:
-    unknown = [name for name in names if name not in fields and not hasattr(cls, name)]
-    return unknown and sorted({*unknown} - _set_after_init(cls))
 
 
 def _struct(cls: Any, state: dict[str, Any]) -> Any:
@@ -265,10 +271,13 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
             state[field.name] = field.default_factory()
         elif field.default is not dataclasses.MISSING:
             state[field.name] = field.default
-        elif field.init:
+        elif field.init or (_post_init(cls) and field.name not in extras):
             raise TypeError(f"the field {field.name} has no default")
     for attribute in getattr(cls, "__attrs_attrs__", ()):
-        if attribute.name not in state and (attribute.init or _has_default(attribute)):
+        is_computed = _post_init(cls) and attribute.name not in extras
+        if attribute.name not in state and (
+            attribute.init or is_computed or _has_default(attribute)
+        ):
             state[attribute.name] = _default_of(attribute)
     _check_known(cls, [*_field_names(cls), *extras], state, stored)
     for name, each in state.items():
@@ -276,14 +285,20 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
     return value
 
 
-def _set_after_init(cls: Any) -> set[object]:
-    """Return the names that `__post_init__` or a method that it calls may set beside the fields."""
-    if not hasattr(cls, "__post_init__") and not hasattr(cls, "__attrs_post_init__"):
-        return set()
-    codes = (
-        getattr(each, "__code__", None) for base in cls.__mro__ for each in vars(base).values()
-    )
-    return {name for code in filter(None, codes) for name in (*code.co_names, *code.co_consts)}
+def _post_init(cls: Any) -> Any:
+    return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
+
+
+def _is_derived(cls: Any, name: str, fields: dict[str, Any]) -> bool:
+    """Return whether a class makes an attribute itself. Earlier versions did not list these."""
+    if isinstance(getattr(cls, name, None), functools.cached_property):  # noqa: TID251  users' classes have it
+        return True
+    with suppress(Exception):  # then it can't tell
+        trial = object.__new__(cls)
+        vars(trial).update(copy.deepcopy(fields))
+        _post_init(cls)(trial)
+        return name in vars(trial)
+    return False
 
 
 def _check_known(cls: Any, fields: Collection[str], state: dict[str, Any], stored: int) -> None:
@@ -291,10 +306,12 @@ def _check_known(cls: Any, fields: Collection[str], state: dict[str, Any], store
 
     The first `stored` entries of `state` are from the record, and the others are defaults.
     """
-    for name in _unknown(cls, state, fields):
+    known = {name: each for name, each in state.items() if name in fields}
+    for name in (each for each in state if each not in known):
         for new in list(state)[stored:]:
             raise TypeError(f"the field {name} no longer exists, and {new} may be its new name")
-        raise TypeError(f"it has no field {name}, which another release has stored")
+        if not _is_derived(cls, name, known):
+            raise TypeError(f"it has no field {name}, which another release has stored")
 
 
 def _has_default(attribute: Any) -> bool:
@@ -317,7 +334,9 @@ def _model(cls: Any, state: dict[str, Any]) -> Any:
         if name not in state["__dict__"]:
             if field.is_required():
                 raise TypeError(f"the field {name} has no default")
-            state["__dict__"][name] = field.get_default(call_default_factory=True)
+            takes_data = "validated_data" in inspect.signature(field.get_default).parameters
+            data = {"validated_data": state["__dict__"]} if takes_data else {}  # since 2.10
+            state["__dict__"][name] = field.get_default(call_default_factory=True, **data)
     _check_known(cls, [*cls.model_fields, *state.pop(_EXTRAS, ())], state["__dict__"], stored)
     private = state.get("__pydantic_private__") or {}
     for name, attribute in cls.__private_attributes__.items():

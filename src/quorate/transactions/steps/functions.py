@@ -7,7 +7,6 @@ could not call is refused before anything runs.
 from __future__ import annotations
 
 import inspect
-import types
 import typing
 from collections.abc import Callable, Container, Hashable, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +22,7 @@ from quorate.protocol.commit import PartState
 from quorate.runtime.interpreter.callbacks import refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of, signature_of
 from quorate.transactions.encoding import values
+from quorate.transactions.encoding.annotations import is_of
 from quorate.transactions.encoding.imports import find, import_path, module_name
 from quorate.transactions.encoding.typed_dicts import unknown_key
 
@@ -126,7 +126,7 @@ def parameters_of(
     return tuple(
         tuple(
             _parameter_name(each, place)
-            if _is_of(value, kind := _parameter_type(each, place)) and not _unknown_key(value, kind)
+            if is_of(value, kind := _parameter_type(each, place)) and not _unknown_key(value, kind)
             else UNTYPED + _parameter_name(each, place)
             for place, value in enumerate(arguments)
         )
@@ -149,7 +149,7 @@ def check_parameters(
             raise InvalidRequest(
                 f"{name!r} was parameter {place + 1} of {shown(function)}, but no longer is"
             )
-        if name == marked and place in arguments and not _is_of(arguments[place], kind):
+        if name == marked and place in arguments and not is_of(arguments[place], kind):
             raise InvalidRequest(
                 f"{shown(function)} takes {inspect.formatannotation(kind)} as parameter "
                 f"{place + 1}, and the record has {type(arguments[place]).__name__}"
@@ -266,21 +266,8 @@ def _parameter_type(function: Function, place: int) -> Any:
     return _hints(function).get(_parameter_name(function, place), Any)
 
 
-def _is_of(value: object, kind: Any) -> bool:
-    """Return False if a value is certainly not of an annotation's outermost class."""
-    origin = typing.get_origin(kind)
-    if origin is typing.Annotated:
-        return _is_of(value, typing.get_args(kind)[0])
-    if origin in (typing.Union, types.UnionType):
-        return any(_is_of(value, each) for each in typing.get_args(kind))
-    cls = origin or kind
-    try:
-        if cls is Any or isinstance(value, (int, float) if cls is float else cls):
-            return True
-    except TypeError:  # no class, or one that does not know its instances
-        return True
-    # A program that also imports itself has each class twice.
-    return _origin(cls) in map(_origin, type(value).__mro__)
+def _origin(function: Function) -> tuple[str, str]:
+    return module_name(getattr(function, "__module__", None) or ""), shown(function)
 
 
 def _unknown_key(value: object, kind: Any) -> str:
@@ -305,10 +292,6 @@ def _validated(kind: Any, value: object) -> object:
     if not hasattr(kind, "model_validate"):
         raise NotImplementedError
     return kind.model_validate(value)
-
-
-def _origin(function: Function) -> tuple[str, str]:
-    return module_name(getattr(function, "__module__", None) or ""), shown(function)
 
 
 def _is_hashable(function: object) -> bool:
