@@ -187,6 +187,8 @@ class Undo:
         if queries.dialect == "postgresql":
             table = postgresql.as_recorded(table, shape.columns, shape.types)
         kept = [column for column in table.columns if column.name in shape.columns]
+        if queries.dialect != "postgresql":  # where only a dropped or renamed column seems to move
+            kept.sort(key=lambda column: shape.columns.index(column.name))
         # A new column is no obstacle while rows only get their former values in the others.
         only_updates = all(
             old and new and old.name == new.name
@@ -212,7 +214,7 @@ class Undo:
     def _image(self, label: str, row: Row, now: Image | None = None) -> Image:
         """Return a recorded row with the table's columns. Added ones stay as they are `now`."""
         width = len(self._tables[label].columns)
-        if len(row.image) == width:
+        if self._places[label] == list(range(width)):
             return row.image
         image = list(now or [None] * width)
         for place, value in zip(self._places[label], row.image, strict=True):
