@@ -39,6 +39,6 @@ class OwningLoop:
         running = asyncio._get_running_loop()  # noqa: SLF001  the public one raises an error
         if running is not None and running is not self._loop:
             raise InvalidRequest(
-                "the client belongs to another event loop: create one in each loop, for example "
-                "in each asyncio.run"
+                "this belongs to another client, or to another event loop: use a client only with "
+                "its own objects, and create an AsyncClient in each loop, as in each asyncio.run"
             )
