@@ -366,3 +366,36 @@ def test_a_trigger_is_found_without_the_privilege_for_triggers(engine: Engine) -
     run(engine, f"GRANT SELECT, INSERT, UPDATE, DELETE ON * TO {user}")
     with pytest.raises(InvalidRequest, match="triggers"):
         commit(own, "UPDATE seat SET fee = 0")
+
+
+@pytest.mark.parametrize("engine", ["mysql", "sqlite"], indirect=True)
+def test_a_migration_may_move_columns(engine: Engine) -> None:
+    run(engine, "INSERT INTO seat VALUES (2, 20)")
+    undo = commit(
+        engine,
+        "UPDATE seat SET fee = 11 WHERE id = 1",
+        "DELETE FROM seat WHERE id = 2",
+        "INSERT INTO seat VALUES (3, 30)",
+    )
+    run(
+        engine,
+        "CREATE TABLE moved (fee INT, id INT PRIMARY KEY)",
+        "INSERT INTO moved SELECT fee, id FROM seat",
+        "DROP TABLE seat",
+        "ALTER TABLE moved RENAME TO seat",
+    )
+    undo()
+    assert run(engine, "SELECT id, fee FROM seat ORDER BY id") == [(1, 10), (2, 20)]
+
+
+@pytest.mark.parametrize("engine", ["postgresql"], indirect=True)
+def test_a_local_commit_that_was_refused_may_be_caught(engine: Engine) -> None:
+    run(engine, "ALTER TABLE seat ADD UNIQUE (fee) INITIALLY DEFERRED")
+    with Client("memory:") as client, client.transaction() as tx:
+        connection = tx.enlist(engine, undo=True)
+        connection.exec_driver_sql("INSERT INTO seat VALUES (2, 10)")
+        with pytest.raises(DBAPIError):
+            connection.commit()
+        connection.rollback()
+        connection.exec_driver_sql("INSERT INTO seat VALUES (2, 20)")
+    assert run(engine, "SELECT fee FROM seat ORDER BY id") == [(10,), (20,)]

@@ -23,6 +23,7 @@ from quorate.sql.lexer import Token
 from quorate.transactions.databases import raw_statements
 from quorate.transactions.databases.connections import ANSWER_SECONDS, IS_CUT
 from quorate.transactions.databases.guards import ends_transaction, follow
+from quorate.transactions.databases.server_sessions import ServerSession, server_session
 from quorate.transactions.savepoints import Savepoints, savepoints_of
 
 OPTION: Final = "quorate_branch"
@@ -81,12 +82,14 @@ class Participant(ABC):
         """Until then, the server rolls the branch back by itself when its connection ends."""
         self.limits_lock_waits = False
         """Whether it may be in a deadlock that spans databases, which nothing else would end."""
+        self.session = ServerSession()
         self._savepoints = Savepoints()
         self._observed: str | None = None
         """The statement that is on its way from SQLAlchemy or Django to the driver."""
 
     def open(self, connection: Connection) -> None:
         """Begin the branch."""
+        self.session = server_session(connection)
         try:
             self._begin(connection)
         except Exception:

@@ -103,6 +103,7 @@ class PostgresParticipant(Participant):
         super().__init__(name)
         self._setup = setup
         self._keeps_session = False
+        self._is_marked = False
 
     def _begin(self, connection: Connection) -> None:
         driver = self._driver = driver_of(connection)
@@ -125,12 +126,18 @@ class PostgresParticipant(Participant):
         return statements_in(text, "postgresql", backslashes=backslashes)
 
     def _check(self, connection: Connection, statement: str) -> None:
-        if not self.limits_lock_waits or self.state is not State.ACTIVE:
+        marking = "" if self._is_marked else self.session.marking
+        if not (self.limits_lock_waits or marking) or self.state is not State.ACTIVE:
             return
         first = next(next(iter(self._statements_in(statement))), None)
         # No query may come before SET TRANSACTION, and none runs in a failed transaction.
-        if first is not None and first.word not in {"SET", "ROLLBACK"}:
-            with suppress(Exception):  # the statement itself reports it
+        if first is None or first.word in {"SET", "ROLLBACK"}:
+            return
+        with suppress(Exception):  # the statement itself reports it
+            if marking and first.word != "LOCK":  # whose snapshot must come after its wait
+                self._driver.execute(marking)
+                self._is_marked = True
+            if self.limits_lock_waits:
                 self._driver.execute(
                     f"SELECT set_config('lock_timeout', '{DEADLOCK_SECONDS}s', true) "
                     "WHERE current_setting('lock_timeout') = '0'"

@@ -123,6 +123,7 @@ class Branch:
                     raise
             else:
                 await release(self.connection)
+        await self._work.session.end_if_given_up(self._engine)
         if self._work.may_be_prepared and self._work.state is not State.ENDED:
             await rollback_branch(self._engine, self._work.name)
 
@@ -139,6 +140,8 @@ class Branch:
         """Close the connection. The server keeps a prepared branch, and rolls back any other."""
         with suppress(Exception):
             await discard(self.connection)
+        if self._work.state is not State.PREPARED:
+            await self._work.session.end_if_given_up(self._engine)
 
 
 async def open_branch(engine: AnyEngine, name: str) -> Branch:

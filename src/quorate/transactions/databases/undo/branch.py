@@ -34,6 +34,7 @@ from quorate.transactions.databases.connections import (
     sync_connection,
     sync_engine,
 )
+from quorate.transactions.databases.server_sessions import ServerSession, server_session
 from quorate.transactions.databases.undo import driver, records, restore, triggers
 from quorate.transactions.databases.undo.queries import DIALECTS, Catalog, Queries, batches
 from quorate.transactions.databases.undo.session import Begin, Session
@@ -51,8 +52,9 @@ Result = TypeVar("Result")
 class UndoableBranch:
     """A connection whose local transactions can be undone. Commit them as usual."""
 
-    def __init__(self, connection: AnyConnection, session: Session) -> None:
+    def __init__(self, connection: AnyConnection, session: Session, server: ServerSession) -> None:
         self.connection = connection
+        self._end_session = partial(server.end_if_given_up, connection.engine)
         self._session = session
         self._users = 1
         self._has_dropped = False
@@ -83,6 +85,12 @@ class UndoableBranch:
     async def commit(self, seconds: float = WORK_SECONDS) -> None:
         """Commit the open local transaction in time, and return the connection to its pool."""
         self._users = 1
+        if self._session.doubt is not None:
+            await self.rollback()
+            raise BranchRefused(
+                "a local commit with undo=True failed, and may have happened all the same: the "
+                "whole transaction is undone, so run it again"
+            ) from self._session.doubt
         if self._has_dropped:
             await self.rollback()
             raise BranchRefused(
@@ -97,6 +105,7 @@ class UndoableBranch:
             await self.rollback()
             raise
         await release(self.connection)
+        await self._end_session()
 
     def _commit(self, connection: Connection) -> None:
         connection.commit()
@@ -109,9 +118,10 @@ class UndoableBranch:
         self._users = 1
         try:
             await release(self.connection)
-        except Exception:  # noqa: BLE001  a broken connection has rolled back by itself
+        except Exception:  # noqa: BLE001  the end of its session rolls a broken connection back
             with suppress(Exception):
                 await discard(self.connection)
+        await self._end_session()
 
 
 async def open_undoable(engine: AnyEngine, transaction: str, claim: Claim) -> UndoableBranch:
@@ -128,13 +138,15 @@ async def open_undoable(engine: AnyEngine, transaction: str, claim: Claim) -> Un
     try:
         blocking = sync_connection(connection)
         _check_transactional(blocking)
+        server = await run_within(WORK_SECONDS, connection, server_session)
         queries, begin = Queries(blocking, catalog), _beginner(engine, claim)
         session = Session(queries, transaction, begin, savepoints_of(blocking))
+        session.marking = server.marking
         driver.record(blocking, session)
     except BaseException:
         await discard(connection)
         raise
-    return UndoableBranch(connection, session)
+    return UndoableBranch(connection, session, server)
 
 
 async def undo(engine: AnyEngine, transaction: str, number: int, database_id: str = "") -> None:

@@ -42,6 +42,8 @@ LOCAL: Final = None
 LOCK_TIMEOUT: Final = 1205
 ROLLED_BACK: Final = (1213, 1206, 1020)
 """InnoDB's errors for a deadlock, too many locks, and a row that is newer than the snapshot."""
+UNCERTAIN: Final = ("08", "40003", "53", "57", "58", "XX")
+"""PostgreSQL's errors of the connection or the server, which may follow a commit."""
 BACKSLASHES: Final = {
     "postgresql": "SELECT current_setting('standard_conforming_strings') = 'off'",
     "mysql": "SELECT INSTR(@@sql_mode, 'NO_BACKSLASH_ESCAPES') = 0",
@@ -77,6 +79,10 @@ class Session:
         self.number = 0
         """How many local transactions have changed something, or have tried to."""
         self.is_closed = False
+        self.marking = ""
+        """The query by which a local transaction lets others find its session, if it needs one."""
+        self.doubt: BaseException | None = None
+        """The error of a local commit that may have happened all the same."""
         self._transaction = transaction
         self._claim = claim
         self._has_set = False
@@ -92,6 +98,7 @@ class Session:
         self._tables: dict[tuple[str, ...], Table] = {}
         """The tables whose definitions this transaction has checked."""
         self._references: dict[Table, list[Reference]] = {}
+        self._is_marked = False
         self._is_fresh = True
         """Whether nothing has run yet, so that a rollback loses nothing."""
 
@@ -140,6 +147,8 @@ class Session:
         try:
             why = self._needs_triggers(statement)
             self.begin_local(is_unit=bool(why) or statement.kind in CHANGING)
+            if why or statement.kind in {*CHANGING, Kind.LOCK, Kind.SAVEPOINT}:
+                self._mark()
             if why or statement.kind in CHANGING:
                 check_may_write(self._transaction)
                 self._begin()
@@ -187,6 +196,7 @@ class Session:
             return
         check_may_write(self._transaction)
         self.begin_local(is_unit=True)
+        self._mark()
         self._begin()
         with triggers.recording(self.queries, self.changes, statement, why or "it is streamed"):
             yield
@@ -194,7 +204,7 @@ class Session:
     def commit(self) -> None:
         """Claim the changed rows, write down how to undo the changes, and commit."""
         self.check_open()
-        changes = self.changes
+        changes, number = self.changes, self.number
         self.reset()
         try:
             self._record(changes)
@@ -204,8 +214,29 @@ class Session:
             with suppress(self.queries.error):
                 self.queries.driver.rollback()
             raise
-        self.queries.driver.commit()
+        try:
+            self.queries.driver.commit()
+        except BaseException as error:
+            if self.number > number and not self._is_refusal(error):
+                self.doubt = error
+            raise
         self._end_local(is_committed=True)
+
+    def _is_refusal(self, error: BaseException) -> bool:
+        """Return whether the error of a COMMIT proves that it has not happened."""
+        if not isinstance(error, self.queries.error):
+            return False
+        if self.queries.dialect == "postgresql":
+            return bool(sqlstate(error)) and not sqlstate(error).startswith(UNCERTAIN)
+        if self.queries.dialect == "mysql":
+            return bool(error.args) and error.args[0] in ROLLED_BACK
+        is_busy = getattr(error, "sqlite_errorname", "") == "SQLITE_BUSY"
+        return is_busy or self.queries.breaks_constraint(error)
+
+    def _mark(self) -> None:
+        if self.marking and not self._is_marked:
+            self.queries.run(self.marking)
+            self._is_marked = True
 
     def rollback(self) -> None:
         """Roll back the local transaction."""
