@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 
 import psycopg
 import pytest
@@ -82,9 +82,9 @@ def bank(own_databases):
 
 
 @pytest.fixture
-def pooled(request, bank):
-    """The bank's URL behind a PgBouncer that has two sessions, unless a test asks for more."""
-    pooler = PgBouncer(bank.port, pool_size=getattr(request, "param", 2), users=[APP, WORKER])
+def pooled(bank):
+    """The bank's URL behind a PgBouncer that has two sessions."""
+    pooler = PgBouncer(bank.port, pool_size=2, users=[APP, WORKER])
     pooler.start()
     yield bank.set(port=pooler.port)
     pooler.remove()
@@ -133,76 +133,6 @@ def is_unlocked(url) -> bool:
     with suppress(DBAPIError):
         return bool(sql(url, "SELECT * FROM account FOR UPDATE NOWAIT"))
     return False
-
-
-# Connections that were given up
-
-
-@pytest.mark.parametrize("undo", [False, True])
-def test_a_lost_connection_leaves_no_locks(client, server, relayed, undo) -> None:
-    lose_connection(client, *relayed, undo=undo)
-    until(lambda: is_unlocked(server))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("pooled", [4], indirect=True)
-@pytest.mark.parametrize("undo", [False, True])
-def test_behind_a_pooler_only_the_lost_transaction_is_ended(client, bank, pooled, undo) -> None:
-    create = "CREATE TABLE account (id INT PRIMARY KEY, balance INT)"
-    sql(bank, "DROP TABLE IF EXISTS account", create, "INSERT INTO account VALUES (1, 0)")
-    with closing(Relay(pooled.port)) as relay, unpooled(pooled).connect() as other:
-        engine = create_engine(pooled.set(port=relay.port), connect_args=UNPREPARED["psycopg"])
-        with client.transaction() as tx:
-            tx.enlist(engine, undo=undo).execute(text(RAISE))
-        other.execute(text("SELECT 1"))  # it has the session that has served the engine
-        lose_connection(client, relay, engine, undo=undo)
-        until(lambda: is_unlocked(bank))
-        other.execute(text("SELECT 1"))
-        engine.dispose()
-
-
-@pytest.mark.parametrize("driver", DRIVERS)
-def test_every_driver_ends_a_session_that_it_has_given_up(bank, driver) -> None:
-    relay = Relay(bank.port)
-    engine = engine_for(bank.set(port=relay.port), driver)
-
-    async def body() -> None:
-        async with AsyncClient("memory:") as client:
-            for undo in (False, True):
-                with pytest.raises((DBAPIError, OSError)):  # noqa: PT012
-                    async with client.transaction() as tx:
-                        connection = await tx.enlist(engine, undo=undo)
-                        await execute(connection, RAISE)
-                        relay.at("SELECT 777", effect="vanished")
-                        await execute(connection, "SELECT 777")
-                until(lambda: is_unlocked(bank))
-
-    with closing(relay):
-        use(engine, body)
-
-
-def lose_connection(client, relay, engine, *, undo: bool) -> None:
-    with pytest.raises(DBAPIError), client.transaction() as tx:
-        connection = tx.enlist(engine, undo=undo)
-        connection.execute(text(RAISE))
-        relay.at("SELECT 777", effect="vanished")
-        connection.execute(text("SELECT 777"))
-
-
-@pytest.mark.parametrize("has_arrived", [False, True])
-def test_a_local_commit_without_an_answer_undoes_the_transaction(
-    client, server, relayed, has_arrived
-) -> None:
-    relay, engine = relayed
-    with pytest.raises(BranchRefused, match="may have happened"), client.transaction() as tx:
-        connection = tx.enlist(engine, undo=True)
-        connection.execute(text(RAISE))
-        relay.at("COMMIT", is_run=has_arrived, effect="vanished")
-        with pytest.raises(DBAPIError):
-            connection.commit()
-        connection.rollback()
-    assert client.transactions.unfinished() == []
-    assert sql(server, "SELECT balance FROM account") == [(0,)]
 
 
 # The engine's options

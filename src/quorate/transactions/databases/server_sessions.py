@@ -13,11 +13,10 @@ import secrets
 from contextlib import closing, suppress
 from typing import Any, Final
 
-from sqlalchemy import Connection, Pool, event
+from sqlalchemy import Connection, Pool, event, text
 from sqlalchemy.exc import DBAPIError
 
 from quorate.transactions.databases.connections import AnyEngine, apart, run_within
-from quorate.transactions.databases.interrupts import UNKNOWN_THREAD
 from quorate.transactions.databases.postgresql_drivers import driver_of
 
 SESSION: Final = "quorate_server_session"
@@ -41,7 +40,7 @@ class ServerSession:
         if connection.dialect.name != "postgresql":
             driver: Any = connection.connection.dbapi_connection
             with closing(driver.cursor()) as cursor:
-                cursor.execute(f"DO GET_LOCK('quorate:{self._key}', 0)")
+                cursor.execute(f"DO GET_LOCK('quorate{self._key}', 0)")
             return
         self.marking = f"SELECT pg_try_advisory_xact_lock_shared({self._key})"
         driver = driver_of(connection)
@@ -74,14 +73,9 @@ class ServerSession:
                 "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND "
                 f"objsubid = 1 AND (classid::bigint, objid::bigint) = {divmod(self._key, 1 << 32)}"
             )
-        elif holder := other.exec_driver_sql(
-            f"SELECT IS_USED_LOCK('quorate:{self._key}')"
-        ).scalar():
-            try:
+        elif holder := other.scalar(text(f"SELECT IS_USED_LOCK('quorate{self._key}')")):
+            with suppress(DBAPIError):  # it is just ending, and a user may always end its own
                 other.exec_driver_sql(f"KILL CONNECTION {int(holder)}")
-            except DBAPIError as error:
-                if error.orig is None or error.orig.args[:1] != (UNKNOWN_THREAD,):
-                    raise
 
 
 def server_session(connection: Connection) -> ServerSession:

@@ -25,29 +25,27 @@ def is_of(value: object, kind: Any) -> bool:
     except TypeError:  # no class, or one that does not know its instances
         return True
     # A program that also imports itself has each class twice.
-    return _origin(cls) in map(_origin, type(value).__mro__)
+    return origin_of(cls) in map(origin_of, type(value).__mro__)
 
 
-def _origin(cls: Any) -> tuple[str, str]:
-    return module_name(getattr(cls, "__module__", None) or ""), getattr(cls, "__qualname__", "")
+def origin_of(named: object) -> tuple[str, str]:
+    """Return the module and the name of a class or function, however often it was imported."""
+    return module_name(getattr(named, "__module__", None) or ""), getattr(named, "__qualname__", "")
 
 
 def misfits(cls: Any, state: Any) -> list[str] | None:
     """Describe the stored fields that are not of their annotations. None if it can't tell."""
     if type(state) is not dict or not (hints := _hints(cls)):
         return None
-    fields = state.get("__dict__", state)  # of pydantic
     return [
         f"the field {name} takes {hints[name]}, and the record has {type(value).__name__}"
-        for name, value in fields.items()
+        for name, value in state.get("__dict__", state).items()  # where pydantic has them
         if name in hints and not is_of(value, hints[name])
     ]
 
 
 @lru_cache(maxsize=1024)
 def _hints(cls: Any) -> dict[str, Any]:
-    if hasattr(cls, "__pydantic_fields_set__"):
-        return {name: field.annotation for name, field in cls.model_fields.items()}
     with suppress(Exception):  # some names exist only for type checkers
         return typing.get_type_hints(cls)
     return {}

@@ -19,7 +19,6 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from fractions import Fraction
-from functools import lru_cache
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Final, NamedTuple, is_typeddict
 from uuid import UUID
@@ -165,7 +164,7 @@ def _class_at(path: Any) -> Any:
     return found
 
 
-@lru_cache(maxsize=1024)
+@functools.lru_cache(maxsize=1024)
 def _kind(cls: type) -> _Kind | None:
     return next((kind for kind in _KINDS if kind.has(cls)), None)
 
@@ -274,10 +273,8 @@ def _with_attributes(cls: Any, state: dict[str, Any]) -> Any:
         elif field.init or (_post_init(cls) and field.name not in extras):
             raise TypeError(f"the field {field.name} has no default")
     for attribute in getattr(cls, "__attrs_attrs__", ()):
-        is_computed = _post_init(cls) and attribute.name not in extras
-        if attribute.name not in state and (
-            attribute.init or is_computed or _has_default(attribute)
-        ):
+        is_needed = attribute.init or (_post_init(cls) and attribute.name not in extras)
+        if attribute.name not in state and (is_needed or _has_default(attribute)):
             state[attribute.name] = _default_of(attribute)
     _check_known(cls, [*_field_names(cls), *extras], state, stored)
     for name, each in state.items():

@@ -22,8 +22,8 @@ from quorate.protocol.commit import PartState
 from quorate.runtime.interpreter.callbacks import refuse_generator
 from quorate.runtime.interpreter.signatures import hints_of, signature_of
 from quorate.transactions.encoding import values
-from quorate.transactions.encoding.annotations import is_of
-from quorate.transactions.encoding.imports import find, import_path, module_name
+from quorate.transactions.encoding.annotations import is_of, origin_of
+from quorate.transactions.encoding.imports import find, import_path
 from quorate.transactions.encoding.typed_dicts import unknown_key
 
 Function: TypeAlias = Callable[..., Any]
@@ -52,12 +52,12 @@ def step(name: str, *, formerly: Sequence[str] = ()) -> Callable[[AnyFunction], 
     def register(function: AnyFunction) -> AnyFunction:
         for each in (name, *formerly):
             # A program that also imports itself has each function twice.
-            if _origin(_by_name.get(each, function)) != _origin(function):
+            if origin_of(_by_name.get(each, function)) != origin_of(function):
                 raise InvalidRequest(
                     f"{shown(_by_name[each])} is already registered as the step {each!r}"
                 )
         _by_name.update(dict.fromkeys((name, *formerly), function))
-        _paths[function] = f"{_origin(function)[0]}{NAMED}{name}"
+        _paths[function] = f"{origin_of(function)[0]}{NAMED}{name}"
         return function
 
     return register
@@ -264,10 +264,6 @@ def _parameter_name(function: Function, place: int) -> str:
 
 def _parameter_type(function: Function, place: int) -> Any:
     return _hints(function).get(_parameter_name(function, place), Any)
-
-
-def _origin(function: Function) -> tuple[str, str]:
-    return module_name(getattr(function, "__module__", None) or ""), shown(function)
 
 
 def _unknown_key(value: object, kind: Any) -> str:
