@@ -310,8 +310,10 @@ class Engines:
             return None  # it is another team's
         if outcome:
             return outcome.committed
+        if is_own_database:
+            return False
         age_ms = (await store_time(self._store)).stamp_ms - int(identifier[:12], 16)
-        if is_own_database or max(age_ms, 0) < decisions_kept_ms(self._store):
+        if max(age_ms, 0) < decisions_kept_ms(self._store):
             return False
         if part_name not in self._undecided:
             self._undecided.add(part_name)
