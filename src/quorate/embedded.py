@@ -25,6 +25,7 @@ from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
 from quorate.platforms import loops, processes, unix_sockets
 from quorate.protocol.raft import RaftConfig
+from quorate.runtime.concurrency.exit_parking import is_parked, park_at_exit
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import Ports
 from quorate.runtime.real.ports import real_ports
@@ -148,12 +149,13 @@ class NodeThread:
         self._network = network
         self._loop: asyncio.AbstractEventLoop = loops.new_event_loop()
         self._closing = asyncio.Event()
+        park_at_exit(self._loop)
         self._thread = threading.Thread(target=self._run, name="quorate-embedded", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Stop the node, if it runs here, and end the thread."""
-        if self._thread.is_alive():
+        if self._thread.is_alive() and not is_parked(self._loop):
             self._loop.call_soon_threadsafe(self._closing.set)
             self._thread.join()
 

@@ -42,6 +42,7 @@ from quorate.platforms.forks import free_in_child
 from quorate.platforms.loops import new_event_loop
 from quorate.platforms.signals import acquire
 from quorate.runtime.concurrency.changes import CUT_SHORT, Changes
+from quorate.runtime.concurrency.exit_parking import is_parked, park_at_exit
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor
 from quorate.runtime.concurrency.tasks import current_owner, ended, in_the_name_of
 from quorate.runtime.interpreter.process_bound import not_picklable
@@ -141,6 +142,7 @@ class LoopThread:
             self._fail(error)
             return
         asyncio.set_event_loop(loop)
+        park_at_exit(loop)
         # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
         loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
         self._started.release()
@@ -220,8 +222,12 @@ class Portal:
     @property
     def is_open(self) -> bool:
         """Whether the loop runs in this process."""
-        is_over = self._ended or self._used.has_ended or sys.is_finalizing()
+        is_over = self._ended or self._used.has_ended or self._is_exiting
         return not is_over and self._process == os.getpid()
+
+    @property
+    def _is_exiting(self) -> bool:
+        return sys.is_finalizing() or is_parked(self._loop)
 
     @property
     def is_own_thread(self) -> bool:
@@ -231,7 +237,7 @@ class Portal:
     @property
     def can_wait(self) -> bool:
         """Whether the loop can run while the caller waits. For a finalizer it often can't."""
-        return not (self.is_own_thread or sys.is_finalizing())
+        return not (self.is_own_thread or self._is_exiting)
 
     def allows_direct_calls(self, timeout: float) -> bool:
         """Return whether this thread may send a request by itself.
@@ -335,7 +341,7 @@ class Portal:
                 "the client was created before this process was forked, and its thread stayed in "
                 "the parent: create a new client in each process"
             )
-        if sys.is_finalizing():
+        if self._is_exiting:
             raise InvalidRequest(EXITING)
         if self.is_own_thread:
             raise InvalidRequest(
