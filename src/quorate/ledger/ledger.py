@@ -12,7 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.errors import LimitExceeded, OutcomeUnknown, StoreSealed, TransactionLost, Unavailable
+from quorate.errors import (
+    LimitExceeded,
+    OutcomeUnknown,
+    QuorateError,
+    TransactionLost,
+)
 from quorate.ledger.action import Action
 from quorate.ledger.branches import is_held
 from quorate.ledger.owner import Presence
@@ -389,8 +394,8 @@ class Ledger:
             return await self._store.commit(when=when, then=then)
         except OutcomeUnknown as error:
             return error
-        except StoreSealed as error:
-            raise unknown or error from None  # the successor may have the earlier attempt
+        except QuorateError as error:
+            raise unknown or error from None  # the earlier attempt may have arrived, or still do so
 
     async def _commit_after_hold(
         self, when: Sequence[Compare], then: Sequence[Operation]
@@ -416,7 +421,7 @@ class Ledger:
         """Return a key, and the store's revision."""
         try:
             page = await self._store.range(Range(key, key + b"\0", 1))
-        except (Unavailable, StoreSealed) as error:
+        except QuorateError as error:
             raise unknown or error from None
         return (page.items[0] if page.items else None), page.revision
 

@@ -224,8 +224,14 @@ class Database:
         await require_nodes_in_touch(self._router, self.name)
         await self._router.ask(self.name, partial(DeleteDatabase, database=self.name, group=group))
         # A node that has not applied this yet would still take writes into the old database.
-        await ask_about(self._router, self.name)
-        self._sender.forget_session()
+        try:
+            await ask_about(self._router, self.name)
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"the database {self.name!r} is deleted, but not all nodes may know yet: {error}"
+            ) from error
+        finally:
+            self._sender.forget_session()
         return True
 
     async def set_copies(self, copies: int | None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final, Generic, Literal, TypeAlias
@@ -316,7 +317,9 @@ class Topic(Generic[Value]):
         await self._broker.alter(
             self.name, partitions=partitions or 0, settings=change if changes else None
         )
-        await self.destination.find()
+        self._context.topics.pop(self.name, None)
+        with suppress(Unavailable):  # the change has happened, and the next call asks again
+            await self.destination.find()
 
     async def info(self) -> TopicInfo | None:
         """Return its settings, and the offsets and size of each partition, if it exists."""
