@@ -282,3 +282,25 @@ def test_amounts_with_a_currency_stay_text_and_the_note_says_so(tmp_path: Path) 
     rows, note = imported(tmp_path / "t.csv")
     assert rows == [("bolts", "$12.50"), ("nuts", "$3")]
     assert "price is TEXT because of '$12.50'" in note
+
+
+@pytest.mark.parametrize("title", ["", "Invoices,,,,\n"])
+def test_first_rows_with_few_values_are_no_titles(tmp_path: Path, title: str) -> None:
+    path = tmp_path / "invoices.csv"
+    path.write_text(title + "1,500,,,\n2,,,,\n3,900,2030-01-01,,late\n4,100,2030-01-02,,ok\n")
+    rows, note = imported(path)
+    assert [row[0] for row in rows] == [1, 2, 3, 4]
+    assert ("taken for titles (1)" in note) == bool(title)
+
+
+def test_rows_without_any_value_are_counted_in_the_note(tmp_path: Path) -> None:
+    path = tmp_path / "names.csv"
+    path.write_text('x,y\na,b\n"",""\n\n,\n')
+    assert imported(path) == ([("a", "b")], "left out: rows in which all fields are empty (2)")
+
+
+def test_a_column_that_the_file_has_twice_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "amounts.csv"
+    path.write_text("id,amount,Amount\n1,5,7\n")
+    with pytest.raises(InvalidRequest, match="two columns named amount"):
+        imported(path, "CREATE TABLE t (id INT, amount INT)")

@@ -114,6 +114,7 @@ class CsvFile:
         self.delimiter = guess_delimiter(text, "\t" if has_tabs else ",")
         self._quotes = self.delimiter != "\t" or not has_plain_quotes(text)
         self._skips_spaces = False
+        self._titles = self._empty_rows = 0
         self._first, self.heading = self._find_heading(1 if DECLARATION.match(text) else 0)
         if len(self.heading) > 1 and all((each or "").startswith(" ") for each in self.heading[1:]):
             self._skips_spaces = True
@@ -125,9 +126,12 @@ class CsvFile:
 
         Raises InvalidRequest for a row that has not as many fields as the first one.
         """
-        width = len(self.heading)
+        width, self._empty_rows = len(self.heading), 0
         for place, (line, fields) in enumerate(self._all_rows()):
-            if place < self._first + has_header or is_empty(fields):
+            if place < self._first + has_header:
+                continue
+            if is_empty(fields):
+                self._empty_rows += len(fields) >= width
                 continue
             while len(fields) > width and not fields[-1]:
                 fields.pop()
@@ -266,7 +270,29 @@ class CsvFile:
         if found is None:
             raise InvalidRequest(f"{self.path} is empty: its first line must name the columns")
         place, width = found
-        return place, rows[place][:width]
+        heading = rows[place][:width]
+        if any(is_value(field) for field in heading if field):  # there is no header
+            sparse = (each for each in range(first, place) if _is_like(rows[each], heading))
+            place = next(sparse, place)
+            self._titles = sum(not is_empty(each) for each in rows[first:place])
+        return place, heading
+
+    @property
+    def left_out(self) -> list[str]:
+        """What `rows` has left out, although it may have been meant as data."""
+        counts = {
+            "lines above the first row, taken for titles": self._titles,
+            "rows in which all fields are empty": self._empty_rows,
+        }
+        return [f"left out: {what} ({count})" for what, count in counts.items() if count]
+
+
+def _is_like(row: Fields, other: Fields) -> bool:
+    """Return whether a row with few values is data like another one, and no title."""
+    pairs = [(mine, theirs) for mine, theirs in zip(row, other, strict=False) if mine]
+    agrees = all(not theirs or is_value(mine) == is_value(theirs) for mine, theirs in pairs)
+    is_telling = len(pairs) > 1 or any(is_value(mine) for mine, _ in pairs)
+    return len(row) >= len(other) and agrees and is_telling
 
 
 class _Kinds:

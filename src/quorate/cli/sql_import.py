@@ -76,7 +76,7 @@ def import_file(
         for each in plan.columns
         if each.doubt and each.type != "TEXT"
     ]
-    return Imported(plan.rows, "; ".join(filter(None, [plan.note, *doubts])))
+    return Imported(plan.rows, "; ".join(filter(None, [plan.note, *doubts, *file.left_out])))
 
 
 def _design(file: CsvFile) -> _Plan:
@@ -113,6 +113,8 @@ def _fit(file: CsvFile, table: str, known: dict[str, str]) -> _Plan:
     heading = [(field or "").strip() for field in file.heading]
     names = [by_name.get(field.lower(), "") for field in heading]
     if all(names):
+        if twice := next((name for name in names if names.count(name) > 1), ""):
+            raise InvalidRequest(f"{file.path} has two columns named {twice}: rename or delete one")
         columns, rows = file.columns(names, has_header=True)
         return _as_declared(_Plan(columns, rows, has_header=True), known)
     shown, wanted = ", ".join(heading), ", ".join(known)
