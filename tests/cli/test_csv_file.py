@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -304,3 +306,11 @@ def test_a_column_that_the_file_has_twice_is_refused(tmp_path: Path) -> None:
     path.write_text("id,amount,Amount\n1,5,7\n")
     with pytest.raises(InvalidRequest, match="two columns named amount"):
         imported(path, "CREATE TABLE t (id INT, amount INT)")
+
+
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="it needs named pipes")
+def test_a_pipe_gives_the_same_rows_as_a_file(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "prices.csv")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(path.write_bytes, PLAIN.encode())
+        assert imported(path)[0] == ROWS

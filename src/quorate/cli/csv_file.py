@@ -10,8 +10,12 @@ from __future__ import annotations
 import codecs
 import csv
 import io
+import os
 import re
+import shutil
+import tempfile
 import unicodedata
+import weakref
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -107,7 +111,8 @@ class CsvFile:
 
     def __init__(self, path: str, encoding: str = "") -> None:
         self.path = path
-        self._content = _content_of(path)
+        self._source = self._copy() if Path(path).is_fifo() or Path(path).is_char_device() else path
+        self._content = _content_of(self._source, path)
         self._encoding = encoding or self._content.encoding
         text = self._beginning()
         has_tabs = Path(path).suffix.lower() in (".tsv", ".tab")
@@ -193,6 +198,14 @@ class CsvFile:
                     found.setdefault((column.name, loss), f"{fields[place]!r:.40} in line {line}")
         return found
 
+    def _copy(self) -> str:
+        """Return the path of a temporary copy, since a pipe can be read only once."""
+        descriptor, copy = tempfile.mkstemp(prefix="quorate-import-")
+        weakref.finalize(self, Path(copy).unlink, missing_ok=True)
+        with os.fdopen(descriptor, "wb") as target, Path(self.path).open("rb") as source:
+            shutil.copyfileobj(source, target)
+        return copy
+
     def _all_rows(self) -> Iterator[tuple[int, Fields]]:
         """Give all rows with the numbers of their lines."""
         csv.field_size_limit(ROW_BYTES_MAX)
@@ -239,7 +252,7 @@ class CsvFile:
 
     def _lines(self) -> Iterator[str]:
         """Give the lines with their ends. What is not UTF-8 is of an older Windows program."""
-        with _open(self.path, self._content.codec) as file:
+        with _open(self._source, self._content.codec) as file:
             if self._encoding:
                 with io.TextIOWrapper(file, self._encoding, newline="") as lines:
                     try:
@@ -397,9 +410,9 @@ def _is_missing(text: str) -> bool:
     return NOTHING.fullmatch(text) is not None or text.lower() == "nan"
 
 
-def _content_of(path: str) -> Content:
+def _content_of(source: str, path: str) -> Content:
     try:
-        content = content_of(path)
+        content = content_of(source)
     except ImportError as error:
         raise ConfigurationError(
             f"{path} is compressed: decompress it first, or pip install pyarrow"
