@@ -520,6 +520,8 @@ class DistributedTransaction:
         self._effects.tie(partial(self._add, counter, -amount))
 
     def _add(self, counter: Counter, amount: int) -> None:
+        key = counter._key  # noqa: SLF001  two objects may stand for one counter
+        counter = next((each for each in self._counters if each._key == key), counter)  # noqa: SLF001  the same
         self._counters[counter] = self._counters.get(counter, 0) + amount
 
     def require(self, *conditions: Compare) -> None:
