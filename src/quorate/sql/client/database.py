@@ -722,9 +722,15 @@ class Transaction:
         self._ended, self._is_provisional = True, False  # as for a commit
         if not self._begun:
             return False
-        (found,) = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
-            self._number, (), End.PREPARE, begins=False, name=name, keeps_lock=keep_lock
-        )
+        try:
+            (found,) = await self._database._ask_in_transaction(  # noqa: SLF001  two classes, one idea
+                self._number, (), End.PREPARE, begins=False, name=name, keeps_lock=keep_lock
+            )
+        except StatementFailed as error:
+            if _is_conflict(error):  # after a deferred foreign key has failed, it is still open
+                with suppress(QuorateError):
+                    await self._ask((), End.ROLL_BACK)
+            raise
         return found.scalar() is not None
 
     async def rollback(self) -> None:
