@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from operator import methodcaller
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,13 @@ from tests.shared_servers import SharedServers
 from tests.waiting import until
 
 from quorate import Client
-from quorate.errors import InvalidRequest, OutcomeUnknown, StatementFailed, TransactionConflict
+from quorate.errors import (
+    BranchRefused,
+    InvalidRequest,
+    OutcomeUnknown,
+    StatementFailed,
+    TransactionConflict,
+)
 from quorate.sql.client.database import Database
 from quorate.sql.requests import End
 from quorate.sql.server.writing import timeouts
@@ -62,13 +69,35 @@ def test_two_databases_are_undone_together(client: Client) -> None:
     assert tx.id not in {each.id for each in client.transactions.unfinished()}
 
 
-def test_a_connection_that_was_committed_alone_is_refused(client: Client) -> None:
-    with pytest.raises(InvalidRequest, match="has ended"), client.transaction() as tx:
+@pytest.mark.parametrize("end", [methodcaller("commit"), methodcaller("prepare", "mine")])
+def test_a_branch_can_not_be_committed_alone(client: Client, end) -> None:
+    with pytest.raises(InvalidRequest, match="alone"), client.transaction() as tx:
         first, second = (tx.enlist(client.database(name)) for name in NAMES)
         first.execute(ADD, [1])
         second.execute(ADD, [1])
-        second.commit()
-    assert rows(client) == [[], [1]]
+        end(second)
+    assert rows(client) == [[], []]
+
+
+def test_the_block_of_a_branch_leaves_its_end_to_the_transaction(client: Client) -> None:
+    for x in (0, 3):
+        with suppress(TransactionConflict), client.transaction() as tx:
+            for name in NAMES:
+                with tx.enlist(client.database(name)) as branch:
+                    branch.execute(ADD, [x])
+            tx.require(version("absent") == x)
+    assert rows(client) == [[0], [0]]
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_failed_block_of_a_branch_undoes_the_transaction(client: Client, others: int) -> None:
+    with pytest.raises(BranchRefused, match="rolled it back"), client.transaction() as tx:
+        for name in NAMES[:others]:
+            tx.enlist(client.database(name)).execute(ADD, [1])
+        with suppress(LookupError), tx.enlist(client.database(NAMES[1])) as branch:
+            branch.execute(ADD, [1])
+            raise LookupError
+    assert rows(client) == [[], []]
 
 
 def nothing() -> None:

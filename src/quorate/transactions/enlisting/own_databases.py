@@ -5,13 +5,19 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from types import TracebackType
+from typing import Any, Final, NamedTuple
 
-from quorate.errors import PermissionDenied, QuorateError
+from quorate.errors import BranchRefused, InvalidRequest, PermissionDenied, QuorateError
 from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database, Transaction
 from quorate.transactions.databases.guards import follow, statements_in
 from quorate.transactions.savepoints import savepoints_of
+
+NOT_ALONE: Final = (
+    "a branch of a transaction can't be committed or prepared alone: leave that out, and the "
+    "transaction commits all its branches"
+)
 
 
 class Vote(NamedTuple):
@@ -21,11 +27,41 @@ class Vote(NamedTuple):
     mark: str = ""
 
 
+class _BranchTransaction(Transaction):
+    """What the program gets of a branch. It can roll it back, which undoes the transaction."""
+
+    async def commit(self) -> None:
+        raise InvalidRequest(NOT_ALONE)
+
+    async def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
+        del name, keep_lock
+        raise InvalidRequest(NOT_ALONE)
+
+    def _enter(self) -> None:
+        """Take no provisional results: the end of a `with` does not learn what became of them."""
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is not None:
+            await super().__aexit__(kind, error, trace)
+
+    def check_usable(self, name: str) -> None:
+        """Raise BranchRefused if the rest of the transaction would commit without this branch."""
+        if self._ended:
+            raise BranchRefused(
+                f"the branch {name} can't be committed: the program has rolled it back"
+            )
+
+
 class DatabaseBranch:
     """A branch in a database of the cluster. Nobody else can write there until it ends."""
 
     def __init__(self, database: Database, name: str) -> None:
-        self.connection: Transaction = database.transaction()
+        self.connection = _BranchTransaction(database, database.transaction()._number)  # noqa: SLF001  the database draws it
         self._database = database
         self._name = name
         self._may_be_prepared = False
@@ -54,9 +90,10 @@ class DatabaseBranch:
     async def prepare(self, seconds: float) -> Vote:
         """Let the branch wait for the decision. It waits for no lock, so it needs no deadline."""
         del seconds
+        self.connection.check_usable(self._name)
         self._may_be_prepared = True
         try:
-            return Vote(await self.connection.prepare(self._name, keep_lock=True))
+            return Vote(await Transaction.prepare(self.connection, self._name, keep_lock=True))
         except PermissionDenied:
             self._may_be_prepared = False
             raise
@@ -68,7 +105,8 @@ class DatabaseBranch:
     async def commit_alone(self, seconds: float) -> None:
         """Commit the open branch, since nothing else has to be committed with it."""
         del seconds
-        await self.connection.commit()
+        self.connection.check_usable(self._name)
+        await Transaction.commit(self.connection)
 
     async def rollback(self) -> None:
         """Roll the branch back, however far it is."""
