@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
 from collections.abc import Iterator
@@ -12,10 +13,11 @@ from pathlib import Path
 
 import pytest
 from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
-from quorate import Client
+from quorate import AsyncClient, Client
 from quorate.errors import (
     BranchRefused,
     InvalidRequest,
@@ -225,3 +227,23 @@ def test_a_commit_without_an_answer_is_not_reported_as_refused(shop, monkeypatch
     with pytest.raises(OutcomeUnknown), client.transaction() as tx:
         run(tx, "INSERT INTO t VALUES (1)")
     assert database.execute("SELECT x FROM t").scalar() == 1
+
+
+def test_an_async_engine_takes_part_with_undo(tmp_path: Path) -> None:
+    url = f"memory:{tmp_path.name}"
+
+    async def main() -> None:
+        engine = create_async_engine(f"quorate:///{url}/shop")
+        async with AsyncClient(url) as client:
+            await client.database("shop").execute("CREATE TABLE t (x INTEGER PRIMARY KEY)")
+            for x in (0, 3):
+                with suppress(TransactionConflict):
+                    async with client.transaction() as tx:
+                        connection = await tx.enlist(engine, undo=True)
+                        await connection.exec_driver_sql(ADD, (x,))
+                        await connection.commit()
+                        tx.require(version("absent") == x)
+            assert list(await client.database("shop").execute("SELECT x FROM t")) == [(0,)]
+            await engine.dispose()
+
+    asyncio.run(main())

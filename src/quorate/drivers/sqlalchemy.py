@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
@@ -367,6 +367,10 @@ class AsyncConnection(Connection):
     def cursor(self, factory: Any = AsyncCursor) -> Any:
         """Return a cursor."""
         return super().cursor(factory)
+
+    def run_async(self, function: Callable[[AsyncConnection], Awaitable[Result]]) -> Result:
+        """Await what a function returns, as the connections of SQLAlchemy's async drivers do."""
+        return await_only(function(self))
 
     def terminate(self) -> None:
         """Close the connection from where nothing can be awaited."""
