@@ -247,3 +247,38 @@ def test_an_async_engine_takes_part_with_undo(tmp_path: Path) -> None:
             await engine.dispose()
 
     asyncio.run(main())
+
+
+ONE = "INSERT INTO t VALUES (1)"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("SAVEPOINT s", [ONE, ONE, "RELEASE s"]),
+        ("SAVEPOINT s", [f"{ONE}; {ONE}; RELEASE s"]),
+        ("DELETE FROM t; SAVEPOINT s", [ONE]),
+        (f"SAVEPOINT s; {ONE}; {ONE}", []),
+        ("SAVEPOINT 's'", [ONE]),
+    ],
+)
+def test_keys_follow_the_savepoints_that_have_really_run(client: Client, before, after) -> None:
+    with client.transaction() as tx:
+        branch = tx.enlist(client.database(NAMES[0]))
+        with suppress(StatementFailed):
+            branch.execute(before)
+        tx.put(NAMES[0], "paid")
+        with suppress(StatementFailed):
+            branch.batch(after or ["SELECT 1"])
+        assert len(branch.batch(["SELECT 1", "ROLLBACK TO s", "INSERT INTO t VALUES (2)"])) == 3
+    assert (rows(client), client.kv.get(NAMES[0])) == ([[2], []], None)
+
+
+def test_a_rollback_that_may_not_have_run_undoes_the_transaction(client: Client) -> None:
+    with pytest.raises(BranchRefused, match="on its own"), client.transaction() as tx:
+        branch = tx.enlist(client.database(NAMES[0]))
+        branch.execute("SAVEPOINT s")
+        tx.put(NAMES[0], "paid")
+        with suppress(StatementFailed):
+            branch.execute(f"{ONE}; {ONE}; ROLLBACK TO s")
+    assert (rows(client), client.kv.get(NAMES[0])) == ([[], []], None)

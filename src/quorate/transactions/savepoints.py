@@ -61,6 +61,11 @@ class Savepoints:
             for effect in each.effects:
                 effect.is_rolled_back = True
 
+    def note(self, verb: str, name: str) -> None:
+        """Note a statement that begins with SAVEPOINT, RELEASE or ROLLBACK."""
+        actions = {"SAVEPOINT": self.begin, "RELEASE": self.release, "ROLLBACK": self.roll_back_to}
+        actions[verb](name)
+
     def _take(self, name: Hashable) -> list[_Savepoint]:
         for index in reversed(range(len(self.open))):
             if self.open[index].name == name:

@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, dropwhile, islice, pairwise, takewhile
 from typing import Final, TypeAlias
 
-from quorate.sql.lexer import Token, tokens_of
+from quorate.sql.lexer import Token, tokens_of, unquoted
 from quorate.transactions.current import check_may_write, is_step_with_undo
 from quorate.transactions.savepoints import Savepoints
 
 TableName: TypeAlias = tuple[str, str]
 """A database, which is empty for the current one, and a table."""
+Control: TypeAlias = tuple[str, str]
+"""The first word of a statement about a savepoint, and the savepoint's name."""
 CHANGES: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD"})
 WITHOUT_WRITES: Final = frozenset(
     {"", "SELECT", "VALUES", "TABLE", "(", "SHOW", "DESCRIBE", "EXPLAIN", "SET", "PRAGMA", "LOCK"}
@@ -70,17 +72,19 @@ def may_write(statement: Iterator[Token]) -> bool:
 
 def follow(statement: Iterator[Token], branch: str, savepoints: Savepoints) -> None:
     """Note what a branch's statement does to savepoints. Raises what `check_may_write` raises."""
+    if (control := control_in(statement, branch)) is not None:
+        savepoints.note(*control)
+
+
+def control_in(statement: Iterator[Token], branch: str) -> Control | None:
+    """Return what a statement does to a savepoint, if anything. Raises as `follow` does."""
     head = list(islice(statement, 5))
     if is_step_with_undo(branch) and may_write(chain(head, statement)):
         check_may_write(branch)
     words = [token for token in head if token.word != ";"]
-    actions = {
-        "SAVEPOINT": savepoints.begin,
-        "RELEASE": savepoints.release,
-        "ROLLBACK": savepoints.roll_back_to,
-    }
-    if words and words[0].word in actions:
-        actions[words[0].word](words[-1].name.lower())
+    if words and words[0].word in {"SAVEPOINT", "RELEASE", "ROLLBACK"}:
+        return words[0].word, unquoted(words[-1].text).lower()
+    return None
 
 
 def changed_tables(statement: Iterator[Token]) -> list[TableName]:

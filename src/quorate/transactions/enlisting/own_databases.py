@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from quorate.errors import BranchRefused, InvalidRequest, PermissionDenied, QuorateError
+from quorate.errors import BranchRefused, InvalidRequest, PermissionDenied, QuorateError, Refused
 from quorate.sql.client.branches import commit_branch
 from quorate.sql.client.database import Database, Transaction
-from quorate.transactions.databases.guards import follow, statements_in
+from quorate.sql.client.result import Result
+from quorate.sql.lexer import statements_of, tokens_of
+from quorate.sql.requests import Statement
+from quorate.transactions.databases.guards import Control, control_in
 from quorate.transactions.savepoints import savepoints_of
 
 NOT_ALONE: Final = (
     "a branch of a transaction can't be committed or prepared alone: leave that out, and the "
     "transaction commits all its branches"
+)
+UNSURE: Final = (
+    "a statement has failed, and nobody knows which savepoints were rolled back. Run SAVEPOINT, "
+    "RELEASE and ROLLBACK TO each on its own"
 )
 
 
@@ -29,6 +34,11 @@ class Vote(NamedTuple):
 
 class _BranchTransaction(Transaction):
     """What the program gets of a branch. It can roll it back, which undoes the transaction."""
+
+    def __init__(self, database: Database, name: str) -> None:
+        super().__init__(database, database.transaction()._number)  # noqa: SLF001  the database draws it
+        self._name = name
+        self._is_unsure = False
 
     async def commit(self) -> None:
         raise InvalidRequest(NOT_ALONE)
@@ -49,48 +59,61 @@ class _BranchTransaction(Transaction):
         if error is not None:
             await super().__aexit__(kind, error, trace)
 
-    def check_usable(self, name: str) -> None:
-        """Raise BranchRefused if the rest of the transaction would commit without this branch."""
-        if self._ended:
-            raise BranchRefused(
-                f"the branch {name} can't be committed: the program has rolled it back"
-            )
+    async def _run(self, statements: tuple[Statement, ...]) -> list[Result]:
+        """Send each text about savepoints alone: an error does not say which ones have run."""
+        controls = [self._controls_in(each.text) for each in statements]
+        results: list[Result] = []
+        start = 0
+        for index in (index for index, found in enumerate(controls) if any(found)):
+            if start < index:
+                results += await super()._run(statements[start:index])
+            results += await self._run_controls(statements[index], controls[index])
+            start = index + 1
+        if start < len(statements) or not statements:
+            results += await super()._run(statements[start:])
+        return results
+
+    def _controls_in(self, text: str) -> list[Control | None]:
+        return [control_in(tokens_of(each), self._name) for each in statements_of(text)]
+
+    async def _run_controls(self, text: Statement, parts: list[Control | None]) -> list[Result]:
+        savepoints, controls = savepoints_of(self), list(filter(None, parts))
+        try:
+            results = await super()._run((text,))
+        except QuorateError as error:
+            if len(parts) == 1 and isinstance(error, Refused):
+                raise
+            # Any of them may have run. A savepoint too many does no harm, unless it hides another.
+            for verb, name in controls:
+                if verb == "SAVEPOINT":
+                    savepoints.begin(name)
+                count = sum(each.name == name for each in savepoints.open)
+                self._is_unsure |= count > (0 if verb == "ROLLBACK" else 1)
+            raise
+        for control in controls:
+            savepoints.note(*control)
+        return results
+
+    def check_usable(self) -> None:
+        """Raise BranchRefused if the rest of the transaction may not fit what the branch holds."""
+        if self._ended or self._is_unsure:
+            reason = "the program has rolled it back" if self._ended else UNSURE
+            raise BranchRefused(f"the branch {self._name} can't be committed: {reason}")
 
 
 class DatabaseBranch:
     """A branch in a database of the cluster. Nobody else can write there until it ends."""
 
     def __init__(self, database: Database, name: str) -> None:
-        self.connection = _BranchTransaction(database, database.transaction()._number)  # noqa: SLF001  the database draws it
+        self.connection = _BranchTransaction(database, name)
         self._database = database
         self._name = name
         self._may_be_prepared = False
-        methods = vars(self.connection)
-        for method in ("execute", "executemany"):
-            methods[method] = partial(self._execute, getattr(self.connection, method))
-        methods["batch"] = partial(self._batch, self.connection.batch)
-
-    async def _execute(
-        self, execute: Callable[..., Awaitable[Any]], sql: str, *arguments: Any, **named: Any
-    ) -> Any:
-        self._follow(sql)
-        return await execute(sql, *arguments, **named)
-
-    async def _batch(self, batch: Callable[..., Awaitable[Any]], statements: Iterable[Any]) -> Any:
-        statements = list(statements)
-        for each in statements:
-            self._follow(each[0] if isinstance(each, tuple | list) else each)
-        return await batch(statements)
-
-    def _follow(self, sql: object) -> None:
-        if isinstance(sql, str):  # the database's client refuses anything else
-            statement = next(statements_in(sql, "sqlite", backslashes=False))
-            follow(statement, self._name, savepoints_of(self.connection))
 
     async def prepare(self, seconds: float) -> Vote:
         """Let the branch wait for the decision. It waits for no lock, so it needs no deadline."""
         del seconds
-        self.connection.check_usable(self._name)
+        self.connection.check_usable()
         self._may_be_prepared = True
         try:
             return Vote(await Transaction.prepare(self.connection, self._name, keep_lock=True))
@@ -105,7 +128,7 @@ class DatabaseBranch:
     async def commit_alone(self, seconds: float) -> None:
         """Commit the open branch, since nothing else has to be committed with it."""
         del seconds
-        self.connection.check_usable(self._name)
+        self.connection.check_usable()
         await Transaction.commit(self.connection)
 
     async def rollback(self) -> None:
