@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sqlite3
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -282,3 +283,47 @@ def test_a_rollback_that_may_not_have_run_undoes_the_transaction(client: Client)
         with suppress(StatementFailed):
             branch.execute(f"{ONE}; {ONE}; ROLLBACK TO s")
     assert (rows(client), client.kv.get(NAMES[0])) == ([[], []], None)
+
+
+def roll_back(_connection, raw) -> None:
+    raw.rollback()
+
+
+def lose_a_conflict(_connection, raw) -> None:
+    with suppress(sqlite3.IntegrityError):
+        raw.execute("INSERT OR ROLLBACK INTO t (rowid) VALUES (1)")
+
+
+def begin_again(_connection, raw) -> None:
+    raw.rollback()
+    raw.begin()
+
+
+def commit_after_the_end(connection, raw) -> None:
+    connection.rollback()
+    raw.execute(ONE)
+    raw.commit()
+
+
+def set_autocommit(_connection, raw) -> None:
+    raw.autocommit = True
+
+
+@pytest.mark.parametrize("shop", ["engine"], indirect=True)
+@pytest.mark.parametrize(
+    "end", [roll_back, lose_a_conflict, begin_again, commit_after_the_end, set_autocommit]
+)
+def test_the_raw_connection_can_not_split_a_branch(shop, tmp_path: Path, end) -> None:
+    client, database, _ = shop
+    engine = create_engine(f"quorate:///memory:{tmp_path.name}/shop")
+    with pytest.raises(InvalidRequest, match="branch"), client.transaction() as tx:
+        connection = tx.enlist(engine)
+        connection.exec_driver_sql(ONE)
+        tx.put("paid", "yes")
+        end(connection, raw := connection.connection.driver_connection)
+        raw.execute("INSERT INTO t VALUES (2)")
+    assert (list(database.execute("SELECT x FROM t")), client.kv.get("paid")) == ([], None)
+    with engine.connect() as afterwards:
+        assert afterwards.get_isolation_level() == "READ COMMITTED"
+        afterwards.connection.driver_connection.execute(ONE)
+    engine.dispose()

@@ -174,6 +174,8 @@ class Connection:
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
         self._check()
+        if level is None:
+            self._announce("COMMIT")
         self._isolation_level = _checked_level(level)
         if level is None and self._autocommit == LEGACY_TRANSACTION_CONTROL:
             self.commit()
@@ -188,6 +190,8 @@ class Connection:
     def autocommit(self, value: int) -> None:
         link = self._flushed()
         value = _checked_autocommit(value)
+        if value != self._autocommit:
+            self._announce("COMMIT" if value is True else "BEGIN")
         self._autocommit, self._owes_begin = value, value is False
         if value is True and link.connection.needs_end:
             self._end("COMMIT")
@@ -256,6 +260,7 @@ class Connection:
 
     def _begin(self, text: str, *, at_once: bool = True) -> None:
         link = self._flushed()
+        self._announce(text)
         self._report(text)
         isolation = ISOLATIONS[text.partition(" ")[2]]
         was_open = link.connection.needs_end
@@ -271,6 +276,8 @@ class Connection:
     def _end(self, text: str) -> None:
         link = self._flushed(stops=text == "ROLLBACK")
         connection = link.connection
+        if text == "COMMIT":
+            self._announce(text)
         if text == "ROLLBACK" and not link.can_wait():
             self._roll_back_later()
             return
@@ -331,6 +338,7 @@ class Connection:
         return self.run_one(sql, *arguments, **named)
 
     def _run_together(self, sql: str, sets: Sequence[Parameters]) -> Rows:
+        self._announce(sql)
         with self._statement(sql):
             self._report(sql)
             return self._request(sql, *sets)
@@ -392,6 +400,7 @@ class Connection:
             self.commit()
         texts = list(statements_of(script))
         for text in texts:
+            self._announce(text)
             self._functions.prepare(text)
             self._report(text)
         try:
@@ -502,6 +511,7 @@ class Connection:
         """Open a blob, to read and write parts of it."""
 
         def run(sql: str, values: Parameters, settings: dict[str, int]) -> list[tuple[Value, ...]]:
+            self._announce(sql)
             connection = self._flushed().connection
             before = connection.settings, connection.changed, connection.changed_in_all
             connection.settings = {**connection.settings, **settings}
@@ -647,6 +657,7 @@ class Connection:
                 link.settle(stops=stops)
         if self._owes_begin and link.can_wait():
             if self._autocommit is False and not link.connection.needs_end:
+                self._announce("BEGIN")
                 self._report("BEGIN")
                 with translated():
                     link.begin_again()
@@ -662,6 +673,9 @@ class Connection:
                 "SQLite objects created in a thread can only be used in that same thread. The "
                 f"object was created in thread id {self._thread} and this is thread id {current}."
             )
+
+    def _announce(self, text: str) -> None:
+        """Let `tx.enlist` refuse what passes neither `run_one` nor `run_many`: it watches this."""
 
     def _report(self, text: str) -> None:
         if self._trace is not None:

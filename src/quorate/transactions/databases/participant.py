@@ -86,6 +86,9 @@ class Participant(ABC):
         self._savepoints = Savepoints()
         self._observed: str | None = None
         """The statement that is on its way from SQLAlchemy or Django to the driver."""
+        self._connection: Callable[[], Connection | None] = lambda: None
+        self.is_given_up = False
+        """Whether the program has rolled it back, and still has the connection."""
 
     def open(self, connection: Connection) -> None:
         """Begin the branch."""
@@ -101,6 +104,7 @@ class Participant(ABC):
             connection.begin()
         connection.execution_options(**{OPTION: self})
         self._savepoints = savepoints_of(connection)
+        self._connection = weakref.ref(connection)
         raw = connection.connection.driver_connection
         raw_statements.watch(raw, connection.dialect.driver, self._observe_raw)
 
@@ -161,6 +165,7 @@ class Participant(ABC):
 
     def roll_back(self, connection: Connection) -> None:
         """Roll the branch back, whether it is prepared or not."""
+        self.is_given_up = False
         if self.state is not State.ENDED:
             is_prepared = self.state is State.PREPARED
             self.state = State.ENDING
@@ -172,17 +177,22 @@ class Participant(ABC):
         # Outside of its transaction, the connection may commit each statement at once.
         is_left = self.state is State.ACTIVE and not self._is_in_transaction(connection)
         if self.state is State.ENDED or is_left:
-            raise InvalidRequest(
-                f"the branch {self.name} has ended: nothing more can run in this transaction"
-            )
+            raise _has_ended(self)
         self._check(connection, statement)
         self._check_text(statement)
         self._observed = statement
 
     def _observe_raw(self, statement: str) -> None:
         observed, self._observed = self._observed, None
-        if self.state is State.ACTIVE and statement != observed:
+        is_unseen = self.state is State.ACTIVE and statement != observed
+        if is_unseen:
             self._check_text(statement)
+        connection = self._connection()
+        if connection is None or connection.closed or connection.invalidated:
+            return
+        # It would begin another local transaction, which could pass for the branch or commit alone.
+        if self.is_given_up or (is_unseen and not self._is_in_transaction(connection)):
+            raise _has_ended(self)
 
     def keep_alive(self) -> None:
         """Tell a database that ends idle transactions that the body still runs. It never blocks."""
@@ -270,12 +280,16 @@ def find_participant(connection: Connection) -> Participant | None:
     return found
 
 
+def _has_ended(participant: Participant) -> InvalidRequest:
+    return InvalidRequest(
+        f"the branch {participant.name} has ended: nothing more can run in this transaction"
+    )
+
+
 def _on_begin(connection: Connection) -> None:
     participant = find_participant(connection)
     if participant is not None and participant.state is not State.ACTIVE:
-        raise InvalidRequest(
-            f"the branch {participant.name} has ended: nothing more can run in this transaction"
-        )
+        raise _has_ended(participant)
 
 
 def _on_commit(connection: Connection) -> None:
@@ -290,6 +304,7 @@ def _on_rollback(connection: Connection) -> None:
     # A server rolls back by itself when a connection breaks.
     if participant is not None and is_active and not connection.invalidated:
         participant.roll_back(connection)
+        participant.is_given_up = True
 
 
 def _on_statement(

@@ -8,8 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from quorate.sql.lexer import Token
-from quorate.transactions.databases.guards import statements_in
+from quorate.sql.lexer import Token, statements_of, tokens_of
 from quorate.transactions.databases.participant import (
     Participant,
     Setup,
@@ -47,7 +46,7 @@ class QuorateParticipant(Participant):
         self._guard_commit(connection)
 
     def _statements_in(self, text: str) -> Iterable[Iterator[Token]]:
-        return [next(statements_in(text, "sqlite", backslashes=False))]
+        return map(tokens_of, statements_of(text))
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         return bool(_driver(connection).in_transaction)

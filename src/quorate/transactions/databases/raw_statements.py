@@ -20,7 +20,7 @@ METHODS: Final = {
     "pymysql": ("query",),
     "mysqldb": ("query",),
     "aiomysql": ("query",),
-    "quorate": ("run_one", "run_many"),
+    "quorate": ("run_one", "run_many", "_announce"),
 }
 """By driver, the methods of a connection that take a statement."""
 
