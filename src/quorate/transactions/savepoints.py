@@ -26,7 +26,9 @@ class _Effect:
 
 
 @dataclass
-class _Savepoint:
+class Savepoint:
+    """An open savepoint, with what is cancelled if it is rolled back."""
+
     name: Hashable
     is_unit: Callable[[], bool]
     effects: list[_Effect] = field(default_factory=list)
@@ -36,14 +38,14 @@ class Savepoints:
     """The open savepoints of one connection or session. Unknown names are ignored."""
 
     def __init__(self) -> None:
-        self.open: list[_Savepoint] = []
+        self.open: list[Savepoint] = []
 
     def begin(self, name: Hashable, is_unit: Callable[[], bool] = lambda: True) -> None:
         """Note a savepoint, or a local transaction.
 
         A mere read may begin the latter, so it takes effects along only while `is_unit` says so.
         """
-        self.open.append(_Savepoint(name, is_unit))
+        self.open.append(Savepoint(name, is_unit))
         if weakref.ref(self) not in (used := _used.get()):
             _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
 
@@ -56,7 +58,7 @@ class Savepoints:
     def roll_back_to(self, name: Hashable) -> None:
         """Roll back the effects since a savepoint, which stays open."""
         if ended := self._take(name):
-            self.open.append(_Savepoint(name, ended[0].is_unit))
+            self.open.append(Savepoint(name, ended[0].is_unit))
         for each in ended:
             for effect in each.effects:
                 effect.is_rolled_back = True
@@ -66,7 +68,7 @@ class Savepoints:
         actions = {"SAVEPOINT": self.begin, "RELEASE": self.release, "ROLLBACK": self.roll_back_to}
         actions[verb](name)
 
-    def _take(self, name: Hashable) -> list[_Savepoint]:
+    def _take(self, name: Hashable) -> list[Savepoint]:
         for index in reversed(range(len(self.open))):
             if self.open[index].name == name:
                 self.open, ended = self.open[:index], self.open[index:]

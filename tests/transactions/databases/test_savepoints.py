@@ -5,7 +5,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from sqlalchemy import create_engine, func, select, text
-from sqlalchemy.exc import OperationalError
+from sqlalchemy.exc import DBAPIError, OperationalError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from tests.transactions.databases import test_sessions
@@ -306,3 +306,17 @@ def test_alembic_leaves_the_tables_of_transactions_alone(client, depot) -> None:
             context = MigrationContext.configure(connection, opts=options)
             changes = compare_metadata(context, Base.metadata)
         assert ("quorate_branches" in str(changes)) == is_dropped
+
+
+@postgresql
+@pytest.mark.parametrize("failing", [["SELECT 1 / 0", "RELEASE s"], ["SELECT 1 / 0; RELEASE s"]])
+def test_a_release_that_has_not_run_keeps_no_keys(client, depot, failing) -> None:
+    with client.transaction() as tx:
+        connection = tx.enlist(depot.engine)
+        connection.exec_driver_sql("SAVEPOINT s")
+        tx.put("paid", "yes")
+        for statement in failing:
+            with pytest.raises(DBAPIError):
+                connection.exec_driver_sql(statement)
+        connection.exec_driver_sql("ROLLBACK TO s")
+    assert client.kv.get("paid") is None

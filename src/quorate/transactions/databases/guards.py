@@ -8,7 +8,6 @@ from typing import Final, TypeAlias
 
 from quorate.sql.lexer import Token, tokens_of, unquoted
 from quorate.transactions.current import check_may_write, is_step_with_undo
-from quorate.transactions.savepoints import Savepoints
 
 TableName: TypeAlias = tuple[str, str]
 """A database, which is empty for the current one, and a table."""
@@ -70,14 +69,8 @@ def may_write(statement: Iterator[Token]) -> bool:
     return any(word in changes and last in {"(", ")"} for last, word in pairwise(words))
 
 
-def follow(statement: Iterator[Token], branch: str, savepoints: Savepoints) -> None:
-    """Note what a branch's statement does to savepoints. Raises what `check_may_write` raises."""
-    if (control := control_in(statement, branch)) is not None:
-        savepoints.note(*control)
-
-
 def control_in(statement: Iterator[Token], branch: str) -> Control | None:
-    """Return what a statement does to a savepoint, if anything. Raises as `follow` does."""
+    """Return what a branch's statement does to a savepoint. Raises as `check_may_write` does."""
     head = list(islice(statement, 5))
     if is_step_with_undo(branch) and may_write(chain(head, statement)):
         check_may_write(branch)

@@ -22,7 +22,7 @@ from quorate.errors import BranchRefused, InvalidRequest, OutcomeUnknown
 from quorate.sql.lexer import Token
 from quorate.transactions.databases import raw_statements
 from quorate.transactions.databases.connections import ANSWER_SECONDS, IS_CUT
-from quorate.transactions.databases.guards import ends_transaction, follow
+from quorate.transactions.databases.guards import control_in, ends_transaction
 from quorate.transactions.databases.server_sessions import ServerSession, server_session
 from quorate.transactions.savepoints import Savepoints, savepoints_of
 
@@ -214,7 +214,12 @@ class Participant(ABC):
                 f"{' '.join(statement[:400].split())[:40]!r} is not possible in a branch of a "
                 "transaction: it ends together with the others"
             )
-        follow(again, self.name, self._savepoints)
+        if (control := control_in(again, self.name)) is not None:
+            self._follow(*control)
+
+    def _follow(self, verb: str, name: str) -> None:
+        """Note a statement about a savepoint, which is about to run."""
+        self._savepoints.note(verb, name)
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         """Return False if the driver reports that the branch's transaction has ended."""

@@ -32,6 +32,7 @@ from quorate.sql.lexer import Token
 from quorate.transactions.databases.guards import statements_in
 from quorate.transactions.databases.participant import Participant, Setup, State, Vote, is_state
 from quorate.transactions.databases.postgresql_drivers import Driver, driver_of
+from quorate.transactions.savepoints import Savepoint
 
 CREATE_TABLE: Final = (
     "CREATE TABLE IF NOT EXISTS quorate_branches "
@@ -104,6 +105,8 @@ class PostgresParticipant(Participant):
         self._setup = setup
         self._keeps_session = False
         self._is_marked = False
+        self._released: list[Savepoint] = []
+        """Those whose RELEASE may have been refused, the outermost first."""
 
     def _begin(self, connection: Connection) -> None:
         driver = self._driver = driver_of(connection)
@@ -143,6 +146,19 @@ class PostgresParticipant(Participant):
                     "WHERE current_setting('lock_timeout') = '0'"
                 )
                 self.limits_lock_waits = False
+
+    def _follow(self, verb: str, name: str) -> None:
+        """Allow for a failed transaction, in which nothing runs but ROLLBACK TO."""
+        if verb != "ROLLBACK" and self._driver.has_failed:
+            return
+        savepoints = self._savepoints
+        # If it was released after all, this fails, and only an earlier savepoint can save the rest.
+        if verb == "ROLLBACK" and name not in {each.name for each in savepoints.open}:
+            savepoints.open += self._released
+        before = list(savepoints.open)
+        super()._follow(verb, name)
+        ended = before[len(savepoints.open) :]
+        self._released = ended + self._released if verb == "RELEASE" else []
 
     def _is_in_transaction(self, connection: Connection) -> bool:
         return self._driver.is_in_transaction

@@ -24,6 +24,7 @@ Login: TypeAlias = tuple[str, ...]
 DRIVERS: Final = frozenset({"psycopg", "psycopg_async", "psycopg2", "asyncpg"})
 IDLE: Final = 0
 """The state of a connection without a transaction, in libpq."""
+IN_ERROR: Final = 3
 COMMAND_OK: Final = 1
 PSYCOPG2_LEVELS: Final = {
     1: "READ COMMITTED",
@@ -77,6 +78,11 @@ class Driver(ABC):
     def is_in_transaction(self) -> bool:
         """Whether the server has said that a transaction is open."""
         return bool(self._raw.info.transaction_status != IDLE)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the server has said that the transaction has failed. asyncpg does not tell."""
+        return hasattr(self._raw, "info") and self._raw.info.transaction_status == IN_ERROR
 
     @property
     def login(self) -> Login:
