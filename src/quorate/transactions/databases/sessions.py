@@ -57,6 +57,10 @@ BLOCK_FAILED: Final = (
     "a `with` block of a session failed after it had written: put what may fail into "
     "session.begin_nested()"
 )
+BLOCK_DROPS: Final = (
+    "a `with` block of a session failed while the session held changes from before it: put what "
+    "may fail into session.begin_nested()"
+)
 AnySession: TypeAlias = Session | AsyncSession
 
 
@@ -93,6 +97,8 @@ class Sessions:
         self._restores: dict[Session, Callable[[], None]] = {}
         """For the sessions that were enlisted themselves, what binds them to their engine again."""
         self._made: list[Session] = []
+        self._blocks: dict[Session, list[tuple[Savepoints, set[object]]]] = {}
+        """The open `with` blocks: what was done in each, and what was not flushed before it."""
         self._written: set[Session] = set()
         self._queries: dict[Session, list[Any]] = {}
         self._before_step: set[object] | None = None
@@ -143,7 +149,8 @@ class Sessions:
     @property
     def savepoints(self) -> list[Savepoints]:
         """Those of each session."""
-        return list(self._found.values())
+        blocks = (block for each in self._blocks.values() for block, _ in each)
+        return [*self._found.values(), *blocks]
 
     def on_begin(self, session: Session, transaction: SessionTransaction) -> None:
         """Note a session's transaction or savepoint."""
@@ -216,10 +223,23 @@ class Sessions:
             if not self._is_two_phase:
                 session.commit()
 
-    def block_failed(self, session: Session, error: BaseException) -> None:
-        """Drop what a session holds. With two phases, what it has written can't be dropped."""
+    def enter_block(self, session: Session) -> None:
+        """Note the beginning of a `with`."""
+        (block := Savepoints()).begin(None)
+        self._blocks.setdefault(session, []).append((block, unsaved(session)))
+
+    def leave_block(self, session: Session, error: BaseException | None) -> None:
+        """Drop what a failed block holds. With two phases, what it has written can't be dropped."""
+        blocks = self._blocks.get(session)
+        block, before = blocks.pop() if blocks else (Savepoints(), set())
+        if error is None:
+            return
+        if dropped := unsaved(session):
+            block.roll_back_to(None)
         if self._is_two_phase and (session in self._written or self._has_written_by_query(session)):
             self._failure = BLOCK_FAILED, error
+        elif self._is_two_phase and dropped & before:
+            self._failure = BLOCK_DROPS, error
         if self._is_two_phase:
             self.on_rollback(session)
             session.expunge_all()
@@ -298,20 +318,22 @@ class Sessions:
 def _watched(kind: Any) -> Any:
     """Return a class of sessions that reports how a `with` ends, which no event does."""
 
-    def close(session: Session) -> None:
-        try:
-            vars(session)[OWNER].before_close(session)
-        finally:
-            kind.close(session)
+    def enter(session: Session) -> Any:
+        vars(session)[OWNER].enter_block(session)
+        return kind.__enter__(session)
+
+    async def enter_async(session: AsyncSession) -> Any:
+        vars(session.sync_session)[OWNER].enter_block(session.sync_session)
+        return await kind.__aenter__(session)
 
     def leave(session: Session, *raised: Any) -> None:
-        if raised[1] is not None:
-            vars(session)[OWNER].block_failed(session, raised[1])
+        if OWNER in vars(session):  # the block may outlast the transaction
+            vars(session)[OWNER].leave_block(session, raised[1])
         kind.__exit__(session, *raised)
 
     async def leave_async(session: AsyncSession, *raised: Any) -> None:
-        if raised[1] is not None:
-            await session.run_sync(vars(session.sync_session)[OWNER].block_failed, raised[1])
+        if OWNER in vars(session.sync_session):
+            await session.run_sync(vars(session.sync_session)[OWNER].leave_block, raised[1])
         await kind.__aexit__(session, *raised)
 
     def get_bind(session: Session, *arguments: Any, **named: Any) -> Any:
@@ -325,11 +347,23 @@ def _watched(kind: Any) -> Any:
         vars(session)[OWNER].before_commit()
         kind.commit(session)
 
-    blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
+    blocking = {"__enter__": enter, "__exit__": leave, "get_bind": get_bind}
     blocking |= {"flush": flush, "commit": commit}
     blocking |= {name: _writing(kind, name) for name in WITHOUT_EVENTS}
-    methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
+    blocking |= {name: _closing(kind, name) for name in ("close", "reset")}
+    awaiting = {"__aenter__": enter_async, "__aexit__": leave_async}
+    methods = awaiting if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
+
+
+def _closing(kind: Any, name: str) -> Callable[..., Any]:
+    def method(session: Session) -> None:
+        try:
+            vars(session)[OWNER].before_close(session)
+        finally:
+            getattr(kind, name)(session)
+
+    return method
 
 
 def _writing(kind: Any, name: str) -> Callable[..., Any]:
