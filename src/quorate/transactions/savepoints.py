@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Hashable, Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 ATTRIBUTE: Final = "quorate_savepoints"
@@ -31,6 +31,7 @@ class Savepoint:
 
     name: Hashable
     is_unit: Callable[[], bool]
+    on_rollback: Callable[[], None] | None
     effects: list[_Effect] = field(default_factory=list)
 
 
@@ -39,13 +40,15 @@ class Savepoints:
 
     def __init__(self) -> None:
         self.open: list[Savepoint] = []
+        self.on_begin: Callable[[], Callable[[], None]] | None = None
+        """Called for each new savepoint. It returns what to call when that is rolled back."""
 
     def begin(self, name: Hashable, is_unit: Callable[[], bool] = lambda: True) -> None:
         """Note a savepoint, or a local transaction.
 
         A mere read may begin the latter, so it takes effects along only while `is_unit` says so.
         """
-        self.open.append(Savepoint(name, is_unit))
+        self.open.append(Savepoint(name, is_unit, self.on_begin() if self.on_begin else None))
         if weakref.ref(self) not in (used := _used.get()):
             _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
 
@@ -58,7 +61,9 @@ class Savepoints:
     def roll_back_to(self, name: Hashable) -> None:
         """Roll back the effects since a savepoint, which stays open."""
         if ended := self._take(name):
-            self.open.append(Savepoint(name, ended[0].is_unit))
+            self.open.append(replace(ended[0], effects=[]))
+            if ended[0].on_rollback is not None:
+                ended[0].on_rollback()
         for each in ended:
             for effect in each.effects:
                 effect.is_rolled_back = True

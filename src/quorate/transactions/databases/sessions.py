@@ -39,8 +39,8 @@ from quorate.transactions.databases.connections import (
     sync_engine,
 )
 from quorate.transactions.databases.participant import find_participant
-from quorate.transactions.databases.unsaved import unsaved
-from quorate.transactions.savepoints import Savepoints
+from quorate.transactions.databases.unsaved import drop_unsaved, unsaved, unsaved_values
+from quorate.transactions.savepoints import Savepoints, savepoints_of
 
 OPTION: Final = "quorate_sessions"
 """The execution option by which a session finds the `Sessions` of its connection."""
@@ -60,6 +60,10 @@ BLOCK_FAILED: Final = (
 BLOCK_DROPS: Final = (
     "a `with` block of a session failed while the session held changes from before it: put what "
     "may fail into session.begin_nested()"
+)
+SAVEPOINT_DROPS: Final = (
+    "a savepoint was rolled back, and a session had changes from before it that were flushed or "
+    "changed inside it: flush the session before the savepoint"
 )
 AnySession: TypeAlias = Session | AsyncSession
 
@@ -105,7 +109,11 @@ class Sessions:
         """While a step with an undo runs in the body's task, what the body has not flushed."""
         self._cleanups: list[Callable[[], object]] = []
         self._failure: tuple[str, BaseException | None] | None = None
+        self._brought: dict[Session, object] = {}
+        """What the sessions had not flushed when they were enlisted."""
         sync_connection(connection).execution_options(**{OPTION: self})
+        if is_two_phase:
+            savepoints_of(sync_connection(connection)).on_begin = self._on_savepoint
 
     def __bool__(self) -> bool:
         return bool(self._found)
@@ -125,6 +133,7 @@ class Sessions:
         if is_made_here:
             blocking.expire_on_commit = False  # its objects are read after it is closed
             self._made.append(blocking)
+        self._brought[blocking] = unsaved_values(blocking)
         self.add(blocking)
 
     def add(self, session: Session) -> None:
@@ -159,6 +168,23 @@ class Sessions:
             self._found[session].begin(id(transaction), lambda: not session._is_clean())  # noqa: SLF001  `new` and `dirty` are copies
         elif transaction.nested or transaction.parent is None:
             self._found[session].begin(id(transaction))
+        if transaction.nested and self._is_two_phase:
+            # It would send SAVEPOINT with its first statement, and others may write before that.
+            transaction._connection_for_bind(sync_connection(self._connection), None)  # noqa: SLF001  `connection` asks for a mapper
+
+    def _on_savepoint(self) -> Callable[[], None]:
+        """Return what takes sessions back to a savepoint of the connection that is not theirs."""
+        owners = set(filter(_is_connecting, self._found))
+        before = {each: unsaved_values(each) for each in self._found}
+
+        def roll_back() -> None:
+            for session in self._found.keys() - owners:
+                if not (held := before.get(session, self._brought.get(session))):
+                    drop_unsaved(session)
+                elif held != unsaved_values(session):
+                    self._failure = SAVEPOINT_DROPS, None
+
+        return roll_back
 
     def on_end(self, session: Session, transaction: SessionTransaction) -> None:
         """Note that it has ended."""
@@ -425,6 +451,11 @@ def engine_of(session: AnySession) -> AnyEngine:
 
 def _blocking(session: AnySession) -> Session:
     return session.sync_session if isinstance(session, AsyncSession) else session
+
+
+def _is_connecting(session: Session) -> bool:
+    transaction: Any = session._transaction  # noqa: SLF001  nothing public tells
+    return transaction is not None and transaction._state.name == "PROVISIONING_CONNECTION"  # noqa: SLF001
 
 
 def _binds(session: Session) -> Any:

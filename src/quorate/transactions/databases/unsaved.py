@@ -21,6 +21,20 @@ def unsaved(session: Session) -> set[object]:
     return {inspect(each) for each in (*session.new, *session.deleted, *changed)}
 
 
+def unsaved_values(session: Session) -> dict[Any, object]:
+    """Return the same with their attributes, which compare as equal only if they are identical."""
+    states: set[Any] = unsaved(session)
+    return {each: [(id(value), value) for value in each.dict.values()] for each in states}
+
+
+def drop_unsaved(session: Session) -> None:
+    """Forget what the next flush would write, as the rollback of its own savepoint does."""
+    session._expunge_states([inspect(each) for each in session.new], to_transient=True)  # noqa: SLF001  `expunge` cascades
+    session.add_all(list(session.deleted))
+    for each in session.dirty:
+        session.expire(each)
+
+
 def has_uncommitted(session: Session) -> bool:
     """Return whether a call has left changes in a session that has connections of its own."""
     transaction = session.get_transaction()
