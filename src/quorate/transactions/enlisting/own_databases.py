@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from types import TracebackType
 from typing import Final, NamedTuple
 
 from quorate.errors import BranchRefused, InvalidRequest, PermissionDenied, QuorateError, Refused
@@ -50,18 +49,14 @@ class _BranchTransaction(Transaction):
     def _enter(self) -> None:
         """Take no provisional results: the end of a `with` does not learn what became of them."""
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        if error is not None:
-            await super().__aexit__(kind, error, trace)
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
+        if isinstance(error, BaseException):
+            await super().__aexit__(type(error), error, None)
 
     async def _run(self, statements: tuple[Statement, ...]) -> list[Result]:
         """Send each text about savepoints alone: an error does not say which ones have run."""
-        controls = [self._controls_in(each.text) for each in statements]
+        texts = (map(tokens_of, statements_of(each.text)) for each in statements)
+        controls = [[control_in(each, self._name) for each in text] for text in texts]
         results: list[Result] = []
         start = 0
         for index in (index for index, found in enumerate(controls) if any(found)):
@@ -72,9 +67,6 @@ class _BranchTransaction(Transaction):
         if start < len(statements) or not statements:
             results += await super()._run(statements[start:])
         return results
-
-    def _controls_in(self, text: str) -> list[Control | None]:
-        return [control_in(tokens_of(each), self._name) for each in statements_of(text)]
 
     async def _run_controls(self, text: Statement, parts: list[Control | None]) -> list[Result]:
         savepoints, controls = savepoints_of(self), list(filter(None, parts))
