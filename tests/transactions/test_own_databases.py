@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import sqlite3
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from operator import methodcaller
 from pathlib import Path
 
 import pytest
 from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
-from quorate import Client
-from quorate.errors import InvalidRequest, OutcomeUnknown, StatementFailed, TransactionConflict
+from quorate import AsyncClient, Client
+from quorate.errors import (
+    BranchRefused,
+    InvalidRequest,
+    OutcomeUnknown,
+    StatementFailed,
+    TransactionConflict,
+)
 from quorate.sql.client.database import Database
 from quorate.sql.requests import End
 from quorate.sql.server.writing import timeouts
@@ -62,13 +72,35 @@ def test_two_databases_are_undone_together(client: Client) -> None:
     assert tx.id not in {each.id for each in client.transactions.unfinished()}
 
 
-def test_a_connection_that_was_committed_alone_is_refused(client: Client) -> None:
-    with pytest.raises(InvalidRequest, match="has ended"), client.transaction() as tx:
+@pytest.mark.parametrize("end", [methodcaller("commit"), methodcaller("prepare", "mine")])
+def test_a_branch_can_not_be_committed_alone(client: Client, end) -> None:
+    with pytest.raises(InvalidRequest, match="alone"), client.transaction() as tx:
         first, second = (tx.enlist(client.database(name)) for name in NAMES)
         first.execute(ADD, [1])
         second.execute(ADD, [1])
-        second.commit()
-    assert rows(client) == [[], [1]]
+        end(second)
+    assert rows(client) == [[], []]
+
+
+def test_the_block_of_a_branch_leaves_its_end_to_the_transaction(client: Client) -> None:
+    for x in (0, 3):
+        with suppress(TransactionConflict), client.transaction() as tx:
+            for name in NAMES:
+                with tx.enlist(client.database(name)) as branch:
+                    branch.execute(ADD, [x])
+            tx.require(version("absent") == x)
+    assert rows(client) == [[0], [0]]
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_failed_block_of_a_branch_undoes_the_transaction(client: Client, others: int) -> None:
+    with pytest.raises(BranchRefused, match="rolled it back"), client.transaction() as tx:
+        for name in NAMES[:others]:
+            tx.enlist(client.database(name)).execute(ADD, [1])
+        with suppress(LookupError), tx.enlist(client.database(NAMES[1])) as branch:
+            branch.execute(ADD, [1])
+            raise LookupError
+    assert rows(client) == [[], []]
 
 
 def nothing() -> None:
@@ -196,3 +228,102 @@ def test_a_commit_without_an_answer_is_not_reported_as_refused(shop, monkeypatch
     with pytest.raises(OutcomeUnknown), client.transaction() as tx:
         run(tx, "INSERT INTO t VALUES (1)")
     assert database.execute("SELECT x FROM t").scalar() == 1
+
+
+def test_an_async_engine_takes_part_with_undo(tmp_path: Path) -> None:
+    url = f"memory:{tmp_path.name}"
+
+    async def main() -> None:
+        engine = create_async_engine(f"quorate:///{url}/shop")
+        async with AsyncClient(url) as client:
+            await client.database("shop").execute("CREATE TABLE t (x INTEGER PRIMARY KEY)")
+            for x in (0, 3):
+                with suppress(TransactionConflict):
+                    async with client.transaction() as tx:
+                        connection = await tx.enlist(engine, undo=True)
+                        await connection.exec_driver_sql(ADD, (x,))
+                        await connection.commit()
+                        tx.require(version("absent") == x)
+            assert list(await client.database("shop").execute("SELECT x FROM t")) == [(0,)]
+            await engine.dispose()
+
+    asyncio.run(main())
+
+
+ONE = "INSERT INTO t VALUES (1)"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("SAVEPOINT s", [ONE, ONE, "RELEASE s"]),
+        ("SAVEPOINT s", [f"{ONE}; {ONE}; RELEASE s"]),
+        ("DELETE FROM t; SAVEPOINT s", [ONE]),
+        (f"SAVEPOINT s; {ONE}; {ONE}", []),
+        ("SAVEPOINT 's'", [ONE]),
+    ],
+)
+def test_keys_follow_the_savepoints_that_have_really_run(client: Client, before, after) -> None:
+    with client.transaction() as tx:
+        branch = tx.enlist(client.database(NAMES[0]))
+        with suppress(StatementFailed):
+            branch.execute(before)
+        tx.put(NAMES[0], "paid")
+        with suppress(StatementFailed):
+            branch.batch(after or ["SELECT 1"])
+        assert len(branch.batch(["SELECT 1", "ROLLBACK TO s", "INSERT INTO t VALUES (2)"])) == 3
+    assert (rows(client), client.kv.get(NAMES[0])) == ([[2], []], None)
+
+
+def test_a_rollback_that_may_not_have_run_undoes_the_transaction(client: Client) -> None:
+    with pytest.raises(BranchRefused, match="on its own"), client.transaction() as tx:
+        branch = tx.enlist(client.database(NAMES[0]))
+        branch.execute("SAVEPOINT s")
+        tx.put(NAMES[0], "paid")
+        with suppress(StatementFailed):
+            branch.execute(f"{ONE}; {ONE}; ROLLBACK TO s")
+    assert (rows(client), client.kv.get(NAMES[0])) == ([[], []], None)
+
+
+def roll_back(_connection, raw) -> None:
+    raw.rollback()
+
+
+def lose_a_conflict(_connection, raw) -> None:
+    with suppress(sqlite3.IntegrityError):
+        raw.execute("INSERT OR ROLLBACK INTO t (rowid) VALUES (1)")
+
+
+def begin_again(_connection, raw) -> None:
+    raw.rollback()
+    raw.begin()
+
+
+def commit_after_the_end(connection, raw) -> None:
+    connection.rollback()
+    raw.execute(ONE)
+    raw.commit()
+
+
+def set_autocommit(_connection, raw) -> None:
+    raw.autocommit = True
+
+
+@pytest.mark.parametrize("shop", ["engine"], indirect=True)
+@pytest.mark.parametrize(
+    "end", [roll_back, lose_a_conflict, begin_again, commit_after_the_end, set_autocommit]
+)
+def test_the_raw_connection_can_not_split_a_branch(shop, tmp_path: Path, end) -> None:
+    client, database, _ = shop
+    engine = create_engine(f"quorate:///memory:{tmp_path.name}/shop")
+    with pytest.raises(InvalidRequest, match="branch"), client.transaction() as tx:
+        connection = tx.enlist(engine)
+        connection.exec_driver_sql(ONE)
+        tx.put("paid", "yes")
+        end(connection, raw := connection.connection.driver_connection)
+        raw.execute("INSERT INTO t VALUES (2)")
+    assert (list(database.execute("SELECT x FROM t")), client.kv.get("paid")) == ([], None)
+    with engine.connect() as afterwards:
+        assert afterwards.get_isolation_level() == "READ COMMITTED"
+        afterwards.connection.driver_connection.execute(ONE)
+    engine.dispose()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Hashable, Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 ATTRIBUTE: Final = "quorate_savepoints"
@@ -26,9 +26,12 @@ class _Effect:
 
 
 @dataclass
-class _Savepoint:
+class Savepoint:
+    """An open savepoint, with what is cancelled if it is rolled back."""
+
     name: Hashable
     is_unit: Callable[[], bool]
+    on_rollback: Callable[[], None] | None
     effects: list[_Effect] = field(default_factory=list)
 
 
@@ -36,14 +39,16 @@ class Savepoints:
     """The open savepoints of one connection or session. Unknown names are ignored."""
 
     def __init__(self) -> None:
-        self.open: list[_Savepoint] = []
+        self.open: list[Savepoint] = []
+        self.on_begin: Callable[[], Callable[[], None]] | None = None
+        """Called for each new savepoint. It returns what to call when that is rolled back."""
 
     def begin(self, name: Hashable, is_unit: Callable[[], bool] = lambda: True) -> None:
         """Note a savepoint, or a local transaction.
 
         A mere read may begin the latter, so it takes effects along only while `is_unit` says so.
         """
-        self.open.append(_Savepoint(name, is_unit))
+        self.open.append(Savepoint(name, is_unit, self.on_begin() if self.on_begin else None))
         if weakref.ref(self) not in (used := _used.get()):
             _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
 
@@ -56,12 +61,19 @@ class Savepoints:
     def roll_back_to(self, name: Hashable) -> None:
         """Roll back the effects since a savepoint, which stays open."""
         if ended := self._take(name):
-            self.open.append(_Savepoint(name, ended[0].is_unit))
+            self.open.append(replace(ended[0], effects=[]))
+            if ended[0].on_rollback is not None:
+                ended[0].on_rollback()
         for each in ended:
             for effect in each.effects:
                 effect.is_rolled_back = True
 
-    def _take(self, name: Hashable) -> list[_Savepoint]:
+    def note(self, verb: str, name: str) -> None:
+        """Note a statement that begins with SAVEPOINT, RELEASE or ROLLBACK."""
+        actions = {"SAVEPOINT": self.begin, "RELEASE": self.release, "ROLLBACK": self.roll_back_to}
+        actions[verb](name)
+
+    def _take(self, name: Hashable) -> list[Savepoint]:
         for index in reversed(range(len(self.open))):
             if self.open[index].name == name:
                 self.open, ended = self.open[:index], self.open[index:]

@@ -39,8 +39,8 @@ from quorate.transactions.databases.connections import (
     sync_engine,
 )
 from quorate.transactions.databases.participant import find_participant
-from quorate.transactions.databases.unsaved import unsaved
-from quorate.transactions.savepoints import Savepoints
+from quorate.transactions.databases.unsaved import drop_unsaved, unsaved, unsaved_values
+from quorate.transactions.savepoints import Savepoints, savepoints_of
 
 OPTION: Final = "quorate_sessions"
 """The execution option by which a session finds the `Sessions` of its connection."""
@@ -56,6 +56,14 @@ WITHOUT_EVENTS: Final = (
 BLOCK_FAILED: Final = (
     "a `with` block of a session failed after it had written: put what may fail into "
     "session.begin_nested()"
+)
+BLOCK_DROPS: Final = (
+    "a `with` block of a session failed while the session held changes from before it: put what "
+    "may fail into session.begin_nested()"
+)
+SAVEPOINT_DROPS: Final = (
+    "a savepoint was rolled back, and a session had changes from before it that were flushed or "
+    "changed inside it: flush the session before the savepoint"
 )
 AnySession: TypeAlias = Session | AsyncSession
 
@@ -93,13 +101,19 @@ class Sessions:
         self._restores: dict[Session, Callable[[], None]] = {}
         """For the sessions that were enlisted themselves, what binds them to their engine again."""
         self._made: list[Session] = []
+        self._blocks: dict[Session, list[tuple[Savepoints, set[object]]]] = {}
+        """The open `with` blocks: what was done in each, and what was not flushed before it."""
         self._written: set[Session] = set()
         self._queries: dict[Session, list[Any]] = {}
         self._before_step: set[object] | None = None
         """While a step with an undo runs in the body's task, what the body has not flushed."""
         self._cleanups: list[Callable[[], object]] = []
         self._failure: tuple[str, BaseException | None] | None = None
+        self._brought: dict[Session, object] = {}
+        """What the sessions had not flushed when they were enlisted."""
         sync_connection(connection).execution_options(**{OPTION: self})
+        if is_two_phase:
+            savepoints_of(sync_connection(connection)).on_begin = self._on_savepoint
 
     def __bool__(self) -> bool:
         return bool(self._found)
@@ -119,6 +133,7 @@ class Sessions:
         if is_made_here:
             blocking.expire_on_commit = False  # its objects are read after it is closed
             self._made.append(blocking)
+        self._brought[blocking] = unsaved_values(blocking)
         self.add(blocking)
 
     def add(self, session: Session) -> None:
@@ -143,7 +158,8 @@ class Sessions:
     @property
     def savepoints(self) -> list[Savepoints]:
         """Those of each session."""
-        return list(self._found.values())
+        blocks = (block for each in self._blocks.values() for block, _ in each)
+        return [*self._found.values(), *blocks]
 
     def on_begin(self, session: Session, transaction: SessionTransaction) -> None:
         """Note a session's transaction or savepoint."""
@@ -152,6 +168,23 @@ class Sessions:
             self._found[session].begin(id(transaction), lambda: not session._is_clean())  # noqa: SLF001  `new` and `dirty` are copies
         elif transaction.nested or transaction.parent is None:
             self._found[session].begin(id(transaction))
+        if transaction.nested and self._is_two_phase:
+            # It would send SAVEPOINT with its first statement, and others may write before that.
+            transaction._connection_for_bind(sync_connection(self._connection), None)  # noqa: SLF001  `connection` asks for a mapper
+
+    def _on_savepoint(self) -> Callable[[], None]:
+        """Return what takes sessions back to a savepoint of the connection that is not theirs."""
+        owners = set(filter(_is_connecting, self._found))
+        before = {each: unsaved_values(each) for each in self._found}
+
+        def roll_back() -> None:
+            for session in self._found.keys() - owners:
+                if not (held := before.get(session, self._brought.get(session))):
+                    drop_unsaved(session)
+                elif held != unsaved_values(session):
+                    self._failure = SAVEPOINT_DROPS, None
+
+        return roll_back
 
     def on_end(self, session: Session, transaction: SessionTransaction) -> None:
         """Note that it has ended."""
@@ -216,10 +249,23 @@ class Sessions:
             if not self._is_two_phase:
                 session.commit()
 
-    def block_failed(self, session: Session, error: BaseException) -> None:
-        """Drop what a session holds. With two phases, what it has written can't be dropped."""
+    def enter_block(self, session: Session) -> None:
+        """Note the beginning of a `with`."""
+        (block := Savepoints()).begin(None)
+        self._blocks.setdefault(session, []).append((block, unsaved(session)))
+
+    def leave_block(self, session: Session, error: BaseException | None) -> None:
+        """Drop what a failed block holds. With two phases, what it has written can't be dropped."""
+        blocks = self._blocks.get(session)
+        block, before = blocks.pop() if blocks else (Savepoints(), set())
+        if error is None:
+            return
+        if dropped := unsaved(session):
+            block.roll_back_to(None)
         if self._is_two_phase and (session in self._written or self._has_written_by_query(session)):
             self._failure = BLOCK_FAILED, error
+        elif self._is_two_phase and dropped & before:
+            self._failure = BLOCK_DROPS, error
         if self._is_two_phase:
             self.on_rollback(session)
             session.expunge_all()
@@ -298,20 +344,22 @@ class Sessions:
 def _watched(kind: Any) -> Any:
     """Return a class of sessions that reports how a `with` ends, which no event does."""
 
-    def close(session: Session) -> None:
-        try:
-            vars(session)[OWNER].before_close(session)
-        finally:
-            kind.close(session)
+    def enter(session: Session) -> Any:
+        vars(session)[OWNER].enter_block(session)
+        return kind.__enter__(session)
+
+    async def enter_async(session: AsyncSession) -> Any:
+        vars(session.sync_session)[OWNER].enter_block(session.sync_session)
+        return await kind.__aenter__(session)
 
     def leave(session: Session, *raised: Any) -> None:
-        if raised[1] is not None:
-            vars(session)[OWNER].block_failed(session, raised[1])
+        if OWNER in vars(session):  # the block may outlast the transaction
+            vars(session)[OWNER].leave_block(session, raised[1])
         kind.__exit__(session, *raised)
 
     async def leave_async(session: AsyncSession, *raised: Any) -> None:
-        if raised[1] is not None:
-            await session.run_sync(vars(session.sync_session)[OWNER].block_failed, raised[1])
+        if OWNER in vars(session.sync_session):
+            await session.run_sync(vars(session.sync_session)[OWNER].leave_block, raised[1])
         await kind.__aexit__(session, *raised)
 
     def get_bind(session: Session, *arguments: Any, **named: Any) -> Any:
@@ -325,11 +373,23 @@ def _watched(kind: Any) -> Any:
         vars(session)[OWNER].before_commit()
         kind.commit(session)
 
-    blocking = {"__exit__": leave, "close": close, "get_bind": get_bind}
+    blocking = {"__enter__": enter, "__exit__": leave, "get_bind": get_bind}
     blocking |= {"flush": flush, "commit": commit}
     blocking |= {name: _writing(kind, name) for name in WITHOUT_EVENTS}
-    methods = {"__aexit__": leave_async} if issubclass(kind, AsyncSession) else blocking
+    blocking |= {name: _closing(kind, name) for name in ("close", "reset")}
+    awaiting = {"__aenter__": enter_async, "__aexit__": leave_async}
+    methods = awaiting if issubclass(kind, AsyncSession) else blocking
     return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
+
+
+def _closing(kind: Any, name: str) -> Callable[..., Any]:
+    def method(session: Session) -> None:
+        try:
+            vars(session)[OWNER].before_close(session)
+        finally:
+            getattr(kind, name)(session)
+
+    return method
 
 
 def _writing(kind: Any, name: str) -> Callable[..., Any]:
@@ -391,6 +451,11 @@ def engine_of(session: AnySession) -> AnyEngine:
 
 def _blocking(session: AnySession) -> Session:
     return session.sync_session if isinstance(session, AsyncSession) else session
+
+
+def _is_connecting(session: Session) -> bool:
+    transaction: Any = session._transaction  # noqa: SLF001  nothing public tells
+    return transaction is not None and transaction._state.name == "PROVISIONING_CONNECTION"  # noqa: SLF001
 
 
 def _binds(session: Session) -> Any:
