@@ -327,3 +327,53 @@ def test_the_raw_connection_can_not_split_a_branch(shop, tmp_path: Path, end) ->
         assert afterwards.get_isolation_level() == "READ COMMITTED"
         afterwards.connection.driver_connection.execute(ONE)
     engine.dispose()
+
+
+def test_tasks_that_enlist_a_database_at_once_share_its_branch() -> None:
+    async def main() -> None:
+        async with AsyncClient("memory:") as client, client.transaction() as tx:
+            first, second = await asyncio.gather(*(tx.enlist(client.database("a")) for _ in "12"))
+            assert first is second
+
+    asyncio.run(main())
+
+
+def test_a_savepoint_leaves_the_keys_of_a_task_that_was_started_before_it() -> None:
+    async def mark_paid(tx, is_due: asyncio.Event) -> None:
+        await is_due.wait()
+        tx.put("paid", "yes")
+
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            async with client.transaction() as tx:
+                branch, is_due = await tx.enlist(client.database("a")), asyncio.Event()
+                await branch.execute("SAVEPOINT payment")
+                marking = asyncio.create_task(mark_paid(tx, is_due))
+                await branch.execute("SAVEPOINT bonus")
+                is_due.set()
+                await marking
+                await branch.execute("ROLLBACK TO bonus")
+            assert await client.kv.get("paid")
+
+    asyncio.run(main())
+
+
+def test_a_prepare_that_violates_a_deferred_key_frees_the_database(monkeypatch) -> None:
+    monkeypatch.setattr(timeouts, "IDLE_SECONDS", 3600)
+    with Client("memory:") as client:
+        database = client.database("a")
+        database.execute("CREATE TABLE t (x PRIMARY KEY)")
+        database.execute("CREATE TABLE child (x REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+        branch = database.transaction()
+        branch.execute("INSERT INTO child VALUES (9)")
+        with pytest.raises(StatementFailed, match="FOREIGN KEY"):
+            branch.prepare("order")
+        database.execute("INSERT INTO t VALUES (1)")
+
+
+def test_a_value_is_stored_as_it_was_when_it_was_put() -> None:
+    with Client("memory:") as client:
+        with client.transaction() as tx:
+            tx.put("state", buffer := bytearray(b"paid"))
+            buffer[:] = b"next"
+        assert client.kv.get("state").value == b"paid"

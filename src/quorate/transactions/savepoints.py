@@ -9,15 +9,15 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Hashable, Iterable
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 ATTRIBUTE: Final = "quorate_savepoints"
 
-_used: Final[ContextVar[tuple[weakref.ref[Savepoints], ...]]] = ContextVar(
+_used: Final[ContextVar[tuple[weakref.ref[Savepoint], ...]]] = ContextVar(
     "quorate.transactions.savepoints", default=()
 )
-"""Those in which this task or thread, or the one that started it, has begun a savepoint."""
+"""Those that this task or thread has begun, or inside of which it was started."""
 
 
 @dataclass
@@ -25,7 +25,7 @@ class _Effect:
     is_rolled_back: bool = False
 
 
-@dataclass
+@dataclass(eq=False)
 class Savepoint:
     """An open savepoint, with what is cancelled if it is rolled back."""
 
@@ -49,8 +49,7 @@ class Savepoints:
         A mere read may begin the latter, so it takes effects along only while `is_unit` says so.
         """
         self.open.append(Savepoint(name, is_unit, self.on_begin() if self.on_begin else None))
-        if weakref.ref(self) not in (used := _used.get()):
-            _used.set((*(each for each in used if each() is not None), weakref.ref(self)))
+        _used.set((*(each for each in _used.get() if each()), weakref.ref(self.open[-1])))
 
     def release(self, name: Hashable) -> None:
         """End a savepoint and all later ones. The one around them gets their effects."""
@@ -61,12 +60,13 @@ class Savepoints:
     def roll_back_to(self, name: Hashable) -> None:
         """Roll back the effects since a savepoint, which stays open."""
         if ended := self._take(name):
-            self.open.append(replace(ended[0], effects=[]))
+            self.open.append(ended[0])
             if ended[0].on_rollback is not None:
                 ended[0].on_rollback()
         for each in ended:
             for effect in each.effects:
                 effect.is_rolled_back = True
+            each.effects = []
 
     def note(self, verb: str, name: str) -> None:
         """Note a statement that begins with SAVEPOINT, RELEASE or ROLLBACK."""
@@ -89,22 +89,21 @@ def savepoints_of(holder: object) -> Savepoints:
     return found
 
 
-def is_used_here(savepoints: Savepoints) -> bool:
-    """Return whether the caller has begun one of these savepoints, or was started inside one."""
-    return weakref.ref(savepoints) in _used.get()
+def around_caller(savepoints: Savepoints) -> list[Savepoint]:
+    """Return the open savepoints that the caller has begun, or inside of which it was started."""
+    return [each for each in savepoints.open if weakref.ref(each) in _used.get()]
 
 
 class Effects:
     """What one transaction was asked to do inside of savepoints."""
 
-    def __init__(self, of_caller: Callable[[], Iterable[Savepoints]]) -> None:
+    def __init__(self, of_caller: Callable[[], Iterable[Savepoint]]) -> None:
         self._of_caller = of_caller
         self._tied: list[tuple[_Effect, Callable[[], object]]] = []
 
     def tie(self, cancel: Callable[[], object]) -> None:
         """Let `cancel_rolled_back` call a function if a savepoint of the caller is rolled back."""
-        lasts = (last for each in self._of_caller() for last in each.open[-1:])
-        if innermost := [each for each in lasts if each.is_unit()]:
+        if innermost := [each for each in self._of_caller() if each.is_unit()]:
             effect = _Effect()
             self._tied.append((effect, cancel))
             for savepoint in innermost:

@@ -858,4 +858,7 @@ def current_transaction() -> DistributedTransaction | None:
 
 
 def _as_bytes(text: bytes | str) -> bytes:
+    given: object = text
+    if isinstance(given, bytearray | memoryview):  # it may change before the commit
+        return bytes(given)
     return text.encode() if isinstance(text, str) else text

@@ -18,7 +18,7 @@ from quorate.runtime.concurrency.tasks import TaskScope, current_owner
 from quorate.sql.client.database import Database
 from quorate.transactions.current import as_step_with_undo
 from quorate.transactions.enlisting.engines import Engines, django_support
-from quorate.transactions.savepoints import Savepoints, is_used_here, savepoints_of
+from quorate.transactions.savepoints import Savepoint, around_caller, savepoints_of
 from quorate.transactions.steps.caller import find_call
 
 if TYPE_CHECKING:  # most programs have no databases, and no SQLAlchemy
@@ -113,6 +113,8 @@ class Enlistments:
         self._aliases: dict[tuple[str, object], _Enlisted] = {}
         """Django's databases, by their alias and the step that has enlisted them, if any."""
         self._watchers: dict[str, asyncio.Task[None]] = {}
+        self._enlisting = asyncio.Lock()
+        """Tasks that enlist one of Quorate's databases share its only branch."""
         self._opening = 0
         """How many branches are being opened."""
         self._is_left = False
@@ -159,16 +161,16 @@ class Enlistments:
         found = self._aliases.get((alias, find_call()))
         return None if found is None else found.django_wrapper
 
-    def savepoints(self) -> Iterator[Savepoints]:
-        """Give those of the caller's connections and sessions. Other tasks have their own."""
+    def savepoints(self) -> Iterator[Savepoint]:
+        """Give the caller's innermost one of each connection and session. Tasks have their own."""
         for each in self._all:
             blocking = getattr(each.connection, "sync_connection", each.connection)
             for found in (
                 savepoints_of(blocking),
                 *(each.sessions.savepoints if each.sessions else ()),
             ):
-                if each.owner is current_owner() or is_used_here(found):
-                    yield found
+                is_owner = each.owner is current_owner()
+                yield from (found.open if is_owner else around_caller(found))[-1:]
 
     @contextmanager
     def step_with_undo(self, transaction: str) -> Iterator[None]:
@@ -288,12 +290,19 @@ class Enlistments:
 
     async def _own_database(self, database: Database, *, undo: bool) -> Any:
         name = await self._engines.identify(database, undo=undo)
-        for each in self._all:
-            if each.database == name and each.undo == undo:
+        async with self._enlisting:
+            for each in self._all:
+                if each.database != name or each.undo != undo:
+                    continue
+                if not isinstance(each.engine, Database):
+                    raise InvalidRequest(
+                        f"{name} is already enlisted through an engine or Django, and holds its "
+                        "write lock there: use that connection"
+                    )
                 return each.connection
-        connection = await self._open(database, name, undo=undo)
-        self._all.append(_Enlisted(name, database, undo, current_owner(), connection))
-        return connection
+            connection = await self._open(database, name, undo=undo)
+            self._all.append(_Enlisted(name, database, undo, current_owner(), connection))
+            return connection
 
     async def _django(self, alias: str, *, undo: bool) -> Any:
         enlisted = self._aliases.get((alias, find_call()))
