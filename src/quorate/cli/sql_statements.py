@@ -9,7 +9,7 @@ from typing import Final
 from quorate.sql.lexer import OPAQUE, OPAQUE_OR_SEMICOLON, TRIGGER, skip_space, unquoted
 
 LONG: Final = 16 * 1024
-LITERAL: Final = re.compile(rf"\b[xX]'((?:[0-9a-fA-F]{{2}})*+)'|('[^']*+')++|{OPAQUE.pattern}")
+LITERAL: Final = re.compile(rf"\b[xX]'((?>[0-9a-fA-F]{{2}})*+)'|((?>'[^']*+')++)|{OPAQUE.pattern}")
 
 
 class Statements:
