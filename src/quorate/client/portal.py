@@ -64,6 +64,7 @@ EXITING: Final = (
     "Python is shutting down, and runs no other threads: use the client before the program ends, "
     "or in an `atexit` handler"
 )
+_CONTAINERS: Final = frozenset({tuple, list, dict, set, bytearray})
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -771,7 +772,21 @@ def collected(given: Any) -> Any:
     They may call a blocking client, which is impossible on the client's own event loop.
     """
     if isinstance(given, Iterator):
-        return list(given)
+        return list(map(_as_it_is_now, given))
     if hasattr(given, "_portal") and hasattr(given, "items"):
         return dict(given.items())
     return given
+
+
+def _as_it_is_now(item: Any) -> Any:
+    """Copy the containers in an item, since a generator may fill the same one again."""
+    kind = type(item)
+    if kind not in _CONTAINERS:
+        return item
+    if kind is bytearray or _CONTAINERS.isdisjoint(
+        map(type, item.values() if kind is dict else item)
+    ):
+        return kind(item)
+    if kind is dict:
+        return {name: _as_it_is_now(value) for name, value in item.items()}
+    return kind(map(_as_it_is_now, item))

@@ -7,6 +7,7 @@ gets an error if a newer release wrote something that does not fit.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Generic, NamedTuple, TypeVar
 
@@ -106,7 +107,7 @@ class Config(Generic[Value]):
 
     def _version(self, found: KeyValue | None) -> Version[Value]:
         if found is None:
-            return Version(self._default, 0)
+            return Version(copy.deepcopy(self._default), 0)
         try:
             value = msgspec.json.decode(found.value, type=self._type)
         except NameError as error:

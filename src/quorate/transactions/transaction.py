@@ -253,7 +253,7 @@ class DistributedTransaction:
         async def act() -> object:
             with nullcontext() if undo is None else self._enlistments.step_with_undo(self.id):
                 return await self._context.caller.act(
-                    action, arguments, call, timeout, retry, running
+                    action, lambda: arguments, call, timeout, retry, running
                 )
 
         with running.counted():

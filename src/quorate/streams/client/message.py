@@ -161,6 +161,10 @@ class Message(msgspec.Struct, Generic[Value], eq=False, gc=False):
         found: Value = self._value
         return found
 
+    def _forget_value(self) -> None:
+        """Decode the value again when it is next read."""
+        self._value = _UNREAD
+
     @property
     def topic(self) -> str:
         """The name of its topic."""

@@ -145,6 +145,7 @@ class Worker:
                 try:
                     await self._call(message)
                 except Exception as error:
+                    message._forget_value()  # noqa: SLF001  the handler may have changed it
                     if attempt == handling.tries:
                         if handling.set_aside is None:
                             self._has_failed = True

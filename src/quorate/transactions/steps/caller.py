@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -152,7 +153,7 @@ class Caller:
     async def act(
         self,
         target: Function | str,
-        arguments: Sequence[object],
+        arguments: Callable[[], Sequence[object]],
         call: Call,
         timeout: float | None,  # noqa: ASYNC109  of each try
         retry: Retry,
@@ -164,8 +165,9 @@ class Caller:
         """
         pauses, failures = retry.pauses(self._randomness), 0
         while True:
+            given = arguments()
             try:
-                return await self._try(target, arguments, {}, call, timeout, action)
+                return await self._try(target, given, {}, call, timeout, action)
             except Exception as error:
                 pause, failures = next(pauses, None), failures + 1
                 if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
@@ -191,7 +193,7 @@ class Caller:
         )
         target = part.action if is_url(part.action) else function_at(part.action)
         with _only_errors():
-            arguments = arguments_for(target, part)
+            arguments = partial(arguments_for, target, part)  # a try may change them
             return await self.act(target, arguments, call, plan.timeout, retry, action)
 
     async def end(self, call: Call, part: Part, *unrecorded: object) -> None:
