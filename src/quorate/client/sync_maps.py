@@ -68,7 +68,8 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         """Return a key's value and version; None if the key was never written.
 
         The result is at least as new as the version `after`, at any consistency. For example, pass
-        the version that `put` returned, and a read at ONE sees that write.
+        the version that `put` returned, and a read at ONE sees that write. Raises Unavailable if
+        only owners that are out of reach can have it.
         """
         return self._call(
             lambda wrapped: wrapped.get_entry(key, after=after, consistency=consistency)

@@ -278,8 +278,10 @@ class SyncQueue:
 
         If the block raises, the element returns to its old position, and is available again after
         its backoff. Raises LockLost at the end if another client may have taken the element, which
-        is then not marked as done. Raises WaitTimeout if no element was available within `timeout`
-        seconds. If the store does not respond at the end, its error is raised; the element is then
+        is then not marked as done, and OutcomeUnknown if it is done, perhaps by both. Raises
+        WaitTimeout if no element was available within `timeout` seconds.
+
+        If the store does not respond at the end, its error is raised; the element is then
         marked as done in the background, or becomes available again when the lease ends.
         """
         with entered(self._portal, self._wrapped.take(timeout=timeout)) as found:

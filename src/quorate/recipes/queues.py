@@ -213,8 +213,10 @@ class Queue:
 
         If the block raises, the element returns to its old position, and is available again after
         its backoff. Raises LockLost at the end if another client may have taken the element, which
-        is then not marked as done. Raises WaitTimeout if no element was available within `timeout`
-        seconds. If the store does not respond at the end, its error is raised; the element is then
+        is then not marked as done, and OutcomeUnknown if it is done, perhaps by both. Raises
+        WaitTimeout if no element was available within `timeout` seconds.
+
+        If the store does not respond at the end, its error is raised; the element is then
         marked as done in the background, or becomes available again when the lease ends.
         """
         taken = await self._take(timeout)
@@ -542,19 +544,21 @@ class Queue:
                 result = await self._store.commit(
                     when=[create_revision(claim) == element.token], then=ending
                 )
-                done = result.succeeded or (
-                    sent_before
-                    and not element.lost
-                    and await self._store.get(taken.item.key) is None
-                )
+                may_be_done = sent_before and not result.succeeded
+                is_gone = may_be_done and await self._store.get(taken.item.key) is None
             except OutcomeUnknown:
                 if element.lost:
                     raise
                 sent_before = True
                 continue
             element.release()
-            if done:
+            if result.succeeded or (is_gone and not element.lost):
                 return
+            if is_gone:
+                raise OutcomeUnknown(
+                    f"the element with token {element.token} is finished, but its lease has "
+                    "ended: another client may have done it as well"
+                )
             raise LockLost(
                 f"the element with token {element.token} was not finished: its lease had ended, "
                 "and another client may have it"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 
 import msgspec
@@ -17,7 +17,7 @@ from quorate.dht.client.listing import MapInfo
 from quorate.dht.functions import encode_arguments, path_of
 from quorate.dht.keys import KINDS, SERIAL, TTL_MS_MAX, VALUE_BYTES_MAX, encoded_key_of, map_prefix
 from quorate.dht.requests import NEVER, Found, Version
-from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded
+from quorate.errors import ChangeUnknown, InvalidRequest, LimitExceeded, UnsupportedByEngine
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key, decode_key, encode_key
 from quorate.runtime.concurrency.changes import Changes, whole_or_error
@@ -87,12 +87,17 @@ class Map(Generic[KeyT, Value]):
         """Return a key's value and version; None if the key was never written.
 
         The result is at least as new as the version `after`, at any consistency. For example, pass
-        the version that `put` returned, and a read at ONE sees that write.
+        the version that `put` returned, and a read at ONE sees that write. Raises Unavailable if
+        only owners that are out of reach can have it.
         """
         encoded_key = encoded_key_of(self._prefix, key)
         found = await self._encoded_keys.get(encoded_key, consistency)
         if (NEVER if found is None else found.version) < after:
             found = await self._encoded_keys.get(encoded_key, None)
+        if (NEVER if found is None else found.version) < after:
+            # A quorum need not have a write at ONE. Serial maps and MongoDB have no higher level.
+            with suppress(InvalidRequest, UnsupportedByEngine):
+                found = await self._encoded_keys.get(encoded_key, MapConsistency.ALL)
         if found is None:
             return None
         value = None if found.value is None else self._codec.decode(found.value)

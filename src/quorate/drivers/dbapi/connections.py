@@ -812,7 +812,8 @@ class Cursor:
             raise
         except BaseException as error:
             # As in `sqlite3`, a converter or a row factory may reject a row, and the rest follows.
-            if row is None or not isinstance(error, Exception):
+            may_reject = self._converts or self.row_factory not in (None, sqlite3.Row)
+            if row is None or not isinstance(error, Exception) or not may_reject:
                 self._rows = _MissingRows()
             raise
 

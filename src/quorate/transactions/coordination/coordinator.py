@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -511,6 +511,7 @@ class Coordinator:
                 # Another process may have gone on with a plan.
                 if is_undone and (outcome is not None or not lost.transaction.planned):
                     rest.parts = unsure
+                _report_late_steps(lost, () if outcome or rest.parts else unsure.values())
                 return
             record = found.transaction
             if record.phase is Phase.OPEN and not record.planned and record.owner in lost.owners:
@@ -636,3 +637,14 @@ def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
     for duty in sorted(group) if joined else group:
         sequences.setdefault(root(duty.part), []).append(duty)
     return list(sequences.values())
+
+
+def _report_late_steps(lost: Ledger, parts: Iterable[Part]) -> None:
+    """Log the steps of which nobody knows any more whether they have to be undone."""
+    if steps := [redacted(part.action, part.action) for part in parts if part.undo]:
+        logger.error(
+            "transaction %s ended while this process was stopped, and its outcome is forgotten: "
+            "if it was undone, undo these late steps by hand: %s",
+            lost.shown,
+            ", ".join(steps),
+        )
