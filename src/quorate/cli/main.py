@@ -66,6 +66,7 @@ LAST_STANDARD_DESCRIPTOR: Final = 2
 def main() -> None:
     """Run the command line and exit with its code."""
     _reserve_standard_descriptors()
+    standard_streams.buffer_output()
     standard_streams.use_utf8()
     try:
         code = run(sys.argv[1:])

@@ -28,6 +28,17 @@ def use_utf8() -> None:
                 stream.reconfigure(encoding="utf-8", errors=stream.errors, newline=newline)
 
 
+def buffer_output() -> None:
+    """Give standard output a buffer in spite of PYTHONUNBUFFERED, and flush it after each line.
+
+    Without one, a signal ends a write early, and the rest of it is dropped.
+    """
+    raw = sys.stdout
+    if isinstance(raw, io.TextIOWrapper) and isinstance(raw.buffer, io.FileIO):
+        buffer = io.BufferedWriter(io.FileIO(raw.fileno(), "w", closefd=False))
+        sys.stdout = io.TextIOWrapper(buffer, raw.encoding, raw.errors, line_buffering=True)
+
+
 def is_unread(error: OSError) -> bool:
     """Return whether an error says that nobody reads the output any more."""
     # Windows' C library has no EPIPE for that (CPython's issue 79935).
