@@ -19,6 +19,7 @@ from tests.gateways.s3.gateway import OneUser
 import quorate
 from quorate.files.client.files import FileReader
 from quorate.gateways.s3.server import serve
+from quorate.platforms import sockets
 from quorate.runtime.connections import stalls
 
 SIZE = 32 * 1024 * 1024
@@ -86,6 +87,7 @@ def test_only_checks_in_a_row_without_progress_count(
             slow = socket.create_connection(listener.getsockname(), 60)
             accepted, _ = listener.accept()
         loop = asyncio.get_running_loop()
+        can_watch = sockets.progress_of(accepted) is not None  # only Linux tells
         transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, accepted)
         watch = stalls.StallWatch(transport)
         with slow, slow.makefile("rb") as response:
@@ -100,7 +102,7 @@ def test_only_checks_in_a_row_without_progress_count(
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         # Its descriptor may belong to another connection by now.
-        assert watch.timer.is_running
+        assert watch.timer.is_running == can_watch
         watch.timer.tick()
         assert not watch.timer.is_running
 
