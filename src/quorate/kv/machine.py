@@ -404,6 +404,7 @@ class KeyValueMachine:
         self._answers_of_steps = answers
 
     def _envelope_steps(self, envelope: Envelope) -> Steps[list[Outcome]]:
+        """Do what `_apply_envelope` does, in steps. That one saves small entries a generator."""
         session = self._admit(envelope)
         if isinstance(session, list):
             return session

@@ -1,4 +1,4 @@
-"""A node's connections to the other members: whom it dials, whom it lets in, and the handshakes."""
+"""A node's connections to the other members: dialing, accepting, and the handshakes."""
 
 from __future__ import annotations
 

@@ -455,7 +455,7 @@ def _blocking(session: AnySession) -> Session:
 
 def _is_connecting(session: Session) -> bool:
     transaction: Any = session._transaction  # noqa: SLF001  nothing public tells
-    return transaction is not None and transaction._state.name == "PROVISIONING_CONNECTION"  # noqa: SLF001
+    return transaction is not None and transaction._state.name == "PROVISIONING_CONNECTION"  # noqa: SLF001  the same
 
 
 def _binds(session: Session) -> Any:
