@@ -29,6 +29,7 @@ BLOCK_BYTES: Final = 64
 """About the average size of Python's small objects."""
 EXIT_SECONDS: Final = float(os.environ.get("QUORATE_TEST_EXIT_SECONDS", "30"))
 """How long a process that was told to end may take for it."""
+EXEC_SECONDS: Final = 5.0
 STARTER: Final = "QUORATE_TEST_PROCESS"
 """The environment variable by which a process without its parent is still known as ours."""
 HELPERS_OF_PYTHON: Final = ("multiprocessing.resource_tracker", "multiprocessing.forkserver")
@@ -136,9 +137,20 @@ def _new_processes() -> list[psutil.Process]:
     for pid in new:
         with suppress(psutil.Error):
             process = psutil.Process(pid)
+            _wait_for_exec(process)
             if _is_ours(process) and not _helps_python(process):
                 found.append(process)
     return found
+
+
+def _wait_for_exec(process: psutil.Process) -> None:
+    """Wait until a process has arguments and an environment. During `exec` it has neither."""
+    deadline = time.monotonic() + EXEC_SECONDS
+    # The kernel's own threads never have any. They began without a parent, or have the id 2 as one.
+    while process.ppid() not in (0, 2) and _runs(process) and not process.cmdline():
+        if time.monotonic() > deadline:
+            return
+        time.sleep(0.001)
 
 
 def _is_ours(process: psutil.Process) -> bool:
