@@ -144,7 +144,8 @@ OWN_CLOCK = {
     ),
     "a wrong clock refuses or delays, and deletes nothing": (
         "engines/postgresql/batches.py gateways/s3/application.py gateways/s3/policy_keys.py "
-        "node/clients/auth.py recipes/counters.py recipes/queues.py "
+        "node/clients/logins.py recipes/counters.py recipes/queues.py "
+        "runtime/monitoring/audit.py "
         "sorting/systems.py transactions/steps/answers.py transactions/steps/attempt.py"
     ),
     "it only picks candidates, and the store says which have ended": (

@@ -88,9 +88,12 @@ class _Parser(argparse.ArgumentParser):
             if not option.startswith("--"):
                 option, value = before, argument
             shown = without_password(value)
+            if re.search(r"-(pass(word|wd|phrase)?|secret(-key)?)$", option):
+                shown = "..."  # there is no such option, but the value is a secret
             if option.endswith("-user") and "://" not in value:
                 shown = value.partition(":")[0]
-            message = message.replace(value, shown).replace(repr(value), repr(shown))
+            if value:
+                message = message.replace(value, shown).replace(repr(value), repr(shown))
         super().error(message)
 
 
@@ -242,8 +245,9 @@ class JsonFormatter(logging.Formatter):
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": record.getMessage(),
         }
+        # A line of the audit log has its own fields, which need not be decoded a second time.
+        document |= getattr(record, "fields", None) or {"message": record.getMessage()}
         if record.exc_info:
             document["error"] = self.formatException(record.exc_info)
         return json.dumps(document)

@@ -33,6 +33,7 @@ from quorate.node.node import Node
 from quorate.node.start_errors import address_error
 from quorate.platforms import loops, processes
 from quorate.runtime.interpreter.collector import Collector
+from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
 from quorate.sql.server.statements.memory import HEAP
@@ -77,7 +78,14 @@ TEXTS: Final = {
     "peers": (None, "the members of a new cluster, or their new addresses: NAME=HOST:PORT,..."),
     "join": (None, "join the cluster of these nodes: HOST:PORT,..."),
     "token": (None, "a name that tells apart clusters with the same members"),
-    "jwt-key": ("FILE", "also accept login tokens (JWT) that this public key verifies (PEM)"),
+    "jwt-key": (
+        "FILE",
+        "also accept login tokens (JWT) that these public keys verify (PEM or JWKS)",
+    ),
+    "jwt-audience": ("NAME", "accept only tokens that are meant for this audience (aud)"),
+    "jwt-issuer": ("URL", "accept only tokens of this issuer (iss)"),
+    "jwt-user-claim": ("CLAIM", "the claim that names the user (default: username)"),
+    "audit-log": ("FILE", "write the audit log to this file, instead of the node's log"),
 }
 """The options that are text, with their placeholders and help."""
 NUMBERS: Final = {
@@ -125,6 +133,7 @@ def run(arguments: list[str]) -> int:
     config = config_of(parsed)
     refuse_root(config.data_dir)
     configure_logs()
+    write_audit_log_to(config.audit_log)
     # As other servers do: shells allow 1,024 or 256, and each client takes one.
     processes.raise_open_files_limit(OPEN_FILES)
     sys.setswitchinterval(SWITCH_SECONDS)
@@ -195,13 +204,9 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
 
 def config_of(parsed: argparse.Namespace) -> NodeConfig:
     """Return the configuration that the options ask for. Raises ConfigurationError."""
-    names = ("name", "data_dir", "listen", "advertise", "http", "console", "token", "jwt_key")
-    numbers = ("copies", "snapshot_entries", "gateway_workers", "quota_bytes")
-    seconds = ("s3_day_seconds", "etcd_progress_seconds")
-    kafka = ("kafka_advertise", "kafka_partitions")
-    zookeeper = ("zookeeper_tick_ms", "zookeeper_open")
-    others = ("http_tls", "http_url", "insecure", "keep_formats", *numbers, *seconds, *zookeeper)
-    settings: dict[str, Any] = {name: getattr(parsed, name) for name in (*names, *others, *kafka)}
+    names = [*TEXTS, *NUMBERS, "insecure", "keep-formats", "zookeeper-open"]
+    names = [name.replace("-", "_") for name in names if name != "config"]
+    settings: dict[str, Any] = {name: getattr(parsed, name) for name in names}
     of_gateways = [each.name for each in GATEWAYS]
     of_gateways += [f"{each.name}_tls" for each in GATEWAYS if each.has_server_tls]
     settings |= {name: getattr(parsed, name) for name in of_gateways}

@@ -11,7 +11,7 @@ from typing import Any
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_command, add_commands, add_connection, new_parser
 from quorate.client.async_client import AsyncClient
-from quorate.errors import AccountFault, AccountRefused
+from quorate.errors import AccountFault, AccountRefused, InvalidRequest
 from quorate.gateways.s3.access_keys import add_key, delete_key, list_keys
 from quorate.store.accounts import User
 
@@ -26,7 +26,11 @@ COMMANDS = {
     "get": ("show one user", "", "quorate user get alice"),
     "add": ("add a user", PASSWORD, "quorate user add alice"),
     "delete": ("delete a user", "", "quorate user delete alice"),
-    "passwd": ("change a user's password", PASSWORD, "quorate user passwd alice"),
+    "passwd": (
+        "change your own password, or as root that of any user",
+        PASSWORD,
+        "quorate user passwd alice",
+    ),
     "grant-role": ("grant a role to a user", "", "quorate user grant-role alice reader"),
     "revoke-role": ("revoke a role from a user", "", "quorate user revoke-role alice reader"),
     "add-key": (
@@ -71,10 +75,17 @@ def run(arguments: list[str]) -> int:
 
 
 def read_password(question: str) -> str:
-    """Ask for a password without showing it, or read a line from standard input."""
-    if sys.stdin.isatty():
-        return getpass.getpass(question)
-    return sys.stdin.readline().rstrip("\n")
+    """Ask twice for a new password without showing it, or read a line from standard input.
+
+    Raises InvalidRequest if there is none, or the two differ.
+    """
+    if not sys.stdin.isatty():
+        password = sys.stdin.readline().removeprefix("\ufeff").rstrip("\r\n")
+    elif (password := getpass.getpass(question)) and getpass.getpass("once more: ") != password:
+        raise InvalidRequest("the two passwords differ: nothing was changed")
+    if not password:
+        raise InvalidRequest("no password was given, and it can't be empty: nothing was changed")
+    return password
 
 
 async def _do(client: AsyncClient, arguments: argparse.Namespace, password: str | None) -> int:

@@ -240,7 +240,10 @@ class SyncAccounts:
         self._portal.call(lambda: self._wrapped.delete_user(name), goes_on=True)
 
     def change_password(self, name: str, password: str) -> None:
-        """Change a user's password and end its logins."""
+        """Change a user's password and end its logins. Raises InvalidRequest if it is empty.
+
+        On a cluster, users who have logged in with their password may change it.
+        """
         self._portal.call(lambda: self._wrapped.change_password(name, password), goes_on=True)
 
     def grant_role(self, user: str, role: str) -> None:

@@ -31,6 +31,9 @@ def examine_settings(config: NodeConfig) -> list[Finding]:
             )
         )
     findings += _examine_http(config)
+    if config.jwt_key and not config.jwt_audience:
+        meaning = "tokens that the identity provider has issued for other services log in too"
+        findings.append(warning(ABOUT, meaning, "set jwt_audience and jwt_issuer"))
     host, _ = split_address(config.address, listens=True)
     if config.join and host in EVERYWHERE:
         meaning = f"other nodes are told to reach this one at {config.address}"

@@ -7,15 +7,18 @@ and the cluster decides. While accounts are off, everybody may do everything, as
 from __future__ import annotations
 
 import asyncio
+import hmac
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
+from quorate.engines.cluster.access_keys import AccessKey, find_key, split_token
 from quorate.errors import LimitExceeded, Unauthenticated
 from quorate.gateways.own_node import ports_of
-from quorate.node.clients.auth import Tokens
+from quorate.node.clients.logins import Login
 from quorate.node.monitoring.http import Closeable
 from quorate.node.node import Node
+from quorate.store.accounts import ROOT
 from quorate.store.credentials import Credentials
 
 if TYPE_CHECKING:  # a node whose gateways have no clients starts sooner without it
@@ -114,7 +117,6 @@ class UserClients:
     def __init__(self, node: Node) -> None:
         self.node = node
         self._ports = ports_of(node)
-        self.tokens = Tokens(self._ports.clock)
         self._pool: UserPool[_Login, AsyncClient] = UserPool(self._log_in, CLIENTS_KEPT)
 
     @asynccontextmanager
@@ -137,6 +139,23 @@ class UserClients:
         finally:
             self._pool.release(pooled)
 
+    async def access_key(self, identifier: str) -> tuple[AccessKey, int] | None:
+        """Return an access key as the leader has it, and its revision. Raises Unavailable."""
+        async with self.client_of(ROOT) as root:
+            return await find_key(root.store, identifier)
+
+    async def by_bearer_token(self, token: str) -> Login:
+        """Return the login for an access key or a JSON Web Token.
+
+        Raises Unauthenticated, and Unavailable.
+        """
+        if (parts := split_token(token)) is None:
+            return self.node.logins.by_token(token)
+        found = await self.access_key(parts[0])
+        if found is None or not hmac.compare_digest(found[0].secret.encode(), parts[1].encode()):
+            raise Unauthenticated(f"unknown access key {parts[0][:20]}, or wrong secret")
+        return self.node.logins.by_access_key(found[0].user, parts[0], found[1])
+
     def connect(self, credentials: Credentials) -> AsyncClient:
         """Return a new client, which the caller closes."""
         config = self.node.config
@@ -158,5 +177,7 @@ class UserClients:
 
     def _log_in(self, login: _Login) -> AsyncClient:
         name, since, secret = login
-        token = self.tokens.issue(secret, name, since) if name else ANYBODY
+        token = (
+            self.node.logins.token_for(Login(name, "gateway", since, secret)) if name else ANYBODY
+        )
         return self.connect(Credentials(token=token))

@@ -59,6 +59,8 @@ class Service(ABC):
     def __init__(self, host: Host, groups: Groups) -> None:
         self.host = host
         self.groups = groups
+        self.record_change: Callable[[Caller, dict[str, str]], None] = lambda *_: None
+        """Writes a change to the audit log that `change_in` can't tell by the request."""
 
     @abstractmethod
     def authorize(self, request: Any, rights: Rights) -> None:
@@ -126,6 +128,10 @@ class Service(ABC):
     def adds_data(self, request: Any) -> bool:  # noqa: ARG002  a hook
         """Return whether a request is refused while the disks are full. Deletions must pass."""
         return False
+
+    def change_in(self, request: Any) -> dict[str, str] | None:  # noqa: ARG002  a hook
+        """Return the `action` and `name` for the audit log, if a request changes a container."""
+        return None
 
     def title(self, name: str, count: int) -> str:
         """Return what messages call so many units of the data with this name, which may be ""."""

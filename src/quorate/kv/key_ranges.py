@@ -51,6 +51,12 @@ class KeyRanges:
                 self._starts.append(start)
                 self._ends.append(end)
 
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the ranges, in order."""
+        yield from zip(self._starts, self._ends, strict=True)
+        if self._tail is not None:
+            yield self._tail, b""
+
     def covers(self, start: bytes, end: bytes | None) -> bool:
         """Return whether the set contains all keys of a range. It covers every empty range."""
         start = start or _FIRST

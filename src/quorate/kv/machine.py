@@ -504,6 +504,13 @@ class KeyValueMachine:
         """Raise `CommandRefusedError` unless a user may watch a range from a revision (0: now)."""
         check_watch(start, end, since, rights, self._state)
 
+    def check_renewal(self, lease: int, rights: Rights) -> None:
+        """Raise `CommandRefusedError` unless a user may renew a lease: as it may to revoke it."""
+        if rights.is_scoped:
+            check_scoped(RevokeLease(lease), rights, self._state)
+        else:
+            check_rights(RevokeLease(lease), rights, self._state.leases)
+
     @property
     def rights_version(self) -> tuple[bool, int, int]:
         """Changes whenever a user may have lost the right to read some keys."""

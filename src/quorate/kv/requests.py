@@ -135,7 +135,7 @@ class LogIn(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
 
 
 class ShowToken(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=15):
-    """Log in with a token. The answer is a new token."""
+    """Log in with a token. The answer has a new one, or the same if it is a provider's."""
 
     id: int
     token: str
@@ -386,6 +386,10 @@ class Token(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
 
     id: int
     token: str
+    user: str = ""
+    """Empty from older releases."""
+    seconds: float = 0.0
+    """How long the login lasts, if it is by a provider's token; else 0."""
 
     def __repr__(self) -> str:
         return f"Token(id={self.id})"

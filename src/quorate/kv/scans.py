@@ -5,12 +5,10 @@ A scan is a read or a comparison that looks at all keys of a range, however shor
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-import msgspec
-
-from quorate.kv.commands import decode_commands
+from quorate.kv.commands import Command
 from quorate.kv.history import History
 from quorate.kv.reads import is_filtered
 from quorate.kv.refusals import limit_exceeded
@@ -20,15 +18,11 @@ WRITE_VISITS_MAX: Final = 500_000
 """All nodes apply a write in one piece. Its largest scan is free: any range can be compared."""
 
 
-def visits_of_write(body: bytes, history: History) -> int:
-    """Return how many keys the scans in a client's encoded commands visit at most.
+def visits_of_write(commands: Sequence[Command], history: History) -> int:
+    """Return how many keys the scans in a client's commands visit at most.
 
     Raises `CommandRefusedError` above `WRITE_VISITS_MAX`.
     """
-    try:
-        commands = decode_commands(body)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
-        return 0  # the machine refuses it
     commits = [each for each in commands if type(each) is Commit]
     if not commits:
         return 0

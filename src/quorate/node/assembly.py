@@ -20,9 +20,10 @@ from quorate.kv.lessor import Lessor
 from quorate.kv.requests import AskHealth, AskRing, ChangeMembers, PlaceNode, SetCopies, Status
 from quorate.kv.versions import HOSTING, LOCKS_VERSION, MANAGED_VERSION
 from quorate.kv.watch_hub import WatchHub
-from quorate.node.clients.auth import AccountRequests, ClientAuthenticator, Tokens, root_login
+from quorate.node.clients.auth import AccountRequests, ClientAuthenticator
 from quorate.node.clients.client_requests import ClientRequests
 from quorate.node.clients.cluster_requests import ClusterRequests
+from quorate.node.clients.logins import Logins
 from quorate.node.config import settings_for_services
 from quorate.node.context import NodeContext
 from quorate.node.disk.hanging_disk import stop_if_disk_hangs
@@ -63,6 +64,7 @@ class Assembly:
         self.elections = Elections(context.config.name, context.timeline)
         self.services: Sequence[Service] = ()
         self.hanging_logs: dict[str, float] = {}
+        self.logins = Logins(store.machine, context.ports.clock, context.config)
         self.is_built = False
         self._permissions_seen = store.machine.rights_version
 
@@ -124,6 +126,7 @@ class Assembly:
         self._leadership.close()
         self.ring.close()
         self.requests.close()
+        self.logins.close()
         for service in self.services:
             await service.close()
         await self.groups.close()
@@ -140,18 +143,16 @@ class Assembly:
             quota_bytes=context.config.quota_bytes,
             now_ms=lambda: self.time.stamp_ms,
         )
-        tokens = Tokens(context.ports.clock, context.config.jwt_key)
         self._authenticator = ClientAuthenticator(
-            lambda: machine.accounts, tokens, context.ports.randomness
+            machine, self.logins, context.ports.randomness, self.peers.authenticator.is_member
         )
-        is_member, members = self.peers.authenticator.is_member, self.peers.participation.members
         self.requests = ClientRequests(
             store.group,
             WatchHub(machine, replay_changes=context.tuning.replay_changes),
             self._leadership,
             status,
             self.gossip.members,
-            AccountRequests(machine, self._authenticator, is_member, members),
+            AccountRequests(machine, self._authenticator, self.peers.participation.members),
             request_metrics=context.request_metrics,
             refuses_writes=lambda: store.journal.refuses,
             refuses_growth=lambda: store.journal.refuses_growth,
@@ -197,7 +198,7 @@ class Assembly:
             placement=self.ring,
             replication=replication,
             damage=context.damage,
-            root_login=partial(root_login, store.machine, context.ports.clock),
+            root_login=self.logins.as_root,
             fail=context.fail,
             hanging_logs=self.hanging_logs,
         )

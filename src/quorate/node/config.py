@@ -85,7 +85,13 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     token: str = "quorate"  # noqa: S105  tells clusters apart, keeps nobody out
     tls: TlsConfig | None = None
     jwt_key: str = ""
-    """A PEM file with a public key whose owner may sign tokens, too. Empty: none."""
+    """A file with the public keys of an identity provider, as PEM or JWKS. Empty: none."""
+    jwt_audience: str = ""
+    jwt_issuer: str = ""
+    """What the claims `aud` and `iss` of its tokens must have. Empty: anything."""
+    jwt_user_claim: str = "username"
+    audit_log: str = ""
+    """The file for the audit log. Empty: it is part of the node's log."""
     insecure: bool = False
     sort_roots: tuple[str, ...] = ()
     """Directories in which the node may sort files for clients; empty: it sorts nothing."""
@@ -124,6 +130,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         if self.peers and self.join:
             raise ConfigurationError(
                 "--peers creates a cluster, --join joins an existing one: give one of them"
+            )
+        if not self.jwt_key and (self.jwt_audience or self.jwt_issuer):
+            raise ConfigurationError(
+                "jwt_audience and jwt_issuer need the provider's keys: jwt_key"
             )
         self._check_numbers()
         self._check_exposure()

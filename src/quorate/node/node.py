@@ -69,6 +69,8 @@ class Node:
         self._store = StoreReplica(context, limits or Limits())
         self._parts = Assembly(context, self._store)
         self.failed: asyncio.Future[BaseException] = context.failed
+        self.logins = self._parts.logins
+        """Decides about the logins on all ports."""
         self.damage = context.damage
         self.watchdog = context.watchdog
         """Started by a process that has this node alone on its loop."""

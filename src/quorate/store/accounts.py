@@ -166,7 +166,10 @@ class Accounts(Protocol):
         """Delete a user and end its logins."""
 
     async def change_password(self, name: str, password: str) -> None:
-        """Change a user's password and end its logins."""
+        """Change a user's password and end its logins. Raises InvalidRequest if it is empty.
+
+        On a cluster, users who have logged in with their password may change it.
+        """
 
     async def grant_role(self, user: str, role: str) -> None:
         """Grant a role to a user."""

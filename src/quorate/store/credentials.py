@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from quorate.errors import ConfigurationError
+from quorate.errors import ConfigurationError, InvalidRequest
 
 
 class Credentials(msgspec.Struct, frozen=True, kw_only=True):
     """A user and its password, or a token.
+
+    `token` may be a function that returns a fresh token, or an async one. The client calls it
+    before the last token expires, and when a node refuses that.
 
     Raises `ConfigurationError` if both or neither are given.
     """
 
     user: str = ""
     password: str = ""
-    token: str = ""
+    token: str | Callable[[], str | Awaitable[str]] = ""
 
     def __post_init__(self) -> None:
         if bool(self.user) is bool(self.token):
@@ -39,6 +43,12 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
         if not user and not token:
             return None
         return cls(user=user, password=os.environ.get("QUORATE_PASSWORD", ""), token=token)
+
+
+def check_new_password(password: str | None) -> None:
+    """Raise InvalidRequest for an empty password, which is mostly the output of a failed script."""
+    if password == "":
+        raise InvalidRequest("a password can't be empty")
 
 
 def without_password(url: str) -> str:

@@ -104,6 +104,14 @@ class Maps(Service):
         """Return whether a user may read a map."""
         return may_read(name, rights)
 
+    def change_in(self, request: MapRequest) -> dict[str, str] | None:
+        """Return the drop of a map. A map is not created: it exists once it has an entry."""
+        return (
+            {"action": "drop map", "name": name_of(request.prefix)}
+            if isinstance(request, DropMap)
+            else None
+        )
+
     def serve(self, request: MapRequest, caller: Caller) -> None:
         """Carry out a client's request."""
         if not self._knows_home():

@@ -17,6 +17,8 @@ from quorate.store.port import Store
 from quorate.store.types import Range, prefix_end
 
 PREFIX: Final = b"quorate.s3/keys/"
+IDENTITY: Final = "user/"
+"""How the ids of records begin that sign nothing, but tell a user from others with its name."""
 
 
 class AccessKey(msgspec.Struct, frozen=True):
@@ -44,6 +46,14 @@ def split_token(token: str) -> tuple[str, str] | None:
     """Return the id and the secret in a bearer token, or None if it is no access key."""
     found = re.fullmatch(r"([0-9A-Z]{1,128})\.([0-9a-f]+)", token)
     return None if found is None else (found[1], found[2])
+
+
+async def find_key(store: Store, identifier: str) -> tuple[AccessKey, int] | None:
+    """Return an access key and the revision that wrote it, or None."""
+    found = await store.get(PREFIX + identifier.encode())
+    if found is None or identifier.startswith(IDENTITY):
+        return None
+    return decode_key(found.value), found.mod_revision
 
 
 async def read_keys(store: Store) -> list[AccessKey]:

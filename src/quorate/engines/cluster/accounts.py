@@ -27,6 +27,7 @@ from quorate.kv.passwords import SALT_BYTES, Verifier, verifier_of, with_scram
 from quorate.runtime.ports import Ports
 from quorate.store.accounts import AccountList, Permission, as_stored
 from quorate.store.arguments import checked
+from quorate.store.credentials import check_new_password
 from quorate.store.port import Store
 
 Write: TypeAlias = Callable[[AccountCommand, int], Awaitable[Any]]
@@ -80,7 +81,7 @@ class ClusterAccounts:
         await self._revoke_orphaned_keys(name)
 
     async def change_password(self, name: str, password: str) -> None:
-        """Give a user another password."""
+        """Give a user another password. Users may change their own."""
         await self.change(ChangePassword(name, await self._verifier(password)))
 
     async def grant_role(self, user: str, role: str) -> None:
@@ -129,6 +130,7 @@ class ClusterAccounts:
                 await revoke_key(self._store, key)
 
     async def _verifier(self, password: str) -> Verifier:
+        check_new_password(password)
         background = self._ports.background("quorate-password")
         try:
             verifier = await background.run(verifier_of, password, self._random(SALT_BYTES))

@@ -175,7 +175,7 @@ class OpenLine:
             return answer
 
         if login is not None:
-            asyncio.run(login.log_in(ask))
+            asyncio.run(login.log_in(ask, is_on_loop=False))
 
     def ask(
         self, request: bytes, is_usual: Callable[[Any], bool], waits_on: Callable[[], bool] = bool

@@ -28,7 +28,15 @@ from quorate.errors import (
 )
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import error_of, refusal_of
-from quorate.kv.requests import Failed, Members, Response, WatchEvents, decode_response, encode
+from quorate.kv.requests import (
+    Failed,
+    Members,
+    Response,
+    ShowToken,
+    WatchEvents,
+    decode_response,
+    encode,
+)
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Ports
 from quorate.runtime.transport.connection import Connection
@@ -106,6 +114,8 @@ class LeaderLink:
         self._randomness = ports.randomness
         self._scope = scope
         self._login = login
+        if login is not None:
+            login.links[self] = None
         self._features = features
         self._ids = itertools.count(1)
         self._pending: dict[int, Pending] = {}
@@ -185,6 +195,13 @@ class LeaderLink:
         """Send the submitted requests now instead of at the end of the turn."""
         if self._connection is not None:
             self._connection.flush()
+
+    def renew_login(self) -> None:
+        """Show a new token on the open connection, which keeps its watches."""
+        if self._connection is not None and self._login is not None:
+            # If the node refuses it, it closes the connection when the old token expires.
+            self.post(encode(ShowToken(next(self._ids), self._login.token)))
+            self.direct_line.follow(self.address, self._hello())
 
     def connect(self) -> None:
         """Look for the leader in the background."""
@@ -366,7 +383,9 @@ class LeaderLink:
         waiting, self._pending = self._pending, {}
         for pending in waiting.values():
             # A request that was sent before may have been carried out, under an earlier login.
-            failed = None if pending.sent else Failed(pending.id, refusal_of(error))
+            # A watch has no deadline, and would wait for ever.
+            is_unknown = pending.sent and pending.deadline != NEVER
+            failed = None if is_unknown else Failed(pending.id, refusal_of(error))
             pending.fail(pending, failed)
 
     async def _await_answer(

@@ -74,6 +74,8 @@ class NodeLink:
         self._decode = decode
         self._scope = scope
         self._login = login
+        if login is not None:
+            login.links[self] = None
         self._connection: Connection | None = None
         self._silence: SilenceDetector | None = None
         self._opening = False
@@ -130,6 +132,11 @@ class NodeLink:
         """Connect if needed, and log in. Callers share a login: a node keeps one challenge."""
         if not self._opening:
             self._opening = self._scope.clean_up(self._open(), "connect")
+
+    def renew_login(self) -> None:
+        """Show a new token on the open connection, which keeps its transactions."""
+        if self.is_open:
+            self.log_in()
 
     async def close(self) -> None:
         """Close the connection. The owner closes `scope` first."""

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Container, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -67,7 +66,6 @@ from quorate.kv.requests import (
     RingView,
     SaveSnapshot,
     SetCopies,
-    ShowToken,
     SnapshotPart,
     SnapshotStart,
     Status,
@@ -121,8 +119,6 @@ DEADLINE_SECONDS: Final = 10.0
 DIAL_TIMEOUT_SECONDS: Final = 1.0
 RING_SECONDS: Final = 0.05
 """How often to ask for the placement of maps while the cluster creates it."""
-RENEW_SECONDS: Final = 100.0
-"""How often a token is renewed: after a third of its lifetime."""
 STATUS_SECONDS: Final = 1.0
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 CAPABILITIES: Final = Capabilities(engine="quorate")
@@ -176,8 +172,8 @@ class ClusterStore:
             login=self.login,
             features=FOR_OTHERS if isinstance(credentials, DelegatedLogin) else 0,
         )
-        if isinstance(who, Credentials) and who.token:
-            self._scope.spawn(self._renew_token(), "token")
+        if self.login is not None and isinstance(who, Credentials) and who.token:
+            self._scope.spawn(self.login.keep_fresh(lambda make: self._ask(make, Token)), "token")
         self._writer = Writer(
             self._link,
             clock=self._clock,
@@ -466,16 +462,6 @@ class ClusterStore:
 
     async def _account_book(self) -> AccountList:
         return (await self._ask(AskAccounts, Accounts)).book
-
-    async def _renew_token(self) -> None:
-        """Renew the token while the client is open, so that it never expires."""
-        assert self.login is not None
-        while True:
-            await asyncio.sleep(RENEW_SECONDS)
-            with suppress(QuorateError):
-                token = self.login.token
-                answer = await self._ask(partial(ShowToken, token=token), Token)
-                self.login.token = answer.token
 
     def _failed(self, name: str, error: BaseException) -> None:
         logger.error("%s failed", name, exc_info=error)

@@ -40,7 +40,8 @@ EARLY_BATCHES: Final = 4
 """While so many batches have no answer, the rest of the turn shares one."""
 INVALID: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
 """What encoding and decoding raise for a command with a wrong type or an impossible number."""
-REFUSED_UNSEEN: Final = (RefusalCode.STORAGE, RefusalCode.LIMIT_EXCEEDED)
+TOO_MUCH: Final = (RefusalCode.LIMIT_EXCEEDED, RefusalCode.QUOTA_EXCEEDED)
+REFUSED_UNSEEN: Final = (RefusalCode.STORAGE, *TOO_MUCH)
 """Refusals that don't tell if an earlier try succeeded: the node did not check that."""
 
 
@@ -229,7 +230,7 @@ class Writer:
 
     def _fail(self, envelope: Envelope, pending: Pending, failed: Failed | None) -> None:
         self._acknowledge(envelope)
-        is_too_much = failed is not None and failed.refusal.code is RefusalCode.LIMIT_EXCEEDED
+        is_too_much = failed is not None and failed.refusal.code in TOO_MUCH
         if is_too_much and pending.sent <= 1 and len(envelope.futures) > 1:
             self._split(envelope)
             return

@@ -9,6 +9,7 @@ from quorate.codecs.etcd.messages import MESSAGES, range_of, span_of
 from quorate.errors import AccountFault, AccountRefused, ConfigurationError, Unauthenticated
 from quorate.store.accounts import Access, AccountList, Permission, Role, User
 from quorate.store.arguments import checked
+from quorate.store.credentials import check_new_password
 
 Call: TypeAlias = Callable[[str, Any], Awaitable[Any]]
 
@@ -48,6 +49,7 @@ class EtcdAccounts:
 
     async def add_user(self, name: str, password: str | None = None) -> None:
         """Add a user. Without a password the user needs a certificate or a token to log in."""
+        check_new_password(password)
         options = MESSAGES["UserAddOptions"](no_password=password is None)
         await self._change("UserAdd", name=name, password=password or "", options=options)
 
@@ -57,6 +59,7 @@ class EtcdAccounts:
 
     async def change_password(self, name: str, password: str) -> None:
         """Give a user another password."""
+        check_new_password(password)
         await self._change("UserChangePassword", name=name, password=password)
 
     async def grant_role(self, user: str, role: str) -> None:

@@ -27,7 +27,9 @@ from quorate.gateways.console.page import MESSAGE_BYTES_MAX, Access, Control, Pa
 from quorate.gateways.console.shared_answers import SharedAnswers
 from quorate.gateways.origins import refusal_of_page
 from quorate.gateways.user_clients import UserClients
+from quorate.node.clients.logins import Login
 from quorate.node.node import Node
+from quorate.runtime.monitoring import audit
 
 TRANSFER_SECONDS: Final = 60.0
 """How long the address for a transfer may be used."""
@@ -57,8 +59,8 @@ class Console:
         self._node = node
         self._clients = UserClients(node)
         self._observer = Observer(node)
-        self._transfers: dict[str, tuple[str, str, float]] = {}
-        """The user, the path and the end of each open transfer, by its secret."""
+        self._transfers: dict[str, tuple[Login | None, str, float]] = {}
+        """The login, the path and the end of each open transfer, by its secret."""
         self._access = Access(
             node=node,
             clients=self._clients,
@@ -72,6 +74,7 @@ class Console:
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Answer a request for any path below `/`."""
+        audit.enter("http", request.transport and request.transport.get_extra_info("peername"))
         if request.path == "/console/socket":
             return await self._connect(request)
         if request.path.startswith(TRANSFER):
@@ -121,12 +124,12 @@ class Console:
             del self._pages[connection]
         return connection
 
-    def _open_transfer(self, user: str, path: str) -> str:
+    def _open_transfer(self, login: Login | None, path: str) -> str:
         now = time.monotonic()
         for old in [each for each, (_, _, end) in self._transfers.items() if end < now]:
             del self._transfers[old]
         secret = secrets.token_urlsafe(32)
-        self._transfers[secret] = user, path, now + TRANSFER_SECONDS
+        self._transfers[secret] = login, path, now + TRANSFER_SECONDS
         return f"{TRANSFER}{secret}"
 
     async def _transfer(self, request: web.Request) -> web.StreamResponse:
@@ -136,8 +139,9 @@ class Console:
             raise web.HTTPForbidden(
                 text="this link has already been used, or has expired: try again"
             )
-        user, path, _ = found
+        login, path, _ = found
         try:
+            user = self._node.logins.account_of(login).name if login else ""
             async with self._clients.client_of(user) as client:
                 if request.method == "PUT":
                     async with client.files.writer(path) as writer:

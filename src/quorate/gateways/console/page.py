@@ -59,8 +59,11 @@ from quorate.gateways.user_clients import UserClients
 from quorate.kv.accounts import Rights
 from quorate.kv.key_ranges import KeyRanges
 from quorate.kv.requests import Alarms, AskAlarms
+from quorate.node.clients.changes import action_of
+from quorate.node.clients.logins import Login
 from quorate.node.node import Node
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.monitoring import audit
 from quorate.store.credentials import Credentials
 
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -71,6 +74,10 @@ LOGIN_SECONDS: Final = 120
 HEALTH_SECONDS: Final = 1.0
 """For how long pages of the same user may get the same report."""
 NO_RIGHTS: Final = Rights(root=False, readable=KeyRanges(()), writable=KeyRanges(()))
+CHANGES: Final = (
+    *(SwitchAccounts, ChangeUser, ChangeRole, GrantPermission, RevokePermission),
+    *(DropDatabase, DropMap, DeleteTopic),
+)
 
 Control: TypeAlias = Callable[[str, str], str]
 """Does something to a node of `quorate dev`, by its action and the node's name."""
@@ -194,8 +201,8 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """Whether everybody may see and change everything while accounts are off."""
     control: Control | None
     """Set on nodes of `quorate dev`."""
-    open_transfer: Callable[[str, str], str]
-    """Returns the address for a transfer of a file, by its user and path."""
+    open_transfer: Callable[[Login | None, str], str]
+    """Returns the address for a transfer of a file, by its login and path."""
 
 
 class Page:
@@ -206,8 +213,10 @@ class Page:
         self._access = access
         self._scope = TaskScope(_failed)
         self._turns = asyncio.Semaphore(CALLS_MAX)
+        self._login: Login | None = None
         self._user = ""
         self._since = 0
+        self._origin = audit.current()
         self._follows_writes = False
         self._state: dict[str, Any] = {}
         """What the page was told last."""
@@ -236,7 +245,10 @@ class Page:
             except msgspec.MsgspecError as error:
                 answer = {"error": f"the page sent an invalid request: {error}", "kind": "page"}
             except (QuorateError, ValueError) as error:
-                answer = {"error": str(error), "kind": type(error).__name__}
+                kind = Unauthenticated if isinstance(error, Unauthenticated) else type(error)
+                answer = {"error": str(error), "kind": kind.__name__}
+                if isinstance(error, PermissionDenied):
+                    self._origin.record("denied", reason=str(error))
             await self._send({"id": number, **answer})
         finally:
             self._turns.release()
@@ -244,7 +256,11 @@ class Page:
     async def _do(self, request: Any) -> Any:
         access = self._access
         if isinstance(request, LogIn):
-            return await self._log_in(request)
+            try:
+                return await self._log_in(request)
+            except Unauthenticated as error:
+                self._origin.record_failure(error, request.user)
+                raise
         self._check_login()
         match request:
             case ShowTimeline():
@@ -303,12 +319,14 @@ class Page:
                 "this page shows data only to users who have logged in: run quorate auth enable"
             )
         if isinstance(request, OpenTransfer):
-            return access.open_transfer(self._user, request.path)
+            return access.open_transfer(self._login, request.path)
         assert isinstance(request, Call)
         if request.fresh:
             question = self._user, self._since, request
             return await access.answers.get(question, request.fresh, partial(self._run, request))
         result = await self._run(request)
+        if (change := _change_in(request)) is not None:
+            self._origin.record("change", **change)
         if isinstance(request, DropDatabase | ChangeUser | ChangeRole | RevokePermission):
             access.answers.clear()
         return result
@@ -319,25 +337,29 @@ class Page:
 
     def _check_login(self) -> None:
         """Raise Unauthenticated if accounts are on, and the page has no valid login."""
-        accounts = self._access.node.machine.accounts
-        if not accounts.enabled:
-            self._user = ""
-            return
-        account = accounts.user(self._user) if self._user else None
-        if account is None or account.since != self._since:
-            self._user = ""
-            raise Unauthenticated("log in first")
+        node, login = self._access.node, self._login
+        self._login, self._user = None, ""
+        try:
+            if node.machine.accounts.enabled:
+                if login is None:
+                    raise Unauthenticated("log in first")
+                self._since = node.logins.account_of(login).since
+                self._login, self._user = login, login.user
+        finally:
+            self._origin.user = self._user
 
     async def _log_in(self, request: LogIn) -> Any:
-        access = self._access
-        accounts, tokens = access.node.machine.accounts, access.clients.tokens
-        if not accounts.enabled:
+        node, token = self._access.node, request.token
+        if not node.machine.accounts.enabled:
             raise InvalidRequest("no login is needed: accounts are off")
-        token = request.token
         if not token:
             token = await self._token_for(Credentials(user=request.user, password=request.password))
-        self._user, self._since = tokens.read(accounts.secret, token)
+        login = node.logins.by_token(token)
+        if login.by == "token":  # the page would exchange it for one that it can renew
+            raise Unauthenticated("the console takes no tokens of an identity provider")
+        self._login = login
         self._check_login()
+        self._origin.record("login", by=login.by)
         await self._report_state()
         return {"user": self._user, "token": self._new_token()}
 
@@ -354,8 +376,8 @@ class Page:
             return store.login.token if store.login else ""
 
     def _new_token(self) -> str:
-        secret = self._access.node.machine.accounts.secret
-        return self._access.clients.tokens.issue(secret, self._user, self._since)
+        assert self._login is not None
+        return self._access.node.logins.token_for(self._login)
 
     async def _report_state(self) -> None:
         """Tell the page what it can show, and whether it has to ask for a login."""
@@ -397,6 +419,19 @@ class Page:
     async def _send(self, message: dict[str, Any]) -> None:
         with suppress(ConnectionError):
             await self._socket.send_str(msgspec.json.encode(message).decode())
+
+
+def _change_in(call: Call) -> dict[str, str] | None:
+    """Return the fields for the audit log, if a call changes accounts or containers."""
+    is_top = isinstance(call, MakeDirectory | RemovePath) and "/" not in call.path.strip("/")
+    if not is_top and not isinstance(call, CHANGES):
+        return None
+    names = (getattr(call, each, "") for each in ("user", "name", "database", "path"))
+    return {
+        "action": action_of(call).replace("change", getattr(call, "action", "change")),
+        "name": next(filter(None, names), ""),
+        "role": getattr(call, "role", ""),
+    }
 
 
 def _failed(name: str, error: BaseException) -> None:

@@ -33,6 +33,7 @@ from quorate.node.config import NodeConfig
 from quorate.node.node import Node
 from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
 
@@ -137,6 +138,7 @@ async def work(listener: int, channel: int) -> None:
     if introduction is None:
         return
     config, status = introduction.config, introduction.state.status
+    write_audit_log_to(config.audit_log)
     scope = TaskScope(lambda name, error: logger.error("%s failed", name, exc_info=error))
     scope.spawn(node.listen(), "answers of the node")
     scope.spawn(node.look(), "term of the node")

@@ -17,6 +17,7 @@ from quorate.codecs.etcd.services import RPCS, reflect
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.login import DelegatedLogin
 from quorate.errors import QuorateError, Unauthenticated
+from quorate.gateways.etcd.audited import record_answer, record_refusal
 from quorate.gateways.etcd.auth import AuthService, TokenIssuer
 from quorate.gateways.etcd.callers import Callers, Identity, refusal_of
 from quorate.gateways.etcd.cluster import ClusterService, DeferredPromotions, MemberProbes
@@ -200,6 +201,11 @@ class Services:
         self.lock = LockService(store, headers)
         self.election = ElectionService(store, headers)
 
+    @property
+    def user(self) -> str:
+        """The caller's name, once the cluster has accepted its login; else ""."""
+        return self._store.login.user if self._store.login else ""
+
     async def watch(self, call: StreamCall) -> None:
         """Serve one stream of watches."""
         unknown = self._unknown if self._known or self._node.has_accounts() else None
@@ -323,12 +329,16 @@ def _answering(callers: Callers[Services], leader: LeaderRequired, where: str) -
         with callers.visit(call, unknown=where in _OPEN) as services:
             try:
                 if where == "kv.range":
-                    return await services.kv.range(request, call.peer.address)
-                return await service_of(services)(request)
-            except Unauthenticated:
-                raise
-            except QuorateError as error:
+                    answer = await services.kv.range(request, call.peer.address)
+                else:
+                    answer = await service_of(services)(request)
+            except (QuorateError, RpcError) as error:
+                record_refusal(call, services.user, where, request, error)
+                if isinstance(error, Unauthenticated | RpcError):
+                    raise
                 raise rpc_error(error) from error
+            record_answer(call, services.user, where, request)
+            return answer
 
     return handler
 
@@ -340,9 +350,10 @@ def _streaming(callers: Callers[Services], leader: LeaderRequired, where: str) -
         with callers.visit(call) as services:
             try:
                 await leader.stream(call, lambda: service_of(services)(call))
-            except Unauthenticated:
-                raise
             except QuorateError as error:
+                record_refusal(call, services.user, where, None, error)
+                if isinstance(error, Unauthenticated):
+                    raise
                 raise rpc_error(error) from error
 
     return handler

@@ -23,6 +23,7 @@ from quorate.codecs.etcd.messages import MESSAGES
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.errors import Compacted, LimitExceeded, PermissionDenied, QuorateError, Unauthenticated
+from quorate.gateways.etcd.audited import record_refusal
 from quorate.gateways.etcd.errors import refuse, rpc_error
 from quorate.gateways.etcd.translation import Headers, bounds, event
 from quorate.gateways.etcd.txn import PRESENT
@@ -277,10 +278,11 @@ class WatchStream:
         """
         try:
             await self._store.range(Range(start, end, content=Content.COUNT))
-        except PermissionDenied as error:
-            return _reason(rpc_error(error))
-        except Unauthenticated:
-            return _reason(refuse(unknown))
+        except (PermissionDenied, Unauthenticated) as error:
+            user = self._store.login.user if self._store.login else ""
+            record_refusal(self._call, user, "watch", None, error)
+            is_known = isinstance(error, PermissionDenied)
+            return _reason(rpc_error(error) if is_known else refuse(unknown))
         return ""
 
     async def _report_ended(self, identifier: int, **why: Any) -> None:

@@ -10,17 +10,22 @@ import enum
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.client.async_client import AsyncClient
 from quorate.codecs.kafka.error_codes import ErrorCode
-from quorate.errors import InvalidRequest
+from quorate.errors import InvalidRequest, Unauthenticated
 from quorate.gateways.user_clients import UserClients
+from quorate.kv.accounts import Account
+from quorate.node.clients.logins import Login
+from quorate.runtime.monitoring.audit import Origin
 from quorate.store.accounts import ROOT
 from quorate.store.types import prefix_end
 from quorate.streams.coordinator.errors import RefusedError
 from quorate.streams.coordinator.keys import PRODUCER_RIGHTS
 from quorate.streams.offsets import NAME_BYTES_MAX, group_prefix
+
+CONNECTIONS_MAX: Final = 10_000
 
 
 class Right(enum.Flag):
@@ -41,7 +46,12 @@ class Caller:
     """The client of one connection. `number` is higher for later connections."""
 
     def __init__(
-        self, users: UserClients, number: int, hosts: tuple[str, str], close: Callable[[], None]
+        self,
+        users: UserClients,
+        number: int,
+        hosts: tuple[str, str],
+        close: Callable[[], None],
+        origin: Origin,
     ) -> None:
         self.number = number
         self.host, self.dialled_host = hosts
@@ -49,19 +59,33 @@ class Caller:
         self.is_closed = False
         self.software = ""
         """The name and the version of its library, if it has told them."""
-        self.user = ""
-        self.since = 0
-        """The revision of the password with which the user has logged in."""
+        self.origin = origin
+        self.login: Login | None = None
         self._users = users
 
     @property
+    def user(self) -> str:
+        """The name of the user who has logged in, or ""."""
+        return self.login.user if self.login else ""
+
+    @property
     def is_admitted(self) -> bool:
-        """Whether it may send requests. A new password ends a login."""
+        """Whether it may send requests."""
         node = self._users.node
         if not node.machine.accounts.enabled:
             return not node.config.needs_accounts("kafka")
-        account = node.machine.accounts.user(self.user)
-        return account is not None and account.since == self.since
+        return self._account() is not None
+
+    def log_in(self, login: Login) -> None:
+        """Begin or renew the login. Raises Unauthenticated, and LimitExceeded."""
+        before = self.login
+        if before is not None and before.by != "certificate" and before.user != login.user:
+            raise Unauthenticated("a connection can't log in again as another user")
+        logins = self._users.node.logins
+        logins.hold(self, login, self.origin, lambda _: self.close(), CONNECTIONS_MAX)
+        self.login, self.origin.user = login, login.user
+        if before is None or before.user != login.user:
+            self.origin.record("login", by=login.by)
 
     def client(self) -> AbstractAsyncContextManager[AsyncClient]:
         """Give a client with the user's rights."""
@@ -98,13 +122,19 @@ class Caller:
             message = f"this user has no permission to write the key {key.decode()}"
             raise RefusedError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
 
+    def _account(self) -> Account | None:
+        try:
+            return self._users.node.logins.account_of(self.login) if self.login else None
+        except Unauthenticated:
+            return None
+
     def _may(self, start: bytes, end: bytes | None, *, writes: bool) -> bool:
         accounts = self._users.node.machine.accounts
         if not accounts.enabled:
             return True
-        if not self.is_admitted:
+        if (account := self._account()) is None:
             return False
-        rights = accounts.rights(self.user, self.since)
+        rights = accounts.rights(account.name, account.since)
         return rights.root or (rights.writable if writes else rights.readable).covers(start, end)
 
 

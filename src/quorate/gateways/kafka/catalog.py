@@ -130,9 +130,15 @@ class Catalog:
         return Topics(
             (name, self._local.topic(name) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
             if caller.may_use_topic(name, right)
-            else (name, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+            else (name, _denied(caller, name))
             for name in names
         )
+
+
+def _denied(caller: Caller, name: str) -> ErrorCode:
+    code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    caller.origin.record("denied", reason=_PROBLEMS[code].format(name=name[:300]))
+    return code
 
 
 @asynccontextmanager
@@ -150,7 +156,7 @@ async def describe(caller: Caller, names: Iterable[str] | None) -> Topics:
     if topics or names is None:
         async with caller.client() as client:
             described = await client.streams.broker.describe(None if names is None else [*topics])
-        topics.update(dict.fromkeys(described.denied, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+        topics.update({name: _denied(caller, name) for name in described.denied})
         topics.update({each.name: each for each in described.topics})
     return topics
 

@@ -129,6 +129,7 @@ async def _alter(
         if not only_checks:
             async with caller.client() as client:
                 await client.streams.broker.alter(name, settings=settings)
+            caller.origin.record("change", action="alter topic", name=name)
     except QuorateError as error:
         return admin_error(error), str(error)
     return ErrorCode.NONE, None

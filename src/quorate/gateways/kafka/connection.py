@@ -18,7 +18,7 @@ from quorate.errors import QuorateError, Unauthenticated
 from quorate.gateways.kafka.callers import Call, Caller
 from quorate.gateways.kafka.errors import DisconnectError
 from quorate.gateways.kafka.produce import ProducePipeline
-from quorate.gateways.kafka.sasl import MECHANISMS, Logins, Step
+from quorate.gateways.kafka.sasl import MECHANISMS, SaslLogins, Step
 
 PRODUCE_BYTES_MAX: Final = 100 * 1024 * 1024
 """Kafka's default. Some clients put all batches that wait for a broker into one request."""
@@ -43,7 +43,7 @@ class Connection:
         streams: tuple[asyncio.StreamReader, asyncio.StreamWriter],
         caller: Caller,
         handlers: Mapping[type, Handler],
-        logins: Logins,
+        logins: SaslLogins,
         pipeline: ProducePipeline,
     ) -> None:
         self._reader, self._writer = streams
@@ -140,10 +140,12 @@ class Connection:
 
     def _check_login(self) -> None:
         if self._mechanism or not self._caller.is_admitted:
+            self._caller.origin.record("denied", reason="the client has no valid login")
             raise DisconnectError(f"the client has to log in, by SASL: {', '.join(MECHANISMS)}")
 
     def _shake_hands(self, request: requests.SaslHandshakeRequest) -> ErrorCode:
-        if self._has_shaken_hands:
+        # Clients log in again on the same connection before their token expires.
+        if self._has_shaken_hands and (self._mechanism or self._caller.login is None):
             return ErrorCode.ILLEGAL_SASL_STATE
         if request.mechanism not in MECHANISMS:
             return ErrorCode.UNSUPPORTED_SASL_MECHANISM
@@ -151,7 +153,7 @@ class Connection:
         return ErrorCode.NONE
 
     async def _authenticate(self, message: bytes) -> responses.SaslAuthenticateResponse:
-        mechanism, self._mechanism = self._mechanism, ""
+        mechanism, self._mechanism, origin = self._mechanism, "", self._caller.origin
         if not mechanism:
             problem = "SaslHandshake has to come first"
             return responses.SaslAuthenticateResponse(ErrorCode.ILLEGAL_SASL_STATE, problem)
@@ -163,13 +165,17 @@ class Connection:
                     self._caller, mechanism, message
                 )
         except Unauthenticated as error:
+            origin.record_failure(error, **origin.claim)
             code = ErrorCode.SASL_AUTHENTICATION_FAILED
             return responses.SaslAuthenticateResponse(code, str(error))
         except QuorateError as error:
             # Clients give up after a refused login, but try again after a lost connection.
             raise DisconnectError(f"a login could not be checked: {error}") from None
         self._mechanism = mechanism if self._next_step else ""
-        return responses.SaslAuthenticateResponse(auth_bytes=answer)
+        lifetime_ms = self._logins.lifetime_ms(self._caller)
+        return responses.SaslAuthenticateResponse(
+            auth_bytes=answer, session_lifetime_ms=lifetime_ms
+        )
 
     async def _authenticate_unframed(self) -> None:
         """After version 0 of the handshake, SASL's messages have a size and no header."""

@@ -14,6 +14,7 @@ from quorate.errors import (
     QuotaExceeded,
     StorageError,
 )
+from quorate.runtime.monitoring import audit
 from quorate.streams.commands import Code
 from quorate.streams.coordinator.errors import RefusedError
 
@@ -27,6 +28,14 @@ def partition_code(code: Code) -> int:
     return code if code >= 0 else ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
+def _record_denial(error: QuorateError) -> None:
+    is_refused = isinstance(error, RefusedError) and error.code.name.endswith(
+        "AUTHORIZATION_FAILED"
+    )
+    if is_refused or isinstance(error, PermissionDenied):
+        audit.current().record("denied", reason=str(error))
+
+
 def data_error(error: QuorateError) -> ErrorCode:
     """Return the code for a partition that could not be written or read."""
     code = admin_error(error)
@@ -36,6 +45,7 @@ def data_error(error: QuorateError) -> ErrorCode:
 
 def admin_error(error: QuorateError) -> ErrorCode:
     """Return the code for a topic that could not be changed or described."""
+    _record_denial(error)
     if isinstance(error, RefusedError):
         return error.code
     if isinstance(error, PermissionDenied):
@@ -50,6 +60,7 @@ def admin_error(error: QuorateError) -> ErrorCode:
 
 def coordinator_error(error: QuorateError) -> ErrorCode:
     """Return the code for a failed request about a group or a transaction."""
+    _record_denial(error)
     if isinstance(error, RefusedError):
         return error.code
     if isinstance(error, PermissionDenied):

@@ -162,6 +162,7 @@ class GroupAdmin:
         if not result.succeeded:
             return ErrorCode.NON_EMPTY_GROUP
         self._groups.forget(name)
+        caller.origin.record("change", action="delete consumer group", name=name)
         (deletion,) = result.results
         assert isinstance(deletion, DeleteResult)
         return ErrorCode.NONE if was_known or deletion.deleted else ErrorCode.GROUP_ID_NOT_FOUND

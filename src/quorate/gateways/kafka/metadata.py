@@ -178,7 +178,9 @@ async def _create_missing(caller: Caller, topics: Topics, partitions: int) -> No
         try:
             async with caller.client() as client:
                 broker = client.streams.broker
-                topics[name], _ = await broker.create(name, partitions, TopicSettings())
+                topics[name], is_new = await broker.create(name, partitions, TopicSettings())
+            if is_new:
+                caller.origin.record("change", action="create topic", name=name)
         except PermissionDenied:
             topics[name] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # a reader waits for the writer
         except QuorateError as error:

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import math
 import re
 import secrets
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from quorate.engines.cluster import ClusterStore
-from quorate.engines.cluster.access_keys import split_token
-from quorate.errors import Unauthenticated, Unavailable
+from quorate.errors import LimitExceeded, Unauthenticated, Unavailable
 from quorate.gateways.kafka import scram
-from quorate.gateways.kafka.callers import Caller, root_client
+from quorate.gateways.kafka.callers import Caller
 from quorate.gateways.kafka.catalog import Catalog
-from quorate.gateways.s3.access_keys import find_key
+from quorate.gateways.kafka.errors import DisconnectError
 from quorate.gateways.user_clients import UserClients
 from quorate.kv.passwords import SALT_BYTES, SCRAM_ITERATIONS, ScramKeys
-from quorate.node.clients.auth import Tokens
-from quorate.runtime.real.ports import real_ports
+from quorate.node.clients.logins import Login, revision_in
 from quorate.store.credentials import Credentials
 
 MECHANISMS: Final = ("PLAIN", "OAUTHBEARER", *scram.DIGESTS)
@@ -36,14 +35,14 @@ _BEARER: Final = re.compile(r"[ny],(?:a=([^,]*))?,\x01(?:.*\x01)?auth=(?i:bearer
 Step: TypeAlias = Callable[[bytes], bytes]
 
 
-class Logins:
+class SaslLogins:
     """Finds the users of connections."""
 
     def __init__(self, users: UserClients, catalog: Catalog) -> None:
         self._users = users
         self._catalog = catalog
         self._node = users.node
-        self._tokens = Tokens(real_ports().clock, users.node.config.jwt_key)
+        self._logins = users.node.logins
         self._hashing = asyncio.Semaphore(LOGINS_MAX)
         self._salt = secrets.token_bytes(32)
         self._verified: dict[str, tuple[int, bytes]] = {}
@@ -51,8 +50,15 @@ class Logins:
 
     def by_certificate(self, caller: Caller, name: str) -> None:
         """Log a caller in as the user that its certificate names, if there is one."""
-        if (account := self._node.machine.accounts.user(name)) is not None:
-            caller.user, caller.since = name, account.since
+        if self._node.machine.accounts.user(name) is not None:
+            try:
+                caller.log_in(self._logins.begin(name, "certificate"))
+            except LimitExceeded as error:
+                raise DisconnectError(str(error)) from None
+
+    def lifetime_ms(self, caller: Caller) -> int:
+        """Return the time in which a client has to log in again (KIP-368); 0: it need not."""
+        return math.ceil(self._logins.seconds_left(caller.login) * 1000) if caller.login else 0
 
     async def by_sasl(
         self, caller: Caller, mechanism: str, message: bytes
@@ -74,6 +80,7 @@ class Logins:
 
     async def _by_scram(self, caller: Caller, mechanism: str, first: str) -> tuple[bytes, Step]:
         exchange = scram.ScramExchange(first)
+        caller.origin.claim = {"user": exchange.name}
         await self._catalog.catch_up()  # the password may be new
         account, digest = self._node.machine.accounts.user(exchange.name), scram.DIGESTS[mechanism]
         known = account.verifier.scram if account and account.verifier else ()
@@ -84,7 +91,8 @@ class Logins:
 
         def finish(final: bytes) -> bytes:
             proof = exchange.verify(keys, final.decode(errors="replace"))
-            self._admit(caller, exchange.name, account.since if account else -1, exchange.acts_as)
+            login = self._logins.begin(exchange.name, "password", account.since if account else -1)
+            _admit(caller, login, exchange.acts_as)
             return proof
 
         return exchange.challenge(keys, secrets.token_hex(16)), finish
@@ -93,21 +101,14 @@ class Logins:
         text = message.decode(errors="replace")
         if mechanism == "PLAIN" and text.count("\0") == 2:
             acts_as, name, password = text.split("\0")
-            since = await self._check_password(name, password)
+            caller.origin.claim = {"user": name}
+            login = self._logins.begin(name, "password", await self._check_password(name, password))
         elif mechanism == "OAUTHBEARER" and (found := _BEARER.match(text)):
             acts_as = found[1]
-            name, since = await self._check_token(found[2])
+            login = await self._users.by_bearer_token(found[2])
         else:
             raise Unauthenticated(f"invalid {mechanism} message")
-        self._admit(caller, name, since, acts_as)
-
-    def _admit(self, caller: Caller, name: str, since: int, acts_as: str) -> None:
-        account = self._node.machine.accounts.user(name)
-        if account is None or since not in (0, account.since):
-            raise Unauthenticated("the user was deleted, or has a new password")
-        if acts_as and acts_as != name:
-            raise Unauthenticated("a user can't act on behalf of another")
-        caller.user, caller.since = name, account.since
+        _admit(caller, login, acts_as)
 
     async def _check_password(self, name: str, password: str) -> int:
         """Return the revision of a user's password."""
@@ -124,7 +125,7 @@ class Logins:
                 token = await client.store.log_in()
             finally:
                 await client.close()
-        since = self._tokens.read(self._node.machine.accounts.secret, token)[1]
+        since = revision_in(token)
         try:
             async with asyncio.timeout(CATCH_UP_SECONDS):
                 while self._since_of(name) < since:  # noqa: ASYNC110  the machine has no event for it
@@ -134,16 +135,12 @@ class Logins:
         self._verified[name] = since, digest
         return since
 
-    async def _check_token(self, token: str) -> tuple[str, int]:
-        """Return the user of an access key or of a JSON Web Token, and its revision or 0."""
-        if (parts := split_token(token)) is None:
-            return self._tokens.read(self._node.machine.accounts.secret, token)
-        async with root_client(self._users) as root:
-            key = await find_key(root, parts[0])
-        if key is None or not hmac.compare_digest(key.secret.encode(), parts[1].encode()):
-            raise Unauthenticated("unknown access key, or wrong secret")
-        return key.user, 0
-
     def _since_of(self, name: str) -> int:
         account = self._node.machine.accounts.user(name)
         return -1 if account is None else account.since
+
+
+def _admit(caller: Caller, login: Login, acts_as: str) -> None:
+    if acts_as and acts_as != login.user:
+        raise Unauthenticated("a user can't act on behalf of another")
+    caller.log_in(login)

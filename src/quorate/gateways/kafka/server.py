@@ -14,7 +14,7 @@ from typing import Final
 from quorate.codecs.kafka import requests
 from quorate.gateways.kafka import config_admin, membership, positions, topic_admin
 from quorate.gateways.kafka.brokers import Brokers
-from quorate.gateways.kafka.callers import Caller
+from quorate.gateways.kafka.callers import CONNECTIONS_MAX, Caller
 from quorate.gateways.kafka.catalog import Catalog
 from quorate.gateways.kafka.connection import Connection, Handler
 from quorate.gateways.kafka.errors import DisconnectError
@@ -25,7 +25,7 @@ from quorate.gateways.kafka.metadata import MetadataApi
 from quorate.gateways.kafka.offsets import OffsetsApi
 from quorate.gateways.kafka.produce import InFlight, ProducePipeline
 from quorate.gateways.kafka.replicas import ReplicasApi
-from quorate.gateways.kafka.sasl import Logins
+from quorate.gateways.kafka.sasl import SaslLogins
 from quorate.gateways.kafka.transaction_admin import TransactionAdmin
 from quorate.gateways.kafka.transaction_requests import TransactionApi
 from quorate.gateways.kafka.transactional_ids import TransactionalIds
@@ -33,9 +33,9 @@ from quorate.gateways.kafka.transactional_produce import OpenPartitions
 from quorate.gateways.user_clients import UserClients
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.connections.acceptor import Acceptor
+from quorate.runtime.monitoring import audit
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 
-CONNECTIONS_MAX: Final = 10_000
 BUFFER_BYTES: Final = 512 * 1024
 """A socket is not read while twice as much waits."""
 REPLAY_SECONDS: Final = 10.0
@@ -55,7 +55,7 @@ class KafkaGateway:
         self._brokers = Brokers(users, self._catalog, self._scope, port)
         self._groups = Groups(users, self._brokers, self._scope)
         self._transactions = TransactionalIds(users)
-        self._logins = Logins(users, self._catalog)
+        self._logins = SaslLogins(users, self._catalog)
         self._in_flight = InFlight()
         self._handlers = self._topic_handlers() | self._coordinator_handlers()
         self._servers: list[Acceptor] = []
@@ -88,7 +88,8 @@ class KafkaGateway:
             writer.transport.abort()
 
         peer, own = (writer.get_extra_info(each) or ("",) for each in ("peername", "sockname"))
-        caller = Caller(self._users, next(self._numbers), (peer[0], own[0]), close)
+        origin = audit.enter("kafka", writer.get_extra_info("peername"))
+        caller = Caller(self._users, next(self._numbers), (peer[0], own[0]), close, origin)
         partitions = OpenPartitions(self._transactions)
         pipeline = ProducePipeline(caller, self._catalog, partitions, self._scope, self._in_flight)
         connection = Connection((reader, writer), caller, self._handlers, self._logins, pipeline)
@@ -104,6 +105,7 @@ class KafkaGateway:
             await connection.close()
         finally:
             del self._connections[connection]
+            self._users.node.logins.release(caller)
             close()
 
     async def _wait_for_replay(self) -> None:

@@ -105,6 +105,7 @@ async def _create(
             created, is_new = await client.streams.broker.create(topic.name, count, settings)
         if not is_new:
             raise exists
+        caller.origin.record("change", action="create topic", name=topic.name)
         result.topic_id = uuid_of(created)
     given = configs_of(settings)
     result.num_partitions, result.replication_factor = count, node.copies
@@ -144,6 +145,7 @@ async def _extend(
     if not only_checks:
         async with caller.client() as client:
             await client.streams.broker.alter(topic.name, partitions=topic.count)
+        caller.origin.record("change", action="alter topic", name=topic.name)
 
 
 async def _delete(catalog: Catalog, caller: Caller, result: responses.DeletableTopicResult) -> None:
@@ -163,6 +165,7 @@ async def _delete(catalog: Catalog, caller: Caller, result: responses.DeletableT
         raise RefusedError(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
     async with caller.client() as client:
         await client.streams.broker.delete(name)
+    caller.origin.record("change", action="delete topic", name=name)
     result.topic_id = uuid_of(topic)
 
 

@@ -23,11 +23,12 @@ from quorate.gateways.libsql.errors import (
     translate,
 )
 from quorate.gateways.libsql.over_http import Caller, HttpStreams
-from quorate.gateways.libsql.over_websocket import PROTOCOLS, Socket
+from quorate.gateways.libsql.over_websocket import PROTOCOLS, SOCKETS_MAX, Socket
 from quorate.gateways.libsql.results import encode
 from quorate.gateways.origins import reachable, refusal_of_page
 from quorate.node.config import is_loopback
 from quorate.node.node import Node
+from quorate.runtime.monitoring import audit
 from quorate.sql.names import check_name
 
 PATH: Final = re.compile(
@@ -43,7 +44,6 @@ ROUTES: Final = {
     ("POST", "v3", "/pipeline"),
     ("POST", "v3", "/cursor"),
 }
-SOCKETS_MAX: Final = 1_024
 BODIES_BYTES_MAX: Final = 256 * 1024 * 1024
 """How many bytes the bodies of all running requests may have."""
 SMALL_BODY_BYTES: Final = 64 * 1024
@@ -65,6 +65,7 @@ class LibsqlGateway:
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Answer a request for any path below `/db/`."""
+        audit.enter("http", request.transport and request.transport.get_extra_info("peername"))
         try:
             return await self._route(request)
         except QuorateError as error:
@@ -98,7 +99,7 @@ class LibsqlGateway:
         if request.method == "GET":
             return web.Response(text="Hrana is served here, in JSON\n")
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-        user = await self._callers.user_of(token.strip() if scheme.lower() == "bearer" else "")
+        user, _ = await self._callers.user_of(token.strip() if scheme.lower() == "bearer" else "")
         caller = Caller(user, path["name"], self._own_url(request, path["name"]))
         body = bytearray()
         try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,18 +9,15 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from quorate.client.async_client import AsyncClient
-from quorate.engines.cluster.access_keys import split_token
 from quorate.errors import PermissionDenied, Unauthenticated
 from quorate.gateways.libsql.bounded_router import bounded_database
 from quorate.gateways.libsql.errors import overloaded
 from quorate.gateways.libsql.stream import Stream, StreamState
-from quorate.gateways.s3.access_keys import find_key
 from quorate.gateways.user_clients import UserClients
-from quorate.node.clients.auth import Tokens
+from quorate.node.clients.logins import Login
 from quorate.node.node import Node
-from quorate.runtime.real.ports import real_ports
+from quorate.runtime.monitoring import audit
 from quorate.sql.client.database import Database
-from quorate.store.accounts import ROOT
 
 STREAMS_MAX: Final = 4_096
 """How many streams a node keeps. An idle one that lives in its baton does not count."""
@@ -43,13 +39,13 @@ class Callers:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self.logins = node.logins
         self._clients = UserClients(node)
-        self._tokens = Tokens(real_ports().clock, node.config.jwt_key)
         self._databases: WeakKeyDictionary[AsyncClient, dict[str, Database]] = WeakKeyDictionary()
         self._streams: Counter[str] = Counter()
 
-    async def user_of(self, token: str) -> User:
-        """Return the user of an access key or of a JSON Web Token.
+    async def user_of(self, token: str) -> tuple[User, Login | None]:
+        """Return the user of an access key or of a JSON Web Token, and its login if it needs one.
 
         Raises Unauthenticated, PermissionDenied if the port is closed, and Unavailable.
         """
@@ -60,17 +56,19 @@ class Callers:
                     "this port serves data only to users: run quorate auth enable, or start the "
                     "node with --console open"
                 )
-            return User("", 0)
-        if not token:
-            raise Unauthenticated("a token is needed: quorate user add-key NAME --json prints one")
-        if (key := split_token(token)) is not None:
-            name, since = await self._owner_of(*key), 0
-        else:
-            name, since = self._tokens.read(accounts.secret, token)
-        account = accounts.user(name)
-        if account is None or since not in (0, account.since):
-            raise Unauthenticated("the user of this token was deleted, or has a new password")
-        return User(name, account.since)
+            return User("", 0), None
+        try:
+            if not token:
+                raise Unauthenticated(  # noqa: TRY301  it is recorded like the others
+                    "a token is needed: quorate user add-key NAME --json prints one"
+                )
+            login = await self._clients.by_bearer_token(token)
+            account = self.logins.account_of(login)
+        except Unauthenticated as error:
+            audit.current().record_failure(error)
+            raise
+        audit.current().record_visit(login.user, by=login.by)
+        return User(account.name, account.since), login
 
     @asynccontextmanager
     async def stream(self, user: User, database: str, state: StreamState) -> AsyncIterator[Stream]:
@@ -93,13 +91,6 @@ class Callers:
     async def close(self) -> None:
         """Close all connections to the cluster."""
         await self._clients.close()
-
-    async def _owner_of(self, identifier: str, secret: str) -> str:
-        async with self._clients.client_of(ROOT) as root:
-            key = await find_key(root, identifier)
-        if key is None or not hmac.compare_digest(key.secret.encode(), secret.encode()):
-            raise Unauthenticated("unknown access key, or wrong secret")
-        return key.user
 
     def _database(self, client: AsyncClient, name: str) -> Database:
         known = self._databases.setdefault(client, {})

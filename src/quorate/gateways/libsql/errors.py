@@ -17,6 +17,7 @@ from quorate.errors import (
     StorageError,
     Unauthenticated,
 )
+from quorate.runtime.monitoring import audit
 
 OUTCOME_UNKNOWN: Final = "OUTCOME_UNKNOWN"
 TRANSACTION_LOST: Final = "TRANSACTION_LOST"
@@ -66,7 +67,9 @@ def translate(error: QuorateError) -> HranaError:
 
 
 def encode_error(error: QuorateError) -> dict[str, str]:
-    """Return an error as the protocol has it."""
+    """Return an error as the protocol has it. A denial also goes to the audit log."""
+    if isinstance(error, PermissionDenied):
+        audit.current().record("denied", reason=str(error))
     code, message = translate(error).code, str(error)
     if code in (OUTCOME_UNKNOWN, TRANSACTION_LOST):
         message = f"{message} ({code})"  # some clients show only the message

@@ -21,8 +21,10 @@ from quorate.gateways.libsql.results import Response, cursor_entries, encode
 from quorate.gateways.libsql.statements import StoredTexts
 from quorate.gateways.libsql.stream import Stream, StreamState
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.monitoring import audit
 
 PROTOCOLS: Final = ("hrana3", "hrana2", "hrana1")
+SOCKETS_MAX: Final = 1_024
 HELLO_SECONDS: Final = 10.0
 STREAMS_MAX: Final = 1_024
 """How many streams a WebSocket may name, with those that have failed to open."""
@@ -80,6 +82,7 @@ class Socket:
             self._end(WSCloseCode.PROTOCOL_ERROR, str(error))
         finally:
             await self._scope.close()
+            self._callers.logins.release(self)
             await asyncio.gather(*(each.closing.aclose() for each in self._unclosed))
             await (self._closing or self._socket.close())
 
@@ -121,9 +124,12 @@ class Socket:
         return True
 
     async def _check(self, token: str) -> None:
-        user = await self._callers.user_of(token)
+        user, login = await self._callers.user_of(token)
         if self._user not in (None, user):
             raise Unauthenticated("the login of this WebSocket has ended: open a new one")
+        if login is not None:
+            close = partial(self._end, WSCloseCode.POLICY_VIOLATION)
+            self._callers.logins.hold(self, login, audit.current(), close, SOCKETS_MAX)
         self._user = user
 
     def _plan(self, request: requests.SocketRequest, user: User) -> tuple[SocketStream, Work]:

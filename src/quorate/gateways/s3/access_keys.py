@@ -16,6 +16,7 @@ from typing import Final
 
 from quorate.client.async_client import AsyncClient
 from quorate.engines.cluster.access_keys import (
+    IDENTITY,
     PREFIX,
     AccessKey,
     decode_key,
@@ -27,8 +28,6 @@ from quorate.store.types import Compare, CompareOperator, CompareTarget, Put
 
 ID_BYTES: Final = 10
 SECRET_BYTES: Final = 30
-IDENTITY: Final = "user/"
-"""How the ids of identities begin."""
 
 
 async def add_key(client: AsyncClient, user: str) -> AccessKey:
@@ -41,12 +40,6 @@ async def add_key(client: AsyncClient, user: str) -> AccessKey:
     key = AccessKey(identifier, user, secrets.token_hex(SECRET_BYTES))
     await client.store.put(PREFIX + key.id.encode(), encode_key(key))
     return key
-
-
-async def find_key(client: AsyncClient, identifier: str) -> AccessKey | None:
-    """Return an access key, or None."""
-    found = await client.store.get(PREFIX + identifier.encode())
-    return None if found is None or identifier.startswith(IDENTITY) else decode_key(found.value)
 
 
 async def list_keys(client: AsyncClient) -> list[AccessKey]:
@@ -70,5 +63,5 @@ async def identity_of(client: AsyncClient, user: str, *, create: bool) -> str:
 
 
 async def delete_key(client: AsyncClient, identifier: str) -> bool:
-    """Delete an access key, and return whether there was one. Requests that run go on."""
+    """Delete an access key, and return whether there was one. Its logins end."""
     return (await client.store.delete(PREFIX + identifier.encode())).deleted > 0

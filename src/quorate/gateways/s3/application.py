@@ -7,6 +7,7 @@ import logging
 import secrets
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Final
 from urllib.parse import unquote_plus
 
@@ -33,6 +34,7 @@ from quorate.gateways.s3.operations import (
 )
 from quorate.gateways.s3.signature_v2 import find_old_signature
 from quorate.gateways.s3.signatures import EMPTY, TRACING, UNSIGNED, Head, find_signature
+from quorate.runtime.monitoring import audit
 
 __all__ = ["Application", "Caller", "Callers"]
 
@@ -55,10 +57,18 @@ class Application:
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request, also if it fails."""
         common = {REQUEST_ID: secrets.token_hex(8).upper()}
+        origin = audit.enter(
+            "s3", request.transport and request.transport.get_extra_info("peername")
+        )
         try:
             response = await self._retrying(request, common)
         except QuorateError as raised:
             error = error_of(raised)
+            if error.status == HTTPStatus.FORBIDDEN:
+                # Without the query, which may have a signature.
+                asked = f"{request.method} {request.raw_path.partition('?')[0]}"
+                event: audit.Event = "login failed" if origin.claim else "denied"
+                origin.record(event, **origin.claim, request=asked, reason=error.code)
         except (ConnectionError, web.RequestPayloadError):
             error = S3Error("IncompleteBody", "the connection was closed in the middle of the body")
         except UnicodeError:
@@ -138,11 +148,19 @@ class _Exchange:
             raise S3Error("AccessDenied", message)
         if self._in_host is None:
             await self._need_path_style(call.gate)
-        return await _run(operation, call)
+        response = await _run(operation, call)
+        if request.method in ("PUT", "DELETE") and not self._key:
+            action = operation.action or "CreateBucket"
+            audit.current().record("change", action=action, name=self._bucket)
+        return response
 
     async def _gate(self, access_key: str) -> Authorizer:
         visit = self._application.callers.visit(access_key)
-        return Authorizer(await self._stack.enter_async_context(visit), self._stack)
+        origin = audit.current()
+        origin.claim = {"access_key": access_key} if access_key else {}
+        caller = await self._stack.enter_async_context(visit)
+        origin.claim |= {"user": caller.user} if access_key else {}
+        return Authorizer(caller, self._stack)
 
     async def _call(self, headers: CIMultiDictProxy[str]) -> Call:
         head, seal = self._head, None
@@ -155,6 +173,7 @@ class _Exchange:
             if signature is None:
                 raise S3Error("AccessDenied", "the request is not signed")
             seal = signature.check(head, secret)
+        _record_login(gate.caller)
         payload = head.headers.get("x-amz-content-sha256", UNSIGNED)
         if signature is not None:
             payload = signature.payload or EMPTY
@@ -171,6 +190,7 @@ class _Exchange:
         form = await read_form(self._request)
         gate = await self._gate(form.access_key)
         form.check(self._bucket, gate.caller.secret, datetime.now(UTC))
+        _record_login(gate.caller)
         headers = form.headers
         check_headers(FORM, headers)
         body = Body(self._request, headers, UNSIGNED, None, form.file)
@@ -206,6 +226,13 @@ class _Exchange:
                     f"{bucket!r} in the host name may be the bucket: if so, start the nodes with "
                     f"--s3-domain {domain}, and if not, with --s3-domain {bucket}.{domain}",
                 )
+
+
+def _record_login(caller: Caller) -> None:
+    origin = audit.current()
+    claim, origin.claim = origin.claim, {}
+    if caller.secret is not None:
+        origin.record_visit(caller.user, by="access key", access_key=claim["access_key"])
 
 
 async def _run(operation: Operation, call: Call) -> web.StreamResponse:

@@ -10,7 +10,7 @@ from quorate.files.entries import ENTRIES
 from quorate.files.requests import RETAINS
 from quorate.files.server.hosted import Files as FileService
 from quorate.gateways.s3.access import Caller
-from quorate.gateways.s3.access_keys import find_key, identity_of
+from quorate.gateways.s3.access_keys import identity_of
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.user_clients import ANYBODY, UserClients
 from quorate.store.accounts import ROOT
@@ -40,10 +40,10 @@ class NodeCallers:
         if not access_key:
             yield Caller("", None, None, self)
             return
-        async with self._clients.client_of(ROOT) as root:
-            key = await find_key(root, access_key)
-        if key is None:
+        found = await self._clients.access_key(access_key)
+        if found is None:
             raise S3Error("InvalidAccessKeyId", "there is no such access key")
+        key, _ = found
         if self._node.machine.accounts.user(key.user) is None:
             raise S3Error("AccessDenied", "the user of this access key was deleted")
         async with self._clients.client_of(key.user) as client:

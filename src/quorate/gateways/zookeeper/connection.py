@@ -31,6 +31,7 @@ from quorate.gateways.zookeeper.frontend import (
 from quorate.gateways.zookeeper.lease import Lease
 from quorate.gateways.zookeeper.pending import Pending
 from quorate.gateways.zookeeper.reads import HANDLERS, Reads, Reply
+from quorate.runtime.monitoring import audit
 from quorate.tree.acl import Identities, digest_of
 from quorate.tree.commands import Answer, Close, Connect, Multi, Operation, Write
 from quorate.tree.data_tree import DataTree, Result
@@ -423,6 +424,11 @@ class Connection(asyncio.Protocol):
 
     def _reply(self, xid: int, reply: Reply) -> None:
         if isinstance(reply, int):
+            if reply == Code.NO_AUTH:
+                # Without the part after the colon, which is the hash of a password.
+                users = [name.partition(":")[0] for by, name in self.identities if by == "digest"]
+                origin = audit.Origin("zookeeper", self.peer, ",".join(users))
+                origin.record("denied", reason="the ACL of the znode does not allow it")
             self.send(jute.reply(xid, self._tree.zxid, reply, b""))
         else:
             self.send(jute.reply(xid, self._tree.zxid, 0, reply))

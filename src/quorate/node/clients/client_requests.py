@@ -19,7 +19,15 @@ from quorate.errors import Compacted, InvalidRequest, LimitExceeded
 from quorate.hosting.proposals import refusal_for
 from quorate.hosting.service import Caller, Service
 from quorate.kv.authorization import check_readable
-from quorate.kv.commands import Envelope, Outcome, Refusal, RefusalCode, encode_outcomes
+from quorate.kv.commands import (
+    Command,
+    Envelope,
+    Outcome,
+    Refusal,
+    RefusalCode,
+    decode_commands,
+    encode_outcomes,
+)
 from quorate.kv.machine import encode_for_retry
 from quorate.kv.reads import result_bytes
 from quorate.kv.refusals import CommandRefusedError, lease_not_found, refusal_of
@@ -59,10 +67,12 @@ from quorate.kv.scans import visits_of_range, visits_of_write
 from quorate.kv.watch_hub import WatchHub
 from quorate.node.clients.auth import AccountRequests
 from quorate.node.clients.auth import Answer as AccountAnswer
+from quorate.node.clients.changes import Change, change_of_cluster
 from quorate.node.clients.client_streams import BackupStreams, WatchStreams
 from quorate.node.clients.request_metrics import RequestMetrics
 from quorate.node.clients.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
 from quorate.node.clients.seal import Seal
+from quorate.node.clients.write_admission import OnOutcome, WriteAdmission
 from quorate.node.leadership import Leadership
 from quorate.node.wire import decode_request
 from quorate.protocol.raft import Configuration, Role
@@ -105,6 +115,7 @@ Answer: TypeAlias = (
     | AccountAnswer
     | Failed
 )
+Reply: TypeAlias = Callable[[Any], None]
 ReadResult: TypeAlias = KeyValue | RangeResult | Refusal | None
 
 
@@ -131,6 +142,8 @@ class ClientRequests:
         self._leadership = leadership
         self._status = status
         self._authenticator = accounts.authenticator
+        self._authenticator.on_ended = self._end_login
+        self._admission = WriteAdmission(hub.machine, accounts.authenticator)
         self._refuses_writes = refuses_writes
         self._refuses_growth = refuses_growth
         self._has_room_for = has_room_for
@@ -168,12 +181,15 @@ class ClientRequests:
 
         def handle(connection: Connection, request: Any) -> None:
             rights = self._authenticator.rights(connection)
-            handler(request, Caller(connection, rights, partial(self.send, connection)))
+            change = change_of_cluster(request, self._group.raft.configuration)
+            reply = self._recording(connection, change, partial(self.send, connection))
+            handler(request, Caller(connection, rights, reply))
 
         self._handlers[kind] = handle
 
     def add_service(self, service: Service) -> None:
         """Send a service its requests, once it has authorized them."""
+        service.record_change = self._record_change
         for kind in service.requests:
             self._handlers[kind] = partial(self._ask_service, service)
 
@@ -198,11 +214,36 @@ class ClientRequests:
             self._refuse(connection, request.id, FULL)
             return
         answered = self._request_metrics.begin(type(request))
-        reply = partial(self._reply, service, connection, answered)
+        reply: Reply = partial(self._reply, service, connection, answered)
         if type(request) in service.waiting_reads:
             reply = partial(self._reply_if_allowed, service, connection, request, reply)
+        elif (change := service.change_in(request)) is not None:
+            reply = self._recording(connection, change, reply)
         features = self._authenticator.features(connection)
         service.serve(request, Caller(connection, rights, reply, features))
+
+    def _recording(self, connection: Connection, change: Change | None, reply: Reply) -> Reply:
+        """Return a `reply` that first writes a change to the audit log, unless it was refused."""
+        if change is None:
+            return reply
+        origin = self._authenticator.origin(connection)
+
+        def record_and_reply(response: Any) -> None:
+            if type(response) is not Failed:
+                origin.record("change", **change)
+            elif response.refusal.code is RefusalCode.OUTCOME_UNKNOWN:
+                origin.record("change", **change, outcome="unknown")
+            reply(response)
+
+        return record_and_reply
+
+    def _record_change(self, caller: Caller, change: Change) -> None:
+        assert isinstance(caller.client, Connection)
+        self._authenticator.origin(caller.client).record("change", **change)
+
+    def _record_denial(self, connection: Connection, refusal: Refusal) -> None:
+        if refusal.code is RefusalCode.PERMISSION_DENIED:
+            self._authenticator.origin(connection).record("denied", reason=refusal.message)
 
     def _reply_if_allowed(
         self,
@@ -284,6 +325,7 @@ class ClientRequests:
     def close(self) -> None:
         """Stop the timer, and drop the requests that wait."""
         self._scans.close()
+        self._authenticator.close()
         self._early_writes.clear()
         self._watch_streams.close()
 
@@ -302,6 +344,7 @@ class ClientRequests:
         """Send a response to a client, or an error if the response is too large."""
         if type(response) is Failed and response.id:
             self._request_metrics.refused[response.refusal.code] += 1
+            self._record_denial(connection, response.refusal)
         try:
             connection.send(encode(response))
         except LimitExceeded as error:
@@ -434,7 +477,11 @@ class ClientRequests:
             self._refuse(connection, request.id, FULL)
             return
         try:
-            visits = visits_of_write(request.body, self._machine.history)
+            commands = decode_commands(request.body)
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            commands = []  # the machine refuses it
+        try:
+            visits = visits_of_write(commands, self._machine.history)
         except CommandRefusedError as refused:
             self._refuse(connection, request.id, refused.refusal)
             return
@@ -450,28 +497,40 @@ class ClientRequests:
         )
         queue = (connection, Write)
         if queue in self._scans or (visits > FREE_VISITS and not self._scans.has_room(visits)):
-            job = _later(partial(self._propose, connection, request, envelope, visits))
+            job = _later(partial(self._propose, connection, request, envelope, commands, visits))
             self._enqueue(queue, job, connection, request.id)
         else:
-            self._propose(connection, request, envelope, visits)
+            self._propose(connection, request, envelope, commands, visits)
 
     def _propose(
-        self, connection: Connection, request: Write, envelope: Envelope, visits: int
+        self,
+        connection: Connection,
+        request: Write,
+        envelope: Envelope,
+        commands: list[Command],
+        visits: int,
     ) -> None:
         if self._group.raft.role is Role.LEADER and not self._group.is_current_leader:
             # A seal, or its end, may be among the entries that are still to be applied.
-            self._early_writes.append(partial(self._propose, connection, request, envelope, visits))
+            again = partial(self._propose, connection, request, envelope, commands, visits)
+            self._early_writes.append(again)
             return
         if self._early_writes:
             self._propose_early_writes()
         if (refusal := self._seal.refusal_of_write(request)) is not None:
             self._refuse(connection, request.id, refusal)
             return
+        try:
+            envelope, on_outcome = self._admission.admit(connection, envelope, commands)
+        except CommandRefusedError as refused:
+            self._refuse(connection, request.id, refused.refusal)
+            return
         self._leadership.raise_restored_revision()
         answered = self._request_metrics.begin(Write)
         if visits > FREE_VISITS:
             answered = partial(_both, answered, self._scans.begin(visits))
-        self._group.propose(envelope, partial(self._answer_write, connection, request, answered))
+        answer = partial(self._answer_write, connection, request, answered, on_outcome)
+        self._group.propose(envelope, answer)
 
     def _propose_early_writes(self) -> None:
         writes, self._early_writes = self._early_writes, []
@@ -491,9 +550,12 @@ class ClientRequests:
         connection: Connection,
         request: Write,
         answered: Callable[[], None],
+        on_outcome: OnOutcome | None,
         outcome: list[Outcome] | ProposalFailed,
     ) -> None:
         answered()
+        if on_outcome is not None:
+            on_outcome(outcome)
         if isinstance(outcome, ProposalFailed):
             if outcome.reason is RejectReason.TRANSFERRING and connection.is_open:
                 # There is no new leader yet: the client would immediately come back.
@@ -573,6 +635,9 @@ class ClientRequests:
                     self._scans.spend(self._visits(connection, operations))
                 part = self._seal.read(operations, self._authenticator.rights(connection))
                 results += part
+                for result in part:
+                    if type(result) is Refusal:
+                        self._record_denial(connection, result)
                 size += sum(map(_result_bytes, part))
                 if size > ANSWER_BYTES_MAX:
                     message = f"the results are over {ANSWER_BYTES_MAX} bytes: read less at once"
@@ -589,14 +654,20 @@ class ClientRequests:
 
         So a former leader, which gets no such round, can't renew a lease.
         """
-        self._seal.check()
-        if self._leads(connection, request.id):
-            renew = partial(
-                self._leadership.renew,
+
+        def renew() -> None:
+            rights = self._authenticator.rights(connection)
+            if rights is not None and not rights.root:
+                for lease in request.leases:
+                    self._machine.check_renewal(lease, rights)
+            self._leadership.renew(
                 request.leases,
                 lambda ttls: self.send(connection, KeptAlive(request.id, tuple(ttls))),
                 lambda failure: self._proposal_failed(connection, request.id, 1, failure),
             )
+
+        self._seal.check()
+        if self._leads(connection, request.id):
             self._group.confirm_renewal(partial(self._after_quorum, connection, request.id, renew))
 
     def _time_to_live(self, connection: Connection, request: TimeToLive) -> None:
@@ -666,15 +737,23 @@ class ClientRequests:
     def accounts_changed(self) -> None:
         """End the watches of clients that have lost the right to read the keys."""
         for connection in self._watch_streams:
-            subscriber = self._watch_streams.number(connection)
-            for watch, request in self._hub.requests(subscriber):
-                try:
-                    rights = self._authenticator.rights(connection)
-                    if rights is not None:
-                        self._machine.check_watch(request.key, request.end, 0, rights)
-                except CommandRefusedError as refused:
-                    self._hub.close(subscriber, watch)
-                    self._refuse(connection, watch, refused.refusal)
+            self._check_watches(connection)
+
+    def _check_watches(self, connection: Connection) -> None:
+        subscriber = self._watch_streams.number(connection)
+        for watch, request in self._hub.requests(subscriber):
+            try:
+                rights = self._authenticator.rights(connection)
+                if rights is not None:
+                    self._machine.check_watch(request.key, request.end, 0, rights)
+            except CommandRefusedError as refused:
+                self._hub.close(subscriber, watch)
+                self._refuse(connection, watch, refused.refusal)
+
+    def _end_login(self, connection: Connection, reason: str) -> None:
+        """Close a connection, which also ends its transactions, streams and snapshots."""
+        self._check_watches(connection)
+        connection.close(reason)
 
     def _report_status(self, connection: Connection, request: AskStatus) -> None:
         if request.metrics:
@@ -701,7 +780,8 @@ class ClientRequests:
     def _transfer(self, connection: Connection, request: TransferLeadership) -> None:
         if self._leads(connection, request.id):
             self._group.transfer(request.target)
-            self.send(connection, Done(request.id))
+            change = change_of_cluster(request, self._group.raft.configuration)
+            self._recording(connection, change, partial(self.send, connection))(Done(request.id))
 
     def _save_snapshot(self, connection: Connection, request: SaveSnapshot) -> None:
         """Stream the state after a quorum has confirmed that this node leads: so it is complete."""

@@ -11,8 +11,11 @@ from __future__ import annotations
 import json
 import logging
 import time
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Final, Literal, TypeAlias
+
+from quorate.runtime.transport.address import join_address
 
 Event: TypeAlias = Literal[
     "login", "login failed", "login ended", "handshake failed", "denied", "change"
@@ -25,6 +28,7 @@ SOURCE_LINES_PER_SECOND: Final = 10
 KIND_LINES_PER_SECOND: Final = 100
 BURST_SECONDS: Final = 30
 """A quiet source may write the lines of so many seconds at once."""
+VISIT_SECONDS: Final = 300
 
 logger = logging.getLogger("quorate.audit")
 
@@ -53,6 +57,7 @@ class _Allowance:
 # They belong to the process, as its log does.
 _kinds: Final[dict[str, _Allowance]] = {}
 _sources: Final[dict[tuple[str, str, str], _Allowance]] = {}
+_visits: Final[dict[tuple[str, ...], float]] = {}
 
 
 def record(event: Event, *, port: str, address: str, user: str = "", **details: str) -> None:
@@ -62,8 +67,8 @@ def record(event: Event, *, port: str, address: str, user: str = "", **details: 
     """
     if not logger.isEnabledFor(logging.INFO):
         return
-    now, source = time.monotonic(), (event, user[:TEXT_MAX], address.rpartition(":")[0])
-    own = _sources[source] = _sources.pop(source, None) or _Allowance(SOURCE_LINES_PER_SECOND, now)
+    now, source = time.monotonic(), (event, user[:TEXT_MAX], _host_in(address))
+    own = _sources[source] = _sources.pop(source, _Allowance(SOURCE_LINES_PER_SECOND, now))
     if len(_sources) > SOURCES_MAX:
         del _sources[next(iter(_sources))]
     kind = _kinds.setdefault(event, _Allowance(KIND_LINES_PER_SECOND, now))
@@ -77,10 +82,68 @@ def record(event: Event, *, port: str, address: str, user: str = "", **details: 
     }
     if dropped := own.dropped + kind.dropped:
         line["dropped"], own.dropped, kind.dropped = dropped, 0, 0
-    logger.info("%s", json.dumps(line))
+    logger.info("%s", json.dumps(line), extra={"fields": line})
+
+
+class Origin:
+    """Where requests come from. `user` is empty until a login has succeeded.
+
+    A quiet one is a gateway, which writes the logins and denials of its clients by itself.
+    """
+
+    __slots__ = ("address", "claim", "is_quiet", "port", "user")
+
+    def __init__(self, port: str, address: str, user: str = "", *, is_quiet: bool = False) -> None:
+        self.port = port
+        self.address = address
+        self.user = user
+        self.is_quiet = is_quiet
+        self.claim: dict[str, str] = {}
+        """Who the client says it is, while its login is being checked."""
+
+    def record(self, event: Event, **details: str) -> None:
+        """Write an event of this client."""
+        if event == "change" or not self.is_quiet:
+            user = details.pop("user", self.user)
+            record(event, port=self.port, address=self.address, user=user, **details)
+
+    def record_failure(self, error: Exception, user: str = "") -> None:
+        """Write a failed login of the user that the client has named, or that the error names."""
+        self.record("login failed", user=getattr(error, "user", user), reason=str(error))
+
+    def record_visit(self, user: str, **details: str) -> None:
+        """Write the login of a client that logs in with each request, once in a while."""
+        self.user, now = user, time.monotonic()
+        visit = self.port, _host_in(self.address), user, *details.values()
+        if now >= _visits.get(visit, now):
+            _visits.pop(visit, None)
+            _visits[visit] = now + VISIT_SECONDS
+            if len(_visits) > SOURCES_MAX:
+                del _visits[next(iter(_visits))]
+            self.record("login", **details)
+
+
+_current: Final = ContextVar[Origin]("origin")
+
+
+def enter(port: str, peer: object) -> Origin:
+    """Say for which client the running task works. `peer` is its socket's address."""
+    address = join_address(peer[0], peer[1]) if isinstance(peer, tuple) else ""
+    _current.set(origin := Origin(port, address))
+    return origin
+
+
+def current() -> Origin:
+    """Return the client for which the running task works, or that of the task that started it."""
+    return _current.get(None) or Origin("", "", is_quiet=True)
+
+
+def _host_in(address: str) -> str:
+    return address.rpartition(":")[0] or address
 
 
 def reset() -> None:
     """Forget all rates, as in a new process."""
+    _visits.clear()
     _kinds.clear()
     _sources.clear()

@@ -89,6 +89,7 @@ FIGURES: Final = {
 }
 """The metrics of a copy, with what they say."""
 CREATION_POLL_SECONDS: Final = 0.002
+CHANGES: Final = {DeleteDatabase: "drop database", SetDatabaseCopies: "set copies of database"}
 CREATION_POLLS: Final = 100
 STALE: Final = ReadConsistency.STALE
 
@@ -205,6 +206,15 @@ class Databases(GroupService[DatabaseReplica]):
             # No other node could go on with a transaction or a stream.
             is_bound=isinstance(request, ReadStream) or not getattr(request, "begins", True),
         )
+
+    def change_in(self, request: SqlRequest) -> dict[str, str] | None:
+        """Return how a request changes a whole database."""
+        action = CHANGES.get(type(request))
+        if isinstance(request, ControlLoad) and request.step is Step.PUBLISH:
+            action = "load database"
+        elif isinstance(request, RecoverDatabase) and request.force:
+            action = "recover database"
+        return {"action": action, "name": request.database} if action else None
 
     def adds_data(self, request: SqlRequest) -> bool:
         """Return whether a request may make a database larger."""
@@ -361,6 +371,7 @@ class Databases(GroupService[DatabaseReplica]):
                 refuse_write(request, caller.reply)
                 return
             self.all.create(request.database)
+            self.record_change(caller, {"action": "create database", "name": name})
             self._refuse_when_created(request, caller, CREATION_POLLS)
 
         try:

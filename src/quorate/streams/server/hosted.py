@@ -172,6 +172,15 @@ class Streams(GroupService[ShardReplica]):
         """Return whether a user may use all topics of a shard, since its faults name them."""
         return all(may_use(topic, rights) for topic in self._topics_in(name))
 
+    def change_in(self, request: StreamRequest) -> dict[str, str] | None:
+        """Return how a request changes a whole topic."""
+        if isinstance(request, CreateTopic | AlterTopic | DeleteTopic):
+            verb = type(request).__name__.removesuffix("Topic").lower()
+            return {"action": f"{verb} topic", "name": request.name}
+        if isinstance(request, RecoverShard) and request.force:
+            return {"action": "recover shard", "name": request.name}
+        return None
+
     def adds_data(self, request: StreamRequest) -> bool:
         """Return whether a request makes a topic. `Space` decides about batches."""
         return isinstance(request, CreateTopic)

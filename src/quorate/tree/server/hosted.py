@@ -177,6 +177,15 @@ class Znodes(GroupService[TreeReplica]):
         """Return True: the health names no znode."""
         return True
 
+    def change_in(self, request: TreeRequest) -> dict[str, str] | None:
+        """Return how a request changes a whole tree of znodes."""
+        if isinstance(request, DeleteZnode) and request.is_recursive:
+            return {"action": "delete znodes", "name": request.path}
+        if isinstance(request, PublishZnodes):
+            return {"action": "load znodes", "name": request.path}
+        is_recovery = isinstance(request, RecoverTree) and request.force
+        return {"action": "recover znodes"} if is_recovery else None
+
     def adds_data(self, request: TreeRequest) -> bool:
         """Return whether a request brings data."""
         return isinstance(request, PutZnode | StageZnodes)
