@@ -1,71 +1,146 @@
-"""Tokens of an identity provider, checked with its public key."""
+"""Tokens of an identity provider, checked with its public keys."""
 
 from __future__ import annotations
 
+import json
+import os
 from pathlib import Path
 from typing import Any
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ec import (
-    SECP256R1,
-    EllipticCurvePrivateKey,
-    generate_private_key,
+import trustme
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    PublicFormat,
+    load_pem_private_key,
 )
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from quorate.errors import Unauthenticated
-from quorate.node.clients.auth import Tokens
+from quorate.errors import ConfigurationError, Unauthenticated
+from quorate.node import NodeConfig
+from quorate.node.clients.identity_provider import IdentityProvider
 
 NOW = 1_800_000_000
 HOUR = 3600
+KEY, OTHER = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
 
 
-class StillClock:
-    """A clock that stands still."""
-
-    def monotonic(self) -> int:
-        return 0
-
-    def wall(self) -> int:
-        return NOW * 1_000_000_000
+def pem(*keys: Any) -> bytes:
+    form = Encoding.PEM, PublicFormat.SubjectPublicKeyInfo
+    return b"".join(each.public_key().public_bytes(*form) for each in keys)
 
 
-def new_key(path: Path) -> EllipticCurvePrivateKey:
-    """Make a provider's key, and write its public part."""
-    key = generate_private_key(SECP256R1())
-    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-    path.write_bytes(public)
-    return key
+def jwk(key: Any, algorithm: str, **more: str) -> dict[str, Any]:
+    return jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True) | more
 
 
-def token(key: EllipticCurvePrivateKey, **claims: Any) -> str:
-    return jwt.encode({"username": "ann", "exp": NOW + HOUR, **claims}, key, algorithm="ES256")
+def provider(directory: Path, content: bytes = b"", **settings: str) -> IdentityProvider:
+    (directory / "keys").write_bytes(content or pem(KEY))
+    path = str(directory / "keys")
+    return IdentityProvider(NodeConfig(name="a", data_dir="a", jwt_key=path, **settings))
 
 
-def test_a_providers_token_may_name_its_audience(tmp_path: Path) -> None:
-    key = new_key(tmp_path / "key.pem")
-    tokens = Tokens(StillClock(), str(tmp_path / "key.pem"))
+def token(key: Any = KEY, algorithm: str = "ES256", kid: str = "", **claims: Any) -> str:
+    claims = {"username": "ann", "exp": NOW + HOUR, **claims}
+    return jwt.encode(claims, key, algorithm, {"kid": kid} if kid else {})
+
+
+def accepts(keys: IdentityProvider, given: str) -> bool:
+    try:
+        return keys.verify(given, NOW).user == "ann"
+    except Unauthenticated:
+        return False
+
+
+def test_without_the_setting_a_token_may_name_any_audience(tmp_path: Path) -> None:
+    keys = provider(tmp_path)
     for claims in ({}, {"aud": "quorate"}, {"aud": ["a", "b"]}, {"nbf": NOW}, {"nbf": NOW + 30}):
-        assert tokens.read(b"secret", token(key, **claims)) == ("ann", 0)
+        assert accepts(keys, token(**claims))
+
+
+def test_a_token_for_another_service_or_of_another_issuer_is_refused(tmp_path: Path) -> None:
+    keys = provider(tmp_path, jwt_audience="quorate", jwt_issuer="https://id")
+    for audience in ("quorate", ["wiki", "quorate"]):
+        assert accepts(keys, token(aud=audience, iss="https://id"))
+    for audience in ("wiki", "quorate-staging", [], None, {"quorate": 1}):
+        assert not accepts(keys, token(aud=audience, iss="https://id"))
+    for claims in ({}, {"iss": "https://id.example"}, {"iss": "https://"}):
+        assert not accepts(keys, token(aud="quorate", **claims))
 
 
 @pytest.mark.parametrize(
-    "claims", [{"exp": NOW - 1}, {"nbf": NOW + HOUR}, {"nbf": "later"}, {"username": 5}]
+    "claims",
+    [
+        *({"exp": each} for each in (NOW - 1, None, "never", float("inf"), float("nan"), 10**400)),
+        *({"nbf": each} for each in (NOW + HOUR, "later", float("nan"))),
+        {"username": 5},
+    ],
+    ids=lambda claims: f"{claims!r:.20}",
 )
 def test_a_token_counts_only_in_its_time(tmp_path: Path, claims: dict[str, Any]) -> None:
-    key = new_key(tmp_path / "key.pem")
-    tokens = Tokens(StillClock(), str(tmp_path / "key.pem"))
-    with pytest.raises(Unauthenticated):
-        tokens.read(b"secret", token(key, **claims))
+    assert not accepts(provider(tmp_path), token(**claims))
+
+
+def test_the_claim_that_names_the_user_is_a_setting(tmp_path: Path) -> None:
+    keys = provider(tmp_path, jwt_user_claim="email")
+    assert accepts(keys, token(username="root", email="ann"))
+    assert not accepts(keys, token())
+    assert not accepts(keys, token(email="ann", email_verified=False))
+
+
+def test_a_file_may_have_several_keys_and_certificates(tmp_path: Path) -> None:
+    issued = trustme.CA().issue_cert("id")
+    certified = load_pem_private_key(issued.private_key_pem.bytes(), None)
+    content = b"old key\n" + pem(KEY, OTHER) + issued.cert_chain_pems[0].bytes()
+    keys = provider(tmp_path, b"\xef\xbb\xbf" + content.replace(b"\n", b"\r\n"))
+    assert all(accepts(keys, token(each)) for each in (KEY, OTHER, certified))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_key_set_is_used_as_providers_publish_it(tmp_path: Path, encoding: str) -> None:
+    large, small = rsa.generate_private_key(65537, 2048), ed25519.Ed25519PrivateKey.generate()
+    published = [
+        jwk(large.public_key(), "RS256", kid="1", alg="RS256", use="sig"),
+        jwk(small.public_key(), "EdDSA", kid="2"),
+        jwk(KEY.public_key(), "ES256", kid="3", use="enc", alg="ECDH-ES"),
+        jwk(b"s" * 32, "HS256", kid="4"),
+    ]
+    keys = provider(tmp_path, json.dumps({"keys": published}).encode(encoding))
+    assert accepts(keys, token(large, "RS256", "1"))
+    assert accepts(keys, token(small, "EdDSA"))
+    assert not accepts(keys, token(large, "RS256", "2"))
+    assert not accepts(keys, token(large, "PS256", "1"))
+    assert not accepts(keys, token(KEY, "ES256", "3"))
+    assert not accepts(keys, token(b"s" * 32, "HS256", "4"))
+    assert not accepts(keys, token(None, "none"))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"<html>",
+        b"{}",
+        b'{"keys": [1]}',
+        b'{"keys": [{"kty": "RSA"}]}',
+        json.dumps({"keys": [jwk(KEY, "ES256")]}).encode(),
+        pem(KEY, OTHER)[:-40],
+    ],
+    ids=["a page", "no keys", "no key", "half a key", "a private key", "half a file"],
+)
+def test_a_file_that_is_not_all_keys_stops_the_start(tmp_path: Path, content: bytes) -> None:
+    with pytest.raises(ConfigurationError, match="jwt_key"):
+        provider(tmp_path, content)
 
 
 def test_a_new_key_of_the_provider_needs_no_restart(tmp_path: Path) -> None:
-    old = new_key(tmp_path / "key.pem")
-    tokens = Tokens(StillClock(), str(tmp_path / "key.pem"))
-    new = new_key(tmp_path / "key.pem")
-    assert tokens.read(b"secret", token(new)) == ("ann", 0)
-    with pytest.raises(Unauthenticated):
-        tokens.read(b"secret", token(old))
-    (tmp_path / "key.pem").write_text("half a file")
-    assert tokens.read(b"secret", token(new)) == ("ann", 0)
+    keys, path = provider(tmp_path), tmp_path / "keys"
+    before = path.stat()
+    path.write_bytes(pem(OTHER))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert accepts(keys, token(OTHER))
+    assert not accepts(keys, token(KEY))
+    path.write_text("half a file")
+    assert accepts(keys, token(OTHER))
+    path.unlink()
+    assert accepts(keys, token(OTHER))

@@ -229,8 +229,10 @@ def four_letters(address, word):
 class Connection:
     """One connection, with a new session or a resumed one. A request is `(op, *fields)`."""
 
-    def __init__(self, address, session, last_zxid=0, seconds=TIMEOUT_SECONDS):
+    def __init__(self, address, session, last_zxid=0, seconds=TIMEOUT_SECONDS, tls=None):
         self._socket = _connect(address, seconds)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname="127.0.0.1")
         self._input = self._socket.makefile("rb")
         self._xid = 0
         self._waiting = []

@@ -78,6 +78,7 @@ CHANGES: Final = (
     *(SwitchAccounts, ChangeUser, ChangeRole, GrantPermission, RevokePermission),
     *(DropDatabase, DropMap, DeleteTopic),
 )
+_OF_ROLES: Final = {"password": "change password", "grant": "grant role", "revoke": "revoke role"}
 
 Control: TypeAlias = Callable[[str, str], str]
 """Does something to a node of `quorate dev`, by its action and the node's name."""
@@ -427,8 +428,13 @@ def _change_in(call: Call) -> dict[str, str] | None:
     if not is_top and not isinstance(call, CHANGES):
         return None
     names = (getattr(call, each, "") for each in ("user", "name", "database", "path"))
+    action = action_of(call)
+    if isinstance(call, ChangeUser | ChangeRole):
+        action = _OF_ROLES.get(call.action) or action.replace("change", call.action)
+    elif isinstance(call, SwitchAccounts):
+        action = "enable accounts" if call.on else "disable accounts"
     return {
-        "action": action_of(call).replace("change", getattr(call, "action", "change")),
+        "action": action,
         "name": next(filter(None, names), ""),
         "role": getattr(call, "role", ""),
     }

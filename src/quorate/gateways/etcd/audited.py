@@ -33,7 +33,7 @@ _ACTIONS: Final = {
 def record_answer(call: Call, user: str, method: str, request: Any) -> None:
     """Write what there is to say about a call that has succeeded."""
     if method == _LOG_IN:
-        Origin("etcd", call.peer.address, request.name).record("login", by="password")
+        Origin("etcd", call.peer.address).record_visit(request.name, by="password")
     elif user:
         Origin("etcd", call.peer.address).record_visit(user)
     if (action := _ACTIONS.get(method)) is not None:

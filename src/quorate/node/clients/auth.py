@@ -160,7 +160,11 @@ class ClientAuthenticator:
         """
         if not self._machine.accounts.enabled or isinstance(request, _OPEN):
             return
-        if connection not in self._known and (name := self._certified_name(connection)):
+        if (
+            connection not in self._known
+            and (account := self.principal(connection)) is not ANONYMOUS
+        ):
+            name = account.name
             self._log_in(connection, name, lambda: self._logins.begin(name, "certificate"))
         try:
             rights = self.rights(connection)

@@ -114,7 +114,7 @@ class Origin:
     def record_visit(self, user: str, **details: str) -> None:
         """Write the login of a client that logs in with each request, once in a while."""
         self.user, now = user, time.monotonic()
-        visit = self.port, _host_in(self.address), user, *details.values()
+        visit = self.port, _host_in(self.address), user, details.get("access_key", "")
         if now >= _visits.get(visit, now):
             _visits.pop(visit, None)
             _visits[visit] = now + VISIT_SECONDS
