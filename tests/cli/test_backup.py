@@ -86,3 +86,66 @@ def test_a_save_whose_keep_fails_exits_with_1(run: Callable[..., Done]) -> None:
     assert (done.code, "--keep failed" in done.error) == (1, True)
     manifest.unlink()
     assert run("backup", "save", "place", "--keep", "1").code == 0
+
+
+@pytest.fixture(autouse=True)
+def _cheap_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.runtime.disk.encryption.SCRYPT_COST", 2)
+
+
+def test_every_backup_command_takes_a_key(
+    run: Callable[..., Done], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("key").write_text("first\n")
+    Path("new-key").write_text("second\n")
+    saved = json.loads(run("backup", "save", "place", "--key-file", "key", "--json").out)
+    assert "is encrypted" in run("backup", "save", "place").error
+    monkeypatch.setenv("QUORATE_BACKUP_KEY_FILE", "key")
+    assert saved["id"] in run("backup", "list", "place").out
+    assert run("backup", "change-key", "place", "--new-key-file", "new-key").code == 0
+    assert "wrong key" in run("backup", "verify", "place").error
+    monkeypatch.setenv("QUORATE_BACKUP_PASSPHRASE", "second")
+    assert "unset one" in run("backup", "verify", "place").error
+    monkeypatch.delenv("QUORATE_BACKUP_KEY_FILE")
+    assert "restored everything" in run("backup", "restore", "place", "--url", "file:new").out
+    assert run("kv", "get", "app/key", "--url", "file:new").out == "value\n"
+
+
+def test_a_key_that_did_not_arrive_saves_nothing(
+    run: Callable[..., Done], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("empty").write_text("\n")
+    for option in ("--key-file=empty", "--key-file=missing", "--key-file=", "--ask-passphrase"):
+        assert run("backup", "save", "place", option).code == 2
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("getpass.getpass", lambda question: question)
+    assert "passphrases differ" in run("backup", "save", "place", "--ask-passphrase").error
+    monkeypatch.setenv("QUORATE_BACKUP_PASSPHRASE", "")
+    assert "is empty" in run("backup", "save", "place").error
+    assert not Path("place").exists()
+
+
+def test_snapshots_and_maps_are_encrypted_too(run: Callable[..., Done]) -> None:
+    Path("key").write_text("right")
+    Path("other").write_text("wrong")
+    key, member = "--key-file=key", ("--name=a", "--data-dir=a", "--peers=a=127.0.0.1:7601")
+    assert run("snapshot", "save", "plain").code == 0
+    assert run("snapshot", "save", "store", key).code == 0
+    assert run("map", "save", "users", "map", key).code == 0
+    whole = Path("store").read_bytes()
+    assert b"app/key" in Path("plain").read_bytes()
+    assert b"app/key" not in whole
+    assert b"users" not in Path("map").read_bytes()
+
+    assert "is not encrypted" in run("snapshot", "status", "plain", key).error
+    assert "wrong key" in run("snapshot", "status", "store", "--key-file=other").error
+    assert "wrong key" in run("map", "save", "mistyped", "map", "--key-file=other").error
+    for command in ("status", "save"):
+        assert "is encrypted" in run("snapshot", command, "store").error
+    Path("changed").write_bytes(whole[:200] + bytes([whole[200] ^ 1]) + whole[201:])
+    assert "is damaged" in run("snapshot", "restore", "changed", *member, key).error
+    assert not Path("a").exists()
+
+    assert run("snapshot", "restore", "store", *member, key).code == 0
+    assert run("map", "restore", "map", "--map", "again", key).code == 0
+    assert run("map", "get", "again", "ann").out == "1\n"

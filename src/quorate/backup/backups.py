@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing
 from typing import Any, TypeAlias
 
 from quorate.backup.cluster import Cluster
+from quorate.backup.encrypted_place import change_passphrase, unlock
 from quorate.backup.manifest import BackupInfo
 from quorate.backup.part import Selection
 from quorate.backup.places import open_place
@@ -32,16 +33,24 @@ class Backups:
     """The backups in one location. A `backup` argument is a backup's id, or a prefix of it.
 
     `on_progress` is called with the name of a step, the bytes done so far, and the total (0 if
-    unknown). All methods raise StorageFailed or ConfigurationError if the location can't be used.
+    unknown). All methods raise StorageFailed or ConfigurationError if the location can't be used,
+    and ConfigurationError if its passphrase is wrong or missing, or it has plain backups and a
+    passphrase was given.
     """
 
     def __init__(
-        self, place: str, options: Mapping[str, Any], ports: Ports, cluster: Callable[[], Cluster]
+        self,
+        place: str,
+        options: Mapping[str, Any],
+        ports: Ports,
+        cluster: Callable[[], Cluster],
+        passphrase: str | bytes | None = None,
     ) -> None:
         self._place = place
         self._options = options
         self._ports = ports
         self._cluster = cluster
+        self._passphrase = passphrase
 
     async def save(
         self,
@@ -61,7 +70,7 @@ class Backups:
         if keep is not None and keep < 1:
             raise InvalidRequest(f"you must keep at least 1 backup, not {keep}")
         report = _report_to(on_progress)
-        async with self._repository() as repository:
+        async with self._repository(saves=True) as repository:
             save = Save(self._cluster(), repository, report)
             info = await save.run(keep=keep, full=full)
         if info.missing and not partial:
@@ -101,6 +110,16 @@ class Backups:
                 f"the backup {info.id} is incomplete or damaged: {'; '.join(faults)}"
             )
         return info
+
+    async def change_passphrase(self, new: str | bytes) -> None:
+        """Replace the passphrase of all backups in an encrypted location. This needs no cluster.
+
+        The data keeps its master key. If that may have leaked, save to a new location instead.
+        """
+        with closing(self._ports.background("quorate-backup")) as thread:
+            place = await thread.run(open_place, self._place, self._options)
+            await thread.run(change_passphrase, place, self._passphrase, new)
+        self._passphrase = new
 
     async def restore(
         self,
@@ -241,10 +260,11 @@ class Backups:
             return await restore.one(backup, part, selection)
 
     @asynccontextmanager
-    async def _repository(self) -> AsyncIterator[Repository]:
+    async def _repository(self, *, saves: bool = False) -> AsyncIterator[Repository]:
         # Some file systems connect when they are made.
         with closing(self._ports.background("quorate-backup")) as thread:
-            place = await thread.run(open_place, self._place, self._options)
+            opened = await thread.run(open_place, self._place, self._options)
+            place = await thread.run(lambda: unlock(opened, self._passphrase, saves=saves))
             yield Repository(place, thread, self._ports)
 
 

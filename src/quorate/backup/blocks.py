@@ -1,4 +1,4 @@
-"""Writes and reads blocks, which are known by their SHA-256, and lie side by side in packs.
+"""Writes and reads blocks, which are known by their digests, and lie side by side in packs.
 
 A backup writes only the blocks that the one before it lacks. A block may also have a source: a name
 for bytes that never change. Then it is found without reading these bytes again.
@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Container, Iterator
-from hashlib import sha256
 from itertools import islice
 from typing import Final
 
@@ -119,10 +118,13 @@ class BlockReader:
             # A reader that jumps, as among the blocks of many nights, would waste a long read.
             follows = any(each[0] == pack and each[1] <= first for each in self._reads)
             end = max(last, first + READ_BYTES) if follows else last
-            read = pack, first, self._place.read(PACKS, pack, first, end)
+            try:
+                read = pack, first, self._place.read(PACKS, pack, first, end)
+            except SnapshotDamaged:  # perhaps only behind this block
+                read = pack, first, self._place.read(PACKS, pack, first, last)
             self._reads.append(read)
         block = read[2][first - read[1] : last - read[1]]
-        if sha256(block).digest() != location.digest:
+        if self._place.digest(block) != location.digest:
             state = "damaged" if len(block) == location.size else "missing or truncated"
             raise SnapshotDamaged(f"{self._place.shown}/{PACKS}/{pack} is {state}")
         return block
@@ -170,8 +172,8 @@ class BlockWriter:
 
     async def put(self, block: Buffer, source: bytes = b"") -> bytes:
         """Add a block to the backup, and return its digest."""
-        is_large = len(block) >= THREAD_BYTES
-        digest = await self._hashing.run(_digest, block) if is_large else _digest(block)
+        is_large, digest_of = len(block) >= THREAD_BYTES, self._place.digest
+        digest = await self._hashing.run(digest_of, block) if is_large else digest_of(block)
         location = self._index.find(digest) or self._find_earlier(digest)
         if location is None or location.pack in self._sparse:
             location = self._append(digest, block, lasts=bool(source))
@@ -208,7 +210,7 @@ class BlockWriter:
         entries = self._index.entries()
         while some := list(islice(entries, INDEX_ROWS)):
             page = msgspec.msgpack.encode(some)
-            index.append(self._append(_digest(page), page, lasts=False))
+            index.append(self._append(self._place.digest(page), page, lasts=False))
             await self._wait(PACKS_AHEAD)
         for lasts in list(self._open):
             self._send(lasts=lasts)
@@ -219,7 +221,7 @@ class BlockWriter:
             items, index, {**dict(sorted(reused.items())), **self.written}, incomplete
         )
         encoded = msgspec.msgpack.encode(catalogue)
-        location = self._append(_digest(encoded), encoded, lasts=False)
+        location = self._append(self._place.digest(encoded), encoded, lasts=False)
         for lasts in list(self._open):
             self._send(lasts=lasts)
         await self._wait(0)
@@ -267,7 +269,3 @@ class BlockWriter:
                 raise error
             if self._on_the_way and self._on_the_way[0] is first:
                 self._on_the_way.popleft()
-
-
-def _digest(block: Buffer) -> bytes:
-    return sha256(block).digest()

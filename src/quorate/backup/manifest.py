@@ -70,7 +70,7 @@ class Location(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Where a block is."""
 
     digest: bytes
-    """The SHA-256 of its bytes."""
+    """The SHA-256 of its bytes, or their HMAC in an encrypted place."""
     pack: str
     offset: int
     size: int

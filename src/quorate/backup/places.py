@@ -6,11 +6,12 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, StorageFailed
+from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, StorageError, StorageFailed
 from quorate.platforms import file_names, files, syncs
 from quorate.runtime.ports import NO_SPACE
 from quorate.store.credentials import without_password
@@ -29,12 +30,16 @@ UNFINISHED: Final = ".unfinished"
 class Place(ABC):
     """Folders with files that are written once. Methods raise DiskFull and StorageFailed."""
 
-    is_local: ClassVar[bool] = False
+    is_local: bool = False
     """Whether a failed read speaks of the file. In a network, it may be a passing outage."""
 
     def __init__(self, address: str) -> None:
         self._address = address
         self.shown: str = without_password(address)
+
+    def digest(self, block: Buffer) -> bytes:
+        """Return the name of a block in this place."""
+        return sha256(block).digest()
 
     def write(self, folder: str, name: str, parts: Sequence[Buffer]) -> None:
         """Write a whole file durably."""
@@ -74,6 +79,8 @@ class Place(ABC):
     def _explaining(self, what: str) -> Iterator[None]:
         try:
             yield
+        except StorageError:
+            raise
         except Exception as error:  # each file system has its own errors
             if isinstance(error, OSError) and error.errno in NO_SPACE:
                 raise DiskFull(f"no space left in {self.shown}: free some space there") from error
@@ -155,7 +162,9 @@ class RemoteDirectory(Place):
 
     def _sizes(self, folder: str) -> dict[str, int]:
         self._system.invalidate_cache()
-        found = self._call("ls", LISTING_BYTES if folder == "packs" else 0, folder, detail=True)
+        found = self._call(
+            "ls", LISTING_BYTES if folder.endswith("packs") else 0, folder, detail=True
+        )
         return {
             each["name"].rpartition("/")[2]: each["size"]
             for each in found

@@ -355,7 +355,9 @@ class Repository:
         for name in filter(
             re.compile(_ID).fullmatch, await self.thread.run(self.place.sizes, RUNNING)
         ):
-            seen = await self.thread.run(self.place.read, RUNNING, name)
+            seen = b""
+            with suppress(SnapshotDamaged):
+                seen = await self.thread.run(self.place.read, RUNNING, name)
             seen_ms = int(seen) if seen.isdigit() else _time_ms(name)
             if seen_ms > time.stamp_ms + SILENT_MS:
                 # A wrong clock wrote it. Its silence counts from now, or it would never end.

@@ -1,7 +1,7 @@
 """Save, check and restore backups of keys, users, maps, databases, files, topics and znodes.
 
 PLACE is a directory, or an fsspec URL such as s3://bucket/prefix. It can hold many backups, which
-share unchanged blocks.
+share unchanged blocks. If the first is saved with a key file or a passphrase, all are encrypted.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from quorate.cli.options import (
     add_json,
     new_parser,
 )
+from quorate.cli.passphrases import add_key, ask, passphrase_of, read_key_file
 from quorate.cli.progress_bars import progress_bars
 from quorate.client.async_client import AsyncClient
 from quorate.errors import ConfigurationError, InvalidRequest
@@ -95,9 +96,19 @@ def build_parser() -> argparse.ArgumentParser:
         "quorate backup restore /backups/quorate --database shop --as shop-of-monday",
     )
     _add_selections(restore)
-    for command in (save, listing, verify, restore):
+    change = add_command(
+        commands,
+        "change-key",
+        "replace the key or passphrase of all backups in an encrypted place",
+        example="quorate backup change-key /backups/quorate --key-file old --new-key-file new",
+    )
+    change.add_argument(
+        "--new-key-file", metavar="FILE", help="the new key or passphrase (default: prompt for it)"
+    )
+    for command in (save, listing, verify, restore, change):
         command.add_argument("place", metavar="PLACE")
-        (add_json if command is listing else add_connection)(command)
+        add_key(command)
+        (add_json if command in (listing, change) else add_connection)(command)
     for command in (save, restore):
         add_files(command)
     for command in (verify, restore):
@@ -138,11 +149,12 @@ def _add_selections(restore: argparse.ArgumentParser) -> None:
 def run(arguments: list[str]) -> int:
     """Run one `quorate backup` command."""
     parsed = build_parser().parse_args(arguments)
+    parsed.passphrase = passphrase_of(parsed)
     if parsed.command == "verify" and _names_cluster(parsed):
         parsed.files_url = parsed.maps_url = ""
         with suppress(ConfigurationError):  # such as a certificate that this user can't read
-            return with_client(parsed, lambda client: _verify(client.backups(parsed.place), parsed))
-    if parsed.command in ("list", "verify"):
+            return with_client(parsed, lambda client: _verify(_backups(client, parsed), parsed))
+    if parsed.command in ("list", "verify", "change-key"):
         return asyncio.run(_without_cluster(parsed))
     if url := os.environ.get("QUORATE_FILES") if parsed.files_url is None else parsed.files_url:
         # A backup job may only be allowed to read objects, and a restore can't delete any yet.
@@ -150,7 +162,11 @@ def run(arguments: list[str]) -> int:
     if parsed.command == "save" and not parsed.place.endswith("/"):
         check_ending(parsed.place, "a directory (end its name with / if you want that)")
     body = _save if parsed.command == "save" else _restore
-    return with_client(parsed, lambda client: body(client.backups(parsed.place), parsed))
+    return with_client(parsed, lambda client: body(_backups(client, parsed), parsed))
+
+
+def _backups(client: AsyncClient, arguments: argparse.Namespace) -> Backups:
+    return client.backups(arguments.place, passphrase=arguments.passphrase)
 
 
 def _names_cluster(arguments: argparse.Namespace) -> bool:
@@ -160,8 +176,18 @@ def _names_cluster(arguments: argparse.Namespace) -> bool:
 
 async def _without_cluster(arguments: argparse.Namespace) -> int:
     async with AsyncClient("memory:", files="", maps="") as client:
-        body = _list if arguments.command == "list" else _verify
-        return await body(client.backups(arguments.place), arguments)
+        body = {"list": _list, "verify": _verify, "change-key": _change_key}[arguments.command]
+        return await body(_backups(client, arguments), arguments)
+
+
+async def _change_key(backups: Backups, arguments: argparse.Namespace) -> int:
+    file = arguments.new_key_file
+    new = ask("new passphrase", twice=True) if file is None else read_key_file(file)
+    await backups.change_passphrase(new)
+    print(
+        json.dumps({"changed": True}) if arguments.json else "only the new key opens these backups"
+    )
+    return 0
 
 
 async def _save(backups: Backups, arguments: argparse.Namespace) -> int:

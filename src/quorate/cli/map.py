@@ -16,6 +16,7 @@ from rich.progress import Progress, TextColumn
 
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_command, add_commands, add_connection, add_maps, new_parser
+from quorate.cli.passphrases import add_key, passphrase_of
 from quorate.cli.sql_output import json_field
 from quorate.client.async_client import AsyncClient
 from quorate.dht.client.backup import check_fits, read_about, restore_map, save_map
@@ -180,6 +181,8 @@ def _add_backups(commands: Any) -> None:
     restore.add_argument("file")
     restore.add_argument("--map", default="", metavar="NAME", help="restore into another map")
     _add_places(restore)
+    for command in (save, restore):
+        add_key(command)
 
 
 def run(arguments: list[str]) -> int:
@@ -369,6 +372,7 @@ async def _save(client: AsyncClient, arguments: argparse.Namespace) -> int:
         arguments.file,
         files=ports.files,
         clock=ports.clock,
+        passphrase=passphrase_of(arguments),
     )
     code = await _count(saved, arguments, f"saved to {arguments.file}")
     if client.maps.capabilities.nodes:
@@ -381,12 +385,15 @@ async def _save(client: AsyncClient, arguments: argparse.Namespace) -> int:
 
 
 async def _restore(client: AsyncClient, arguments: argparse.Namespace) -> int:
-    about = await asyncio.to_thread(read_about, arguments.file)
+    file, passphrase = arguments.file, passphrase_of(arguments)
+    about = await asyncio.to_thread(read_about, file, passphrase)
     name = arguments.map or about.name
     encoded_keys = client.maps.key_client(about.kind)
     has_idle = client.maps.capabilities.max_idle
-    await asyncio.to_thread(check_fits, arguments.file, name, about.kind, max_idle=has_idle)
-    restored = restore_map(encoded_keys, name, arguments.file, store=client.store)
+    await asyncio.to_thread(
+        check_fits, file, name, about.kind, max_idle=has_idle, passphrase=passphrase
+    )
+    restored = restore_map(encoded_keys, name, file, store=client.store, passphrase=passphrase)
     return await _count(restored, arguments, f"restored to {name}")
 
 

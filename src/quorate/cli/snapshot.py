@@ -19,6 +19,7 @@ from rich.progress import FileSizeColumn, Progress, TextColumn, TransferSpeedCol
 
 from quorate.cli.connection import cluster_store, with_client
 from quorate.cli.options import add_command, add_commands, add_connection, add_json, new_parser
+from quorate.cli.passphrases import add_key, passphrase_of
 from quorate.client.async_client import AsyncClient
 from quorate.hosting.host import STORE_GROUP
 from quorate.platforms.support import need_unix
@@ -82,12 +83,15 @@ def build_parser() -> argparse.ArgumentParser:
         "--token", default="quorate", help="a name that tells apart clusters with the same members"
     )
     add_json(again)
+    for command in (save, status, again):
+        add_key(command)
     return parser
 
 
 def run(arguments: list[str]) -> int:
     """Run one `quorate snapshot` command."""
     parsed = build_parser().parse_args(arguments)
+    parsed.passphrase = passphrase_of(parsed)
     if parsed.command == "save":
         check_ending(parsed.file, "a snapshot")
         return with_client(parsed, lambda client: _save(client, parsed))
@@ -98,7 +102,7 @@ async def _save(client: AsyncClient, arguments: argparse.Namespace) -> int:
     stream = cluster_store(client, "snapshots").save_snapshot()
     start = await stream.begin()
     meta = SnapshotMeta(STORE_GROUP, start.index, start.term, start.configuration)
-    with BackupFile(RealFiles(), arguments.file, meta) as file:
+    with BackupFile(RealFiles(), arguments.file, meta, arguments.passphrase) as file:
         with _progress() as progress:
             task = progress.add_task(f"saving {Path(arguments.file).name}", total=None)
             # Written before the next part is read, so that nothing piles up in memory.
@@ -130,7 +134,7 @@ def _progress() -> Iterator[Progress]:
 def _status(arguments: argparse.Namespace) -> int:
     from quorate.node.recovery import load_backup
 
-    meta, machine = load_backup(arguments.file)
+    meta, machine = load_backup(arguments.file, arguments.passphrase)
     members = decode_configuration(meta.configuration).members
     keys = len(machine.history.live)
     _print_result(
@@ -169,7 +173,9 @@ def _restore(arguments: argparse.Namespace) -> int:
         token=arguments.token,
     )
     with keeping_owner(arguments.data_dir):
-        identity = restore(RealFiles(), RealRandomness(), config, arguments.file)
+        identity = restore(
+            RealFiles(), RealRandomness(), config, arguments.file, arguments.passphrase
+        )
     address = next(each.address for each in config.members if each.name == config.name)
     _print_result(
         arguments,

@@ -571,9 +571,16 @@ class AsyncClient:
         return self._znodes
 
     def backups(
-        self, place: str | PathLike[str], *, storage_options: Mapping[str, Any] | None = None
+        self,
+        place: str | PathLike[str],
+        *,
+        storage_options: Mapping[str, Any] | None = None,
+        passphrase: str | bytes | None = None,
     ) -> lazy.Backups:
-        """Return the backups in a directory, or at an fsspec URL with `storage_options`."""
+        """Return the backups in a directory, or at an fsspec URL with `storage_options`.
+
+        With a `passphrase`, which may be a random key, they are encrypted.
+        """
         from quorate.client._backup_parts import cluster_of
 
         self._process.check()
@@ -587,7 +594,7 @@ class AsyncClient:
         cluster = partial(cluster_of, self, *parts, partial(other_store, options=self._options))
         from quorate.backup.backups import Backups
 
-        return Backups(os.fspath(place), storage_options or {}, self._ports, cluster)
+        return Backups(os.fspath(place), storage_options or {}, self._ports, cluster, passphrase)
 
     def _chunk_router(self) -> ChunkRouter:
         if self._scheme == "memory":

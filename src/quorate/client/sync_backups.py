@@ -17,7 +17,9 @@ class SyncBackups:
     """The backups in one location. A `backup` argument is a backup's id, or a prefix of it.
 
     `on_progress` is called with the name of a step, the bytes done so far, and the total (0 if
-    unknown). All methods raise StorageFailed or ConfigurationError if the location can't be used.
+    unknown). All methods raise StorageFailed or ConfigurationError if the location can't be used,
+    and ConfigurationError if its passphrase is wrong or missing, or it has plain backups and a
+    passphrase was given.
     """
 
     def __init__(self, portal: Portal, wrapped: Backups) -> None:
@@ -58,6 +60,13 @@ class SyncBackups:
         such backup. The health of the client's cluster stops counting a damaged backup.
         """
         return self._portal.call(lambda: self._wrapped.verify(backup, on_progress=on_progress))
+
+    def change_passphrase(self, new: str | bytes) -> None:
+        """Replace the passphrase of all backups in an encrypted location. This needs no cluster.
+
+        The data keeps its master key. If that may have leaked, save to a new location instead.
+        """
+        self._portal.call(lambda: self._wrapped.change_passphrase(new))
 
     def restore(
         self,

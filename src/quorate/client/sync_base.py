@@ -637,14 +637,25 @@ class ClientBase:
         return sync_znodes.SyncZnodes(self._portal, self._wrapped.znodes)
 
     def backups(
-        self, place: str | PathLike[str], *, storage_options: Mapping[str, Any] | None = None
+        self,
+        place: str | PathLike[str],
+        *,
+        storage_options: Mapping[str, Any] | None = None,
+        passphrase: str | bytes | None = None,
     ) -> lazy.SyncBackups:
-        """Return the backups in a directory, or at an fsspec URL with `storage_options`."""
+        """Return the backups in a directory, or at an fsspec URL with `storage_options`.
+
+        With a `passphrase`, which may be a random key, they are encrypted.
+        """
         from quorate.client import sync_backups
 
         return sync_backups.SyncBackups(
             self._portal,
-            self._portal.run(lambda: self._wrapped.backups(place, storage_options=storage_options)),
+            self._portal.run(
+                lambda: self._wrapped.backups(
+                    place, storage_options=storage_options, passphrase=passphrase
+                )
+            ),
         )
 
     def close(self) -> None:

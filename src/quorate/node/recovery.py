@@ -178,18 +178,24 @@ def _check_whole(
     )
 
 
-def load_backup(path: str) -> tuple[SnapshotMeta, KeyValueMachine]:
+def load_backup(path: str, passphrase: bytes | None = None) -> tuple[SnapshotMeta, KeyValueMachine]:
     """Verify a backup's checksums. Return its metadata, and a machine with its state.
 
     Raises SnapshotDamaged, ConfigurationError.
     """
-    meta = verify_file(path)
+    meta = verify_file(path, passphrase)
     machine = KeyValueMachine(Limits())
-    machine.restore(chunks_of(path))
+    machine.restore(chunks_of(path, passphrase))
     return meta, machine
 
 
-def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str) -> Identity:
+def restore(
+    files: Files,
+    randomness: Randomness,
+    config: NodeConfig,
+    path: str,
+    passphrase: bytes | None = None,
+) -> Identity:
     """Create the data directory of the member in `config` from a backup.
 
     Raises ConfigurationError if the directory isn't empty, SnapshotDamaged, DiskFull and
@@ -198,7 +204,7 @@ def restore(files: Files, randomness: Randomness, config: NodeConfig, path: str)
     identity = first_identity(config)
     directory = config.data_dir
     _check_empty(files, directory)
-    meta, machine = load_backup(path)
+    meta, machine = load_backup(path, passphrase)
     lost = _skipped_revisions(machine)
     cluster_id = _new_cluster_id(config, meta)
     registers = {RESTORED: b"%d" % machine.time_ms} if machine.time_ms else {}

@@ -16,6 +16,7 @@ from quorate.dht.keys import KEY_BYTES_MAX, KINDS, key_of, map_prefix
 from quorate.dht.requests import Page
 from quorate.errors import InvalidRequest, LimitExceeded, QuorateError, UnsupportedByEngine
 from quorate.runtime.disk.backup_file import BackupFile, chunks_of, verify_file
+from quorate.runtime.disk.encryption import KeyRefusedError
 from quorate.runtime.disk.snapshots import SnapshotMeta
 from quorate.runtime.ports import Clock, Files
 from quorate.store.clock import store_time
@@ -45,7 +46,13 @@ _decode_map = msgspec.msgpack.Decoder(SavedMap).decode
 
 
 async def save_map(
-    encoded_keys: EncodedKeyClient, name: str, path: str, *, files: Files, clock: Clock
+    encoded_keys: EncodedKeyClient,
+    name: str,
+    path: str,
+    *,
+    files: Files,
+    clock: Clock,
+    passphrase: bytes | None = None,
 ) -> AsyncGenerator[int, None]:
     """Write a map to a file; yields the number of entries so far. Raises StorageError.
 
@@ -54,7 +61,7 @@ async def save_map(
     prefix = map_prefix(name, encoded_keys.kind)
     about = _encode(SavedMap(name, encoded_keys.kind, clock.wall() // MILLISECOND))
     count = 0
-    with BackupFile(files, path, SnapshotMeta(GROUP, 0, 0, about)) as file:
+    with BackupFile(files, path, SnapshotMeta(GROUP, 0, 0, about), passphrase) as file:
         async for pages in encoded_keys.pages(prefix, None):
             for page in pages:
                 rows = rows_of(page, len(prefix))
@@ -63,42 +70,42 @@ async def save_map(
                     count += len(rows)
             yield count
         if not count:
-            _keep_other_backup(path, name, encoded_keys.kind)
+            _keep_other_backup(path, name, encoded_keys.kind, passphrase)
         file.commit()
 
 
-def _keep_other_backup(path: str, name: str, kind: bytes) -> None:
+def _keep_other_backup(path: str, name: str, kind: bytes, passphrase: bytes | None) -> None:
     """Raise InvalidRequest if a file has entries or another map: the name may be mistyped."""
     try:
-        before = read_about(path)
+        before = read_about(path, passphrase)
+    except KeyRefusedError:
+        raise
     except (QuorateError, OSError):
         return
-    if (before.name, before.kind) != (name, kind) or _has_entries(path):
+    if (before.name, before.kind) != (name, kind) or any(chunks_of(path, passphrase)):
         raise InvalidRequest(
             f"there is no {KINDS[kind]} map {name!r}, and {path} has a backup of the "
             f"{KINDS[before.kind]} map {before.name!r}, which was kept: see quorate map list"
         )
 
 
-def _has_entries(path: str) -> bool:
-    return next(chunks_of(path), None) is not None
-
-
-def read_about(path: str) -> SavedMap:
+def read_about(path: str, passphrase: bytes | None = None) -> SavedMap:
     """Verify a whole file, and return which map it has. Raises SnapshotDamaged, InvalidRequest."""
-    meta = verify_file(path)
+    meta = verify_file(path, passphrase)
     if meta.group != GROUP:
         raise InvalidRequest(f"{path} contains a store, not a map: use quorate snapshot restore")
     return _decode_map(meta.configuration)
 
 
-def check_fits(path: str, name: str, kind: bytes, *, max_idle: bool) -> None:
+def check_fits(
+    path: str, name: str, kind: bytes, *, max_idle: bool, passphrase: bytes | None = None
+) -> None:
     """Raise the error that an entry of a file would cause halfway through its restore.
 
     `max_idle` is whether the engine offers that.
     """
     prefix = map_prefix(name, kind)
-    for chunk in chunks_of(path):
+    for chunk in chunks_of(path, passphrase):
         for key, _, _, idle_ms in decode_rows(chunk):
             if len(prefix) + len(key) > KEY_BYTES_MAX:
                 raise LimitExceeded(
@@ -113,7 +120,12 @@ def check_fits(path: str, name: str, kind: bytes, *, max_idle: bool) -> None:
 
 
 async def restore_map(
-    encoded_keys: EncodedKeyClient, name: str, path: str, *, store: Store
+    encoded_keys: EncodedKeyClient,
+    name: str,
+    path: str,
+    *,
+    store: Store,
+    passphrase: bytes | None = None,
 ) -> AsyncGenerator[int, None]:
     """Write the entries of a file into a map; yields the number of entries so far.
 
@@ -122,7 +134,7 @@ async def restore_map(
     """
     prefix = map_prefix(name, encoded_keys.kind)
     count = 0
-    for chunk in chunks_of(path):
+    for chunk in chunks_of(path, passphrase):
         rows = decode_rows(chunk)
         for start in range(0, len(rows), AT_ONCE):
             part = rows[start : start + AT_ONCE]
