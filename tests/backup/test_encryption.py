@@ -177,7 +177,7 @@ def test_a_changed_or_replaced_file_is_found_and_restores_nothing(
             shutil.rmtree(place, ignore_errors=True)
             shutil.copytree(tmp_path / "place", place)
             (place / "encrypted" / folder / path.name).write_bytes(wrong)
-            with pytest.raises((SnapshotDamaged, InvalidRequest), match="damaged|can't be|trunc"):
+            with pytest.raises((SnapshotDamaged, InvalidRequest), match=r"damaged|can't be|trunc"):
                 backups.restore_prefix("app/", to="again/", backup=last)
             with pytest.raises((SnapshotDamaged, ConfigurationError), match="damaged"):
                 backups.verify(last)
@@ -214,13 +214,16 @@ def test_a_place_that_lost_its_key_gets_no_new_one(client: Client, tmp_path: Pat
 def test_an_earlier_release_refuses_the_place_and_leaves_it_alone(tmp_path: Path) -> None:
     environment = os.environ | {"PYTHONPATH": source_of(WITH_ENGINES, tmp_path / "earlier")}
     before = files_in(tmp_path / "place")
-    for words in (("save", "--keep", "1"), ("restore",)):
-        command = [sys.executable, "-m", "quorate", "backup", *words, "place", "--url", "file:old"]
-        done = subprocess.run(
+
+    def earlier(*words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "quorate", *words, "--url", "file:old"]
+        return subprocess.run(
             command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
         )
-        assert done.returncode
-    assert "use a newer release" in done.stderr
+
+    assert earlier("kv", "put", "key", "value").returncode == 0
+    assert "year 10000" in earlier("backup", "save", "place", "--keep", "1").stderr
+    assert "use a newer release" in earlier("backup", "restore", "place").stderr
     assert files_in(tmp_path / "place") == before
 
 

@@ -271,13 +271,15 @@ async def create_tables(client: AsyncClient) -> None:
     await client.files.write("d/n", b"0")
 
 
-async def restored_numbers(cluster: Cluster, place: Path, backup: str | None) -> set[int]:
+async def restored_numbers(
+    cluster: Cluster, place: Path, backup: str | None, login: Credentials | None = None
+) -> set[int]:
     """Restore a backup, end its transactions, and return which transfers the data has."""
 
     async def have_ended() -> bool:
         return not (await client.kv.range(prefix="quorate.transactions/open/")).items
 
-    async with cluster.client() as client:
+    async with cluster.client(login=login) as client:
         await client.backups(place).restore(backup, handover=True)
         worker = asyncio.ensure_future(client.transactions.work())
         await until(have_ended)

@@ -43,15 +43,18 @@ class Cluster:
             return self.url
         return "quorate://" + ",".join(x.address for x in (await self.store.members()).members)
 
-    async def interrupted_restore(self) -> str:
-        """Return the backup whose restore has not ended, or "". Only root may ask."""
+    async def interrupted_restore(self, *, saves: bool = False) -> str:
+        """Return the backup whose restore has not ended, or "". Raises PermissionDenied."""
         with suppress(PermissionDenied):
             # First, since it logs in if accounts were turned on after the client had connected.
             found = await self.store.get(backup_keys.RESTORING)
-            if (await self.store.accounts.list()).complete:
+            own = await self.store.accounts.list()
+            may_save = any(each.saves_backups for role in own.roles for each in role.permissions)
+            if own.complete or (saves and may_save):
                 return "" if found is None else found.value.decode(errors="replace")
         raise PermissionDenied(
             "a backup includes all data, so you must log in as a user with the root role"
+            + (", or with a role from `quorate role add NAME --for-backups`" if saves else "")
         )
 
     async def discount_damaged(self, infos: Sequence[BackupInfo]) -> None:

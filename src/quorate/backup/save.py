@@ -70,7 +70,7 @@ class Save:
 
     async def run(self, *, keep: int | None, full: bool) -> BackupInfo:
         """Save the backup, and remove old ones."""
-        if restoring := await self._cluster.interrupted_restore():
+        if restoring := await self._cluster.interrupted_restore(saves=True):
             raise InvalidRequest(f"the restore of {restoring} has not finished: run it again first")
         ownership = await current_ownership(self._store)
         if ownership.is_unfinished:

@@ -21,7 +21,7 @@ KINDS: Final = {
 COMMANDS = {
     "list": ("list the roles", "quorate role list"),
     "get": ("show what a role allows", "quorate role get reader"),
-    "add": ("add a role without permissions", "quorate role add reader"),
+    "add": ("add a role", "quorate role add reader\nquorate role add backup --for-backups"),
     "delete": ("delete a role, and revoke it from all users", "quorate role delete reader"),
     "grant": (
         "let a role read or write keys, a top directory, or transactions",
@@ -46,6 +46,12 @@ def build_parser() -> argparse.ArgumentParser:
         command = add_command(commands, name, short, example=example)
         if name != "list":
             command.add_argument("name", help="the role")
+        if name == "add":
+            command.add_argument(
+                "--for-backups",
+                action="store_true",
+                help="let it save backups and snapshots, and so read all data, but change none",
+            )
         if name == "grant":
             command.add_argument("access", choices=list(ACCESS), help="what the role may do")
         if name in ("grant", "revoke"):
@@ -71,6 +77,8 @@ async def _do(client: AsyncClient, arguments: argparse.Namespace) -> int:
         return 0
     if arguments.command == "add":
         await accounts.add_role(name)
+        for permission in Permission.for_backups() if arguments.for_backups else ():
+            await accounts.grant_permission(name, permission)
     elif arguments.command == "delete":
         await accounts.delete_role(name)
     else:

@@ -34,7 +34,7 @@ class SyncBackups:
         partial: bool = False,
         on_progress: OnProgress | None = None,
     ) -> BackupInfo:
-        """Back up everything while the cluster stays in use. This requires the root role.
+        """Back up a cluster that stays in use. This needs root, or `Permission.for_backups`.
 
         Only blocks that are not in the latest backup are stored, unless you pass `full`.
         Afterwards, backups older than the last `keep` complete ones are deleted. If some data is

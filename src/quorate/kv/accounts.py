@@ -58,6 +58,8 @@ class Rights(msgspec.Struct, frozen=True):
     """The top directories that the user may read, and whether it may also write each."""
     transactions: dict[bytes, bool] = {}
     """The same for the prefixes of transactions' names."""
+    saves_backups: bool = False
+    """No command in the log may depend on this: nodes of earlier releases don't know it."""
 
     @property
     def is_scoped(self) -> bool:
@@ -194,6 +196,7 @@ class Accounts:
             account.name,
             _scopes(permissions, lambda each: each.directory),
             _scopes(permissions, lambda each: each.transactions),
+            saves_backups=any(each.saves_backups for each in permissions),
         )
 
     def _permissions(self, roles: tuple[str, ...]) -> Iterator[Permission]:

@@ -550,12 +550,12 @@ class KeyValueMachine:
         """Return a 64-bit hash of the whole state, which is equal on equal replicas."""
         return snapshot.digest(self.capture())
 
-    def capture(self) -> Iterator[bytes]:
+    def capture(self, *, with_secret: bool = True) -> Iterator[bytes]:
         """Return the current state in parts of about 256 KiB. Later changes are not in it.
 
         The memory of compacted versions is not freed until the iterator is used up or dropped.
         """
-        return (self._before_steps or snapshot.Moment(self._state)).frames()
+        return (self._before_steps or snapshot.Moment(self._state)).frames(with_secret=with_secret)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole state by a captured one.

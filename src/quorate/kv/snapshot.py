@@ -129,9 +129,20 @@ class Moment:
             rest.append(Registers(registers))
         self._copies = list(state.leases), state.sessions.records(), rest
 
-    def frames(self) -> Iterator[bytes]:
-        """Return the encoded frames."""
-        return _frames(self._history, self._pin, self._header, _copied(*self._copies))
+    def frames(self, *, with_secret: bool = True) -> Iterator[bytes]:
+        """Return the encoded frames. Whoever has the secret that signs tokens can become root."""
+        leases, sessions, rest = self._copies
+        if not with_secret:
+            rest = [*map(self._with_other_secret, rest)]
+        return _frames(self._history, self._pin, self._header, _copied(leases, sessions, rest))
+
+    def _with_other_secret(self, frame: Frame) -> Frame:
+        if not isinstance(frame, AccountsImage) or not frame.secret:
+            return frame
+        # Not an empty one: a cluster that is restored from the snapshot signs with it.
+        index = b"%d" % self._header.applied_index
+        other = blake2b(index, key=frame.secret, digest_size=len(frame.secret)).digest()
+        return msgspec.structs.replace(frame, secret=other)
 
 
 def digest(frames: Iterable[bytes]) -> int:

@@ -202,6 +202,11 @@ def decode_transaction(value: bytes) -> Transaction:
     return _transaction.decode(value)
 
 
+def is_decided(value: bytes) -> bool:
+    """Return whether the key of a transaction says that it commits."""
+    return decode_transaction(value).phase is Phase.COMMITTING
+
+
 def decode_part(value: bytes) -> Part:
     """Return what the key of a part says."""
     return _part.decode(value)

@@ -14,6 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from quorate.errors import InvalidRequest
+from quorate.store import backup_keys, transaction_keys
 from quorate.store.types import prefix_end
 
 ROOT: Final = "root"
@@ -22,6 +23,8 @@ DIRECTORIES: Final = b"quorate.rights/directories/"
 """A permission on the key with this beginning and a name is one on that top directory."""
 TRANSACTIONS: Final = b"quorate.rights/transactions/"
 """The same for the transactions whose names begin with the rest of the key."""
+BACKUPS: Final = b"quorate.rights/backups"
+"""A permission to read just this key is one to save backups and snapshots."""
 CONSUMER_GROUPS: Final = b"quorate.consumers/"
 _WITHIN_GROUP: Final = re.compile(rb"/(?:(?:offsets|members|owners|pending)(?:/.*)?|kafka)?\Z")
 
@@ -90,6 +93,27 @@ class Permission(msgspec.Struct, array_like=True, frozen=True, gc=False):
         An empty prefix means all, including unnamed ones. Raises InvalidRequest for `Access.WRITE`.
         """
         return cls(_reading(access), TRANSACTIONS + prefix.encode())
+
+    @classmethod
+    def for_backups(cls) -> tuple[Permission, ...]:
+        """Return the permissions of a role that saves backups and snapshots, and changes no data.
+
+        It reads everything, including the secrets of access keys.
+        """
+        # The writes are ordinary permissions, so that nodes of earlier releases judge them alike.
+        keys = backup_keys.SERIES, backup_keys.LAST, transaction_keys.HOLD
+        prefixes = backup_keys.RUNNING, backup_keys.OBJECT_HOLDS
+        return (
+            cls.on_prefix("", Access.READ),
+            *(cls.on_key(each, Access.WRITE) for each in keys),
+            *(cls.on_prefix(each, Access.WRITE) for each in prefixes),
+            cls.on_key(BACKUPS, Access.READ),
+        )
+
+    @property
+    def saves_backups(self) -> bool:
+        """Whether this is the one of `for_backups` that allows snapshots."""
+        return (self.start, self.end) == (BACKUPS, None) and self.access != Access.WRITE
 
     @property
     def directory(self) -> str | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.files.entries import OBJECT_KEYS
+from quorate.store.backup_keys import OBJECT_HOLDS
 
 ROOT: Final = OBJECT_KEYS
 NAMES: Final = ROOT + b"names/"
@@ -28,9 +29,8 @@ PLACES: Final = ROOT + b"places/"
 """The key of each directory, and of each file that was renamed or edited, by its identity."""
 HOLDS: Final = ROOT + b"holds/"
 """Lists of the extents of open files, on leases."""
-BACKUPS: Final = HOLDS + b"backup-"
-"""An empty key with a lease for each backup that is being saved, which may read any extent. It is
-here, since collectors need no rights on other keys."""
+BACKUPS: Final = OBJECT_HOLDS
+"""Among them, an empty key for each backup that is being saved, which may read any extent."""
 ELECTION: Final = ROOT.decode() + "collector"
 NONCE_BYTES: Final = 12
 EXTENT_BYTES: Final = NONCE_BYTES + 8

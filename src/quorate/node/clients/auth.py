@@ -171,6 +171,8 @@ class ClientAuthenticator:
         except CommandRefusedError as refused:
             self.origin(connection).record("denied", reason=refused.refusal.message)
             raise
+        if isinstance(request, SaveSnapshot) and rights is not None and rights.saves_backups:
+            return
         if isinstance(request, _ROOT) and rights is not None and not rights.root:
             raise permission_denied(f"{type(request).__name__} needs the role root")
 

@@ -785,6 +785,7 @@ class ClientRequests:
 
     def _save_snapshot(self, connection: Connection, request: SaveSnapshot) -> None:
         """Stream the state after a quorum has confirmed that this node leads: so it is complete."""
+        rights = self._authenticator.rights(connection)
 
         def begin() -> None:
             if connection in self._backups:
@@ -797,7 +798,8 @@ class ClientRequests:
                 request.id, group.applied_index, group.applied_term, configuration
             )
             self.send(connection, start)
-            self._backups.begin(connection, request.id, self._machine.capture())
+            chunks = self._machine.capture(with_secret=rights is None or rights.root)
+            self._backups.begin(connection, request.id, chunks)
 
         self._confirmed(connection, request.id, begin)
 

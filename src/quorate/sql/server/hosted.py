@@ -358,6 +358,7 @@ class Databases(GroupService[DatabaseReplica]):
             service.check(request, caller.reply)
         else:
             writes = may_write(request.database, caller.rights)
+            writes = writes or self._branches.completes_for_backup(request, caller.rights)
             service.serve(request, reply_to(caller), caller.client, may_write=writes)
 
     def serve_missing(self, name: str, request: Routed, caller: Caller) -> None:

@@ -21,11 +21,11 @@ from quorate.backup.keys import put_all
 from quorate.backup.manifest import Item
 from quorate.backup.part import FULL, MomentLostError, Part, Restoring, Saving, run_all
 from quorate.backup.records import RecordWriter
-from quorate.errors import Compacted, InvalidRequest, QuorateError, RowChanged
+from quorate.errors import Compacted, InvalidRequest, PermissionDenied, QuorateError, RowChanged
 from quorate.ledger import records
 from quorate.ledger.branches import PREFIX, is_held, is_own_branch, part_name_in
-from quorate.ledger.records import PartKind
-from quorate.protocol.commit import PartState, Phase
+from quorate.ledger.records import PartKind, is_decided
+from quorate.protocol.commit import PartState
 from quorate.recipes.changes import read_key, read_range, wait_for_change
 from quorate.recipes.leases import LeaseKeeper
 from quorate.sql.client.backup_part import Databases
@@ -93,7 +93,7 @@ class Transactions(Part):
 
     async def save(self, saving: Saving) -> list[Item]:
         """Save the records. Earlier releases warn about the databases in the item's note."""
-        decided = {x.key.removeprefix(OPEN): _is_decided(x.value) for x in saving.state.below(OPEN)}
+        decided = {x.key.removeprefix(OPEN): is_decided(x.value) for x in saving.state.below(OPEN)}
         writer, undoable = RecordWriter(saving.blocks), set()
         for each in saving.state.below(ROOT):
             value = each.value
@@ -120,7 +120,7 @@ class Transactions(Part):
         for item in restoring.items:
             async for block in restoring.blocks.content(item):
                 for key, value in _decode(block):
-                    if key.startswith(OPEN) and not _is_decided(value):
+                    if key.startswith(OPEN) and not is_decided(value):
                         undecided.add(key.removeprefix(OPEN))
                     elif key.startswith(PARTS):
                         found = records.decode_part(value)
@@ -175,7 +175,11 @@ class Transactions(Part):
                     if await self._databases.commit_branch(saving, database, name):
                         self._committed.add(records.part_key(transaction, number))
 
-        await run_all(commit, [each.key for each in found if _is_decided(each.value)], AT_ONCE)
+        try:
+            await run_all(commit, [each.key for each in found if is_decided(each.value)], AT_ONCE)
+        except PermissionDenied as error:
+            # Without the role root, the database's leader must see the decision for itself.
+            raise MomentLostError(f"a decided transaction can't be completed: {error}") from error
 
     async def _check_held(self, since: int) -> None:
         """Raise MomentLostError if a client of an older release has not waited for the hold."""
@@ -202,7 +206,7 @@ class Transactions(Part):
         if event.kind is EventKind.DELETE:
             parts = await self._parts(key, revision - 1)
             return any(part.kind is PartKind.UNDOABLE for part in parts.values())
-        return _is_decided(event.kv.value) and any(
+        return is_decided(event.kv.value) and any(
             map(is_held, (await self._parts(key, revision)).values())
         )
 
@@ -212,10 +216,6 @@ class Transactions(Part):
         query = Range(prefix, prefix_end(prefix), revision=revision)
         found, _ = await read_range(self._store, query)
         return {int(each.key[len(prefix) :], 16): records.decode_part(each.value) for each in found}
-
-
-def _is_decided(record: bytes) -> bool:
-    return records.decode_transaction(record).phase is Phase.COMMITTING
 
 
 def _undo_all(marks: Sequence[str], path: Path) -> None:

@@ -6,7 +6,15 @@ from typing import Final
 
 from quorate.kv.accounts import Rights
 from quorate.kv.refusals import permission_denied
-from quorate.tree.requests import DeleteZnode, PutZnode, ReadZnode, TreeRequest
+from quorate.tree.requests import (
+    DeleteZnode,
+    PinZnodes,
+    PutZnode,
+    ReadPinned,
+    ReadZnode,
+    TreeRequest,
+    UnpinZnodes,
+)
 from quorate.tree.znodes import ROOT
 
 ZNODES: Final = b"znodes"
@@ -15,6 +23,8 @@ ZNODES: Final = b"znodes"
 
 def check_request(request: TreeRequest, rights: Rights) -> None:
     """Raise `CommandRefusedError` if a user without the role root may not send this request."""
+    if rights.saves_backups and isinstance(request, PinZnodes | ReadPinned | UnpinZnodes):
+        return
     if isinstance(request, ReadZnode):
         # Everybody may list the root, and sees only what it may read.
         is_allowed = request.path == ROOT or may_read(request.path, rights)
