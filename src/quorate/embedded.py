@@ -26,6 +26,7 @@ from quorate.node.config import Tuning
 from quorate.platforms import loops, processes, unix_sockets
 from quorate.protocol.raft import RaftConfig
 from quorate.runtime.concurrency.exit_parking import is_parked, park_at_exit
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import Ports
 from quorate.runtime.real.ports import real_ports
@@ -94,7 +95,7 @@ class FileStore(ClusterStore):
     def __init__(self, path: str, *, timeout: float) -> None:
         directory = Path(path).absolute()
         try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_directory(directory)
         except OSError as error:
             raise ConfigurationError(
                 f"can't create the directory of file:{path}: {error}"

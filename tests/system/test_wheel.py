@@ -80,11 +80,10 @@ def data() -> Iterator[Path]:
 
 def open_to_others(data: Path) -> list[str]:
     """Return what a node keeps that would be open to others, if its own directory were."""
-    written_by_dev = ("log.jsonl",)
     return [
         f"{stat.filemode(mode)} {path.relative_to(data)}"
         for path in data.glob("node*/**/*")
-        if path.name not in written_by_dev and (mode := path.stat().st_mode) & 0o077
+        if (mode := path.stat().st_mode) & 0o077
     ]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -10,9 +11,12 @@ from hashlib import sha256
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, TypeAlias
+from urllib.parse import parse_qsl
 
+from quorate.engines.objects.address import ENCRYPTION, encryption_in
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, StorageError, StorageFailed
 from quorate.platforms import file_names, files, syncs
+from quorate.runtime.disk.private_files import DIRECTORY_MODE, open_private
 from quorate.runtime.ports import NO_SPACE
 from quorate.store.credentials import without_password
 
@@ -102,7 +106,7 @@ class Directory(Place):
         _make_directory(directory)
         unfinished = directory / (name + UNFINISHED)
         try:
-            with open(unfinished, "wb", opener=_private) as file:
+            with open_private(unfinished) as file:
                 files.hand_over(unfinished)  # that user saves the nightly backups
                 file.writelines(parts)
                 file.flush()
@@ -193,6 +197,14 @@ def open_place(address: str, options: Mapping[str, Any]) -> Place:
     """Return the place for a path or a URL. Raises InvalidRequest and ConfigurationError."""
     if not address:
         raise InvalidRequest("specify a directory or a URL for the backups")
+    if re.search(r"://.*[?&]sse", address):
+        address, _, query = address.partition("?")
+        asked = dict(parse_qsl(query, keep_blank_values=True))
+        if not address.startswith(("s3://", "s3a://")) or asked.keys() - ENCRYPTION.keys():
+            raise InvalidRequest(f"only s3:// takes options, and only {' and '.join(ENCRYPTION)}")
+        # s3fs adds them to each request that takes them, also to the start of a multipart upload.
+        more = {**options.get("s3_additional_kwargs", {}), **encryption_in(asked)}
+        options = {**options, "s3_additional_kwargs": more}
     path = address.removeprefix("file://")
     if "://" in path:
         return RemoteDirectory(address, options)
@@ -201,13 +213,9 @@ def open_place(address: str, options: Mapping[str, Any]) -> Place:
     return Directory(file_names.from_url(path))
 
 
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
 def _make_directory(path: Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
-        path.mkdir(mode=0o700, exist_ok=True)
+        path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
         files.hand_over(path)
         syncs.sync_path(path.parent)

@@ -32,6 +32,7 @@ from quorate.gateways.table import GATEWAYS
 from quorate.kv.requests import Status
 from quorate.node.start_errors import directory_error
 from quorate.platforms import loops, unix_sockets
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.runtime.real.files import RealFiles
 
 # `quorate dev start`, `stop` and `kill` talk to the running `quorate dev` through a Unix socket in
@@ -284,7 +285,7 @@ def run(arguments: list[str]) -> int:
         print(ask(directory, Ask(parsed.command, parsed.name)))
         return 0
     try:
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_directory(directory)
         unlock = take_directory(directory)
     except OSError as error:
         raise ConfigurationError(directory_error(str(directory), error).strerror) from error

@@ -23,6 +23,7 @@ from quorate.gateways.table import GATEWAYS, Gateway
 from quorate.kv.requests import Status
 from quorate.node.disk.identity import load_identity
 from quorate.platforms.sockets import SHOW_LISTENERS, is_port_free, outgoing_ports
+from quorate.runtime.disk.private_files import make_private_directory, open_private
 from quorate.runtime.real.files import RealFiles
 
 HTTP_OFFSET: Final = 100
@@ -100,7 +101,7 @@ class LocalNode:
 
     def start(self, *extra: str) -> None:
         """Start the process; it ends when this one does."""
-        self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_directory(self.directory)
         command = [sys.executable, "-m", "quorate", "serve", "--name", self.name]
         command += ["--data-dir", str(self.directory), "--listen", self.address]
         command += ["--http", self.http, "--parent", str(os.getpid())]
@@ -109,7 +110,7 @@ class LocalNode:
         for gateway in GATEWAYS:
             address = self.gateways[gateway.name]
             command += [gateway.option, address] if address else []
-        with (self.directory / LOG).open("ab") as log:
+        with open_private(self.directory / LOG, "ab") as log:
             self._log_start = log.tell()
             self._complaint, self.has_answered = None, False
             self.process = subprocess.Popen(  # noqa: S603  our own interpreter and module
@@ -195,7 +196,7 @@ class LocalCluster:
     ) -> None:
         if not 1 <= nodes <= 7:
             raise ConfigurationError(f"a cluster has 1 to 7 nodes, not {nodes}")
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_directory(directory)
         self._directory = directory
         record = directory / "ports"
         self._ports = _recorded(record)

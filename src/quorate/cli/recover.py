@@ -26,6 +26,7 @@ from quorate.cli.ownership import keeping_owner
 from quorate.errors import ConfigurationError, StorageError
 from quorate.hosting.recovery import Damage, Loss
 from quorate.node.recovery import Recovery, disk_directories, recover_cluster
+from quorate.runtime.disk.private_files import open_private
 from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.address import split_address
 from quorate.sorting.files.endings import check_ending
@@ -89,7 +90,9 @@ def run(arguments: list[str]) -> int:
     with ExitStack() as stack:
         try:
             # First, so that a wrong path is found before anything changes.
-            listing = stack.enter_context(Path(parsed.losses).open("ab")) if parsed.losses else None
+            listing = (
+                stack.enter_context(open_private(parsed.losses, "ab")) if parsed.losses else None
+            )
         except OSError as error:
             raise ConfigurationError(f"can't write {parsed.losses}: {error.strerror}") from error
         try:

@@ -15,6 +15,7 @@ from quorate.cli.sql_session import progress
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.platforms import file_names
+from quorate.runtime.disk.private_files import make_private_directory
 from quorate.sorting.files.endings import check_ending
 from quorate.store.types import ReadConsistency
 
@@ -96,7 +97,7 @@ def _targets(path: str, database: str, known: Sequence[str]) -> dict[str, Path]:
     """Return the file for each database to save. A path that ends with "/" is created."""
     place = Path(path)
     if path.endswith(("/", os.sep)):
-        place.mkdir(parents=True, exist_ok=True)
+        make_private_directory(place)
     if not place.is_dir():
         return {database or only(known): place}
     names = [database] if database else known

@@ -18,6 +18,7 @@ from quorate.cli.sql_output import visible
 from quorate.cli.sql_session import COMMANDS, LEAVING, Session
 from quorate.cli.sql_statements import Statements
 from quorate.errors import QuorateError
+from quorate.runtime.disk.private_files import make_private_directory, open_private
 
 HISTORY_LINES: Final = 10_000
 WORD_ENDS: Final = " \t\n\"'`@$><=;|&{(,)+-*/%"
@@ -125,8 +126,8 @@ class _Lines:
             return
         with suppress(OSError):
             path = _history_path()
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.touch(mode=0o600)
+            make_private_directory(path.parent)
+            open_private(path, "ab").close()
             self._readline.write_history_file(path)
 
     def _set_up(self, readline: Any) -> None:

@@ -17,6 +17,7 @@ from quorate.fencing.fence import check_names
 from quorate.platforms import syncs
 from quorate.platforms.file_locks import open_locked
 from quorate.platforms.machine import file_system_of
+from quorate.runtime.disk.private_files import open_private
 
 
 def fenced_write(path: str | os.PathLike[str], data: bytes, token: int) -> None:
@@ -72,7 +73,7 @@ def _replace(target: Path, fresh: Path, data: bytes) -> None:
 
     The new file can always have the same name, since only one writer is active.
     """
-    with fresh.open("wb") as file:
+    with open_private(fresh) if target.exists() else fresh.open("wb") as file:
         if target.exists():
             fresh.chmod(target.stat().st_mode & 0o7777)
         file.write(data)

@@ -14,6 +14,7 @@ from quorate.files.client.files import FileReader
 from quorate.files.client.writers import FileWriter
 from quorate.files.requests import PIECE_BYTES
 from quorate.platforms.named_descriptors import open_file_named
+from quorate.runtime.disk.private_files import open_private
 
 OnCopied: TypeAlias = Callable[[int], Any]
 """Gets the size of each part that was copied."""
@@ -65,7 +66,8 @@ def _replacing(target: Path) -> Iterator[BinaryIO]:
     target = target.resolve()  # a link stays one
     unfinished = target.with_name(f".quorate-{os.urandom(8).hex()}")
     try:
-        file = unfinished.open("xb")
+        # As with `cp`, a new file follows the umask. One that is replaced may be more private.
+        file = open_private(unfinished, "xb") if target.exists() else unfinished.open("xb")
     except OSError as error:
         error.filename = str(target)  # the name that the caller knows
         raise

@@ -31,6 +31,9 @@ class Minio(Server):
     account = "root"  # or whoever runs the tests
     program = Path("/usr/local/lib/minio/bin/minio")
 
+    settings: Sequence[str] = ()
+    """More environment variables."""
+
     @property
     def address(self) -> str:
         return f"http://127.0.0.1:{self.port}"
@@ -42,6 +45,7 @@ class Minio(Server):
         return [
             *("env", f"MINIO_ROOT_USER={KEY}", f"MINIO_ROOT_PASSWORD={SECRET}"),
             *("MINIO_UPDATE=off", "MINIO_BROWSER=off", "MINIO_CALLHOME_ENABLE=off"),
+            *self.settings,
             *(f"HOME={self.directory}", str(self.program), "server", "data"),
             *("--address", f"127.0.0.1:{self.port}"),
         ]

@@ -10,8 +10,10 @@ from urllib.parse import parse_qsl, unquote
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.platforms import file_names
 
+ENCRYPTION: Final = {"sse": "ServerSideEncryption", "sse_kms_key_id": "SSEKMSKeyId"}
+"""The options for server-side encryption, named as in the AWS CLI, with S3's parameters."""
 OPTIONS: Final = {
-    "s3": ("collect", "endpoint", "region", "profile"),
+    "s3": ("collect", "endpoint", "region", "profile", *ENCRYPTION),
     "hdfs": ("collect",),
     "file": ("collect",),
 }
@@ -39,6 +41,16 @@ class FilesAddress(NamedTuple):
         return self.options.get("collect") != "no"
 
 
+def encryption_in(options: Mapping[str, str]) -> dict[str, str]:
+    """Return the parameters of S3's writes for the options of a URL. Raises InvalidRequest."""
+    if options.get("sse", "AES256") not in ("AES256", "aws:kms"):
+        raise InvalidRequest("the option sse must be AES256 or aws:kms")
+    key_id = options.get("sse_kms_key_id")
+    if key_id is not None and (not key_id or options.get("sse") != "aws:kms"):
+        raise InvalidRequest("the option sse_kms_key_id needs a value, and sse=aws:kms")
+    return {name: options[option] for option, name in ENCRYPTION.items() if option in options}
+
+
 def parse_files_address(url: str) -> FilesAddress:
     """Return the parts of a URL. Raises InvalidRequest, which never repeats what may be secret."""
     scheme, _, rest = url.partition(":")
@@ -57,6 +69,7 @@ def parse_files_address(url: str) -> FilesAddress:
         )
     if options.get("collect", "yes") not in ("yes", "no"):
         raise InvalidRequest("the option collect in the files URL must be yes or no")
+    encryption_in(options)
     host, slash, path = ("", "", place) if scheme == "file" else place.partition("/")
     path = unquote(slash + path)
     path = file_names.in_url(path) if scheme == "file" else path

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import stat
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -21,7 +22,8 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.platforms import file_names, syncs
-from quorate.platforms.files import open_descriptor
+from quorate.platforms.files import hand_over, open_descriptor
+from quorate.runtime.disk.private_files import DIRECTORY_MODE
 
 TRIES: Final = 10
 """How often a directory is made again that the collector has removed just then."""
@@ -93,20 +95,27 @@ class DirectoryObjects(ObjectStore):
 
     def _put(self, path: Path, data: bytes) -> None:
         # It is never cut off first: a call that was given up may go on after its retry has ended.
-        flags = os.O_WRONLY | os.O_CREAT
+        flags, mode = os.O_WRONLY | os.O_CREAT, self._mode() & 0o666
         for _ in range(TRIES):
             with suppress(FileNotFoundError):
-                descriptor = open_descriptor(path, flags)
+                descriptor = open_descriptor(path, flags, mode)
                 break
             with suppress(FileNotFoundError):
                 self._make(path.parent)
         else:
-            descriptor = open_descriptor(path, flags)
+            descriptor = open_descriptor(path, flags, mode)
         with os.fdopen(descriptor, "wb") as file:
+            hand_over(path)
             file.write(data)
             file.flush()
             syncs.sync(descriptor)
         syncs.sync_path(path.parent)
+
+    def _mode(self) -> int:
+        """Return the mode of new directories: a group gets in only if it may write the root."""
+        self._need_root()
+        is_shared = self._root.stat().st_mode & stat.S_IWGRP
+        return DIRECTORY_MODE | (stat.S_IRWXG if is_shared else 0)
 
     def _make(self, directory: Path) -> None:
         if directory == self._root:
@@ -114,7 +123,8 @@ class DirectoryObjects(ObjectStore):
             return
         if not directory.parent.is_dir():
             self._make(directory.parent)
-        directory.mkdir(exist_ok=True)
+        directory.mkdir(self._mode(), exist_ok=True)
+        hand_over(directory)
         syncs.sync_path(directory.parent)
 
     def _walk(self, directory: str) -> Iterator[str]:

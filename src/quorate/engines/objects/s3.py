@@ -20,7 +20,7 @@ import botocore.session
 from botocore import exceptions
 from botocore.config import Config
 
-from quorate.engines.objects.address import FilesAddress
+from quorate.engines.objects.address import FilesAddress, encryption_in
 from quorate.engines.objects.port import ObjectStore
 from quorate.engines.objects.threads import THREADS, Threads
 from quorate.errors import (
@@ -72,6 +72,7 @@ class S3Objects(ObjectStore):
         self._bucket = address.host
         self._prefix = f"{address.path}/".lstrip("/")
         self._timeout = timeout
+        self._encryption = encryption_in(address.options)
         self._threads = Threads(address.url, timeout, self._error)
         self._client: Any = None
         self._needs_md5 = False
@@ -89,12 +90,15 @@ class S3Objects(ObjectStore):
         def write() -> None:
             named = self._at(name) | ({"ContentMD5": _md5(data)} if self._needs_md5 else {})
             try:
-                self._s3().put_object(**named, Body=_Upload(data, self._threads.moved))
+                body = _Upload(data, self._threads.moved)
+                answer = self._s3().put_object(**named, **self._encryption, Body=body)
             except exceptions.ClientError as error:
                 # A bucket that locks new objects demands a checksum. The next try has one.
                 self._needs_md5 |= _code(error) == "InvalidRequest"
                 raise
             self._threads.moved()
+            if self._encryption and not answer.get("ServerSideEncryption"):
+                raise ConfigurationError(f"{self.url} ignores the option sse, and encrypts nothing")
 
         await self._patiently(lambda: self._threads.transfer(write, len(data)))
 
@@ -243,6 +247,9 @@ class S3Objects(ObjectStore):
             return Unauthenticated(f"{self.url} rejected the access key or its secret ({code})")
         if code == "AccessDenied" or status == 403:
             return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
+        is_about_key = code.lower().startswith("kms") and status < 500 and "Throttl" not in code
+        if self._encryption and (is_about_key or code in ("NotImplemented", "InvalidArgument")):
+            return ConfigurationError(f"{self.url} can't encrypt as the option sse asks ({code})")
         kind = DiskFull if status == 507 else Unavailable
         return kind(f"{self.url} answered {operation} with {code}")
 

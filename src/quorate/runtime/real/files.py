@@ -15,7 +15,7 @@ from pathlib import Path
 from quorate.platforms import files, syncs
 from quorate.platforms.file_locks import open_locked
 from quorate.runtime.disk import presence
-from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
+from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE, private_descriptor
 from quorate.runtime.ports import File, Space
 
 LARGE_BYTES = 256 * 1024
@@ -82,7 +82,7 @@ class RealFiles:
     def create(self, path: str) -> File:
         """Create or empty a file (mode 0600) and open it."""
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
-        return RealFile(files.open_descriptor(path, flags, FILE_MODE))
+        return RealFile(private_descriptor(path, flags))
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory exists."""

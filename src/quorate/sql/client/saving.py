@@ -10,6 +10,7 @@ from typing import Final
 from quorate.errors import DiskFull, InvalidRequest, StatementFailed, StorageFailed
 from quorate.platforms import syncs
 from quorate.runtime.disk import presence
+from quorate.runtime.disk.private_files import open_private
 from quorate.runtime.ports import NO_SPACE
 from quorate.sql.client.router import SqlRouter
 from quorate.sql.requests import CORRUPT, StreamPart
@@ -95,7 +96,8 @@ class _NewFile:
         self._unfinished = Path(path + UNFINISHED)
         with self._explaining():
             self.replaces = presence.exists(path) and Path(path).stat().st_size > 0
-            self._file = self._unfinished.open("wb")
+            self._unfinished.unlink(missing_ok=True)  # somebody else may own it, or have it open
+            self._file = open_private(self._unfinished, "xb")
 
     def write(self, content: bytes) -> None:
         """Add to the file."""
