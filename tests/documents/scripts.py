@@ -78,6 +78,16 @@ SCRIPTS = [
     Script(
         "docs/how-to/backup.md",
         """
+        @ change-key
+        @ --for-backups
+        quorate backup list vault --key-file new-key
+        """,
+        shows=("is whole",),
+        nodes=1,
+    ),
+    Script(
+        "docs/how-to/backup.md",
+        """
         quorate serve --name a --data-dir a --listen 127.0.0.1:7601 --peers a=127.0.0.1:7601 &
         python -m pip install --quiet --no-compile --target packages 's3fs>=2025'
         export PYTHONPATH=packages  # s3fs needs a botocore of its own
