@@ -6,6 +6,7 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import jwt
 import pytest
 from tests.backup.test_restore import create_tables, restored_numbers, transfer
 from tests.cli.commands import quorate_command
@@ -18,7 +19,6 @@ from quorate.errors import PermissionDenied, Unauthenticated
 from quorate.kv.accounts import AccountsImage
 from quorate.kv.snapshot import FrameReader
 from quorate.node import Node, NodeConfig
-from quorate.node.clients.auth import Tokens
 from quorate.protocol.raft.membership import Remove
 from quorate.store import backup_keys
 from quorate.transactions.enlisting.own_databases import DatabaseBranch
@@ -103,7 +103,8 @@ def test_its_snapshot_has_no_secret_that_signs_tokens_for_the_cluster() -> None:
         async with cluster.client(login=reader) as client:
             image = await accounts_in_snapshot(cluster, client)
         assert len(image.secret) == 32
-        token = Tokens(cluster.process.ports.clock).issue(image.secret, "root", 0)
+        since = next(each.since for each in image.accounts if each.name == "root")
+        token = jwt.encode({"username": "root", "revision": since, "exp": 2**32}, image.secret)
         async with cluster.client(login=Credentials(token=token)) as client:
             await client.kv.put("key", "value")
 
