@@ -210,8 +210,9 @@ def test_a_place_that_lost_its_key_gets_no_new_one(client: Client, tmp_path: Pat
 
 @slow
 @pytest.mark.system
-@pytest.mark.usefixtures("client")
-def test_an_earlier_release_refuses_the_place_and_leaves_it_alone(tmp_path: Path) -> None:
+def test_an_earlier_release_refuses_the_place_and_its_own_backups_restore(
+    client: Client, tmp_path: Path
+) -> None:
     environment = os.environ | {"PYTHONPATH": source_of(WITH_ENGINES, tmp_path / "earlier")}
     before = files_in(tmp_path / "place")
 
@@ -221,10 +222,14 @@ def test_an_earlier_release_refuses_the_place_and_leaves_it_alone(tmp_path: Path
             command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
         )
 
-    assert earlier("kv", "put", "key", "value").returncode == 0
+    assert earlier("kv", "put", "old/key", "value").returncode == 0
     assert "year 10000" in earlier("backup", "save", "place", "--keep", "1").stderr
     assert "use a newer release" in earlier("backup", "restore", "place").stderr
     assert files_in(tmp_path / "place") == before
+
+    assert earlier("backup", "save", "earlier-place").returncode == 0
+    client.backups(tmp_path / "earlier-place").restore_prefix("old/")
+    assert client.kv.get("old/key").value == b"value"
 
 
 def test_of_two_first_saves_only_one_chooses_the_master_key(
