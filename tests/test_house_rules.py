@@ -137,6 +137,7 @@ OWN_CLOCK = {
         "node/members/lineage.py node/monitoring/link_check.py node/monitoring/survey.py "
         "streams/client/cluster_broker.py transactions/coordination/coordinator.py"
     ),
+    "certificates go by it, as in OpenSSL": "runtime/transport/issuing.py runtime/transport/tls.py",
     "an offline recovery has no other clock": "streams/server/recovery.py tree/server/recovery.py",
     "the time is the user's own claim": (
         "drivers/mount/directories.py drivers/mount/file_system.py drivers/mount/operations.py "

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 import trustme
+from tests.runtime.transport.authorities import add_to, ending, in_days, revocations
 from tests.shared_servers import SharedServers
 from tests.system.small_disks import fill, mount, mountable, unmount
 from tests.waiting import until
@@ -208,6 +209,37 @@ def test_a_certificate_that_expires_soon_is_a_warning(
     options = authority.issue("127.0.0.1", after=timedelta(days=9, hours=1))
     assert problems(capsys, *node, *options) == []
     assert any("expires in 9 days" in each for each in warnings(capsys, *node, *options))
+
+
+def test_an_intermediate_that_expires_soon_is_a_warning(
+    capsys: Capture, node: tuple[str, ...], authority: Authority, tmp_path: Path
+) -> None:
+    issuing = authority.authority.create_child_ca()
+    options = authority.write(issuing.issue_cert("127.0.0.1"))
+    add_to(f"{tmp_path}/node.pem", ending(issuing, authority.authority, in_days(5.5)))
+    assert any("expires in 5 days" in each for each in warnings(capsys, *node, *options))
+
+
+def test_a_revoked_certificate_and_an_old_list_are_found(
+    capsys: Capture, node: tuple[str, ...], authority: Authority, tmp_path: Path
+) -> None:
+    issued = authority.authority.issue_cert("127.0.0.1")
+    options = authority.write(issued)
+    add_to(f"{tmp_path}/authority.pem", revocations(authority.authority, issued, days=-1))
+    (found,) = problems(capsys, *node, *options)
+    assert "is revoked" in found
+    assert any("is still obeyed" in each for each in warnings(capsys, *node, *options))
+
+
+def test_the_mark_of_nodes_is_asked_for_until_it_is_set(
+    capsys: Capture, node: tuple[str, ...], authority: Authority
+) -> None:
+    options = (*node, *authority.issue("127.0.0.1"))
+    assert any("node_mark is not set" in each for each in warnings(capsys, *options))
+    (found,) = problems(capsys, *options, "--tls-node-mark=ours")
+    assert "lacks the mark" in found
+    authority.write(authority.authority.issue_cert("127.0.0.1", organization_unit_name="ours"))
+    assert not any("mark" in each for each in warnings(capsys, *options, "--tls-node-mark=ours"))
 
 
 def test_a_certificate_of_another_authority_is_found(

@@ -241,6 +241,9 @@ def test_a_certificate_expires_soon_until_it_is_renewed(tmp_path: Path) -> None:
             history = HistoryOnAnyDisk()
             history.add(told_by(node), minutes=1)
             history.check_alerts("QuorateCertificateExpires")
+            Path(tls.key).write_text("half a key")  # noqa: ASYNC240  a tiny file
+            history.add(told_by(node), minutes=10)
+            history.check_alerts("QuorateCertificateExpires", "QuorateCertificateFilesRejected")
             certificate(tmp_path, days=90)
             history.add(told_by(node), minutes=1)
             history.check_alerts()

@@ -94,6 +94,7 @@ def test_the_reference_has_exactly_the_metrics_of_a_node(cluster: LocalCluster) 
     page = (ROOT / "docs/reference/metrics.md").read_text()
     # They need TLS, and a scrub that has ended.
     rare = {"quorate_certificate_expiry_timestamp_seconds", "quorate_last_scrub_timestamp_seconds"}
+    rare |= {"quorate_certificate_files_rejected"}
     assert set(re.findall(r"`((?:quorate|process)_\w+)`", page)) == told | rare
 
 

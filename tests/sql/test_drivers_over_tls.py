@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.system]
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, TlsConfig]]:
     directory = tmp_path_factory.mktemp("secured")
     tls, nodes = certificate(trustme.CA(), directory, "node1"), Nodes(directory / "nodes", 1)
-    files = (f"--tls-{name}={getattr(tls, name)}" for name in tls.__struct_fields__)
+    files = (f"--tls-{name}={getattr(tls, name)}" for name in TLS_FILES)
     nodes.cluster.nodes[0].start(*files)
     try:
         with quorate.Client(nodes.cluster.url, tls=tls, timeout=60) as client:
@@ -37,7 +37,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Tls
 def environment(secured: tuple[str, TlsConfig], monkeypatch: pytest.MonkeyPatch) -> None:
     url, tls = secured
     monkeypatch.setenv("QUORATE_URL", url)
-    for name in tls.__struct_fields__:
+    for name in TLS_FILES:
         monkeypatch.setenv(f"QUORATE_TLS_{name.upper()}", getattr(tls, name))
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import trustme
+from tests.runtime.transport.authorities import replace_file
 from tests.system.workloads import new_seats
 
 import quorate
@@ -37,12 +38,6 @@ from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.types import Range
 
 pytestmark = pytest.mark.system
-
-
-def replace_file(path: Path, content: bytes) -> None:
-    """Replace a file as a certificate manager does: whole, or not yet."""
-    path.with_suffix(".new").write_bytes(content)
-    path.with_suffix(".new").replace(path)
 
 
 def tls_files(

@@ -15,6 +15,7 @@ from typing import Final
 from quorate.cli.options import TLS_FILES, add_tls, new_parser
 from quorate.errors import QuorateError
 from quorate.runtime.transport.address import split_address
+from quorate.runtime.transport.tls import load_key
 
 ADDRESS: Final = "127.0.0.1:7500"
 OK: Final = 200
@@ -87,5 +88,5 @@ def _context(parsed: argparse.Namespace) -> ssl.SSLContext:
     else:
         context.verify_mode = ssl.CERT_NONE
     if parsed.tls_certificate:
-        context.load_cert_chain(parsed.tls_certificate, parsed.tls_key or None)
+        load_key(context, parsed.tls_certificate, parsed.tls_key)
     return context

@@ -223,7 +223,8 @@ def client_tls_of(arguments: argparse.Namespace, whose: str = "") -> TlsConfig |
     given, default = tls_of(arguments, whose), TlsConfig.of_environment()
     if given is None or default is None:
         return given or default
-    return TlsConfig(**{name: getattr(given, name) or getattr(default, name) for name in TLS_FILES})
+    names = TlsConfig.__struct_fields__
+    return TlsConfig(*(getattr(given, name) or getattr(default, name) for name in names))
 
 
 def size(text: str) -> int:

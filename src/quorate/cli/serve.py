@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.cli.node_signals import CONNECT, CUT
-from quorate.cli.options import add_tls, configure_logs, new_parser, tls_of
+from quorate.cli.options import add_tls, configure_logs, new_parser
 from quorate.cli.ownership import refuse_root
 from quorate.cli.systemd import Notifier
 from quorate.errors import ConfigurationError, QuorateError
@@ -36,6 +36,7 @@ from quorate.runtime.interpreter.collector import Collector
 from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
+from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.server.statements.memory import HEAP
 
 if TYPE_CHECKING:  # for the import rules
@@ -75,6 +76,8 @@ TEXTS: Final = {
         ADDRESS,
         "the address at which Kafka clients reach this node, if it differs from --kafka",
     ),
+    "tls-revocations": ("FILE", "refuse the certificates on these revocation lists (CRL)"),
+    "tls-node-mark": ("OU", "accept only certificates with this organizational unit as nodes"),
     "peers": (None, "the members of a new cluster, or their new addresses: NAME=HOST:PORT,..."),
     "join": (None, "join the cluster of these nodes: HOST:PORT,..."),
     "token": (None, "a name that tells apart clusters with the same members"),
@@ -217,7 +220,8 @@ def config_of(parsed: argparse.Namespace) -> NodeConfig:
     settings["file_disks"] = tuple(parsed.files_disk)
     settings["sort_roots"] = tuple(parsed.sort_root)
     settings["s3_domains"] = tuple(parsed.s3_domain)
-    settings["tls"] = tls_of(parsed)
+    tls = {name: getattr(parsed, f"tls_{name}") for name in TlsConfig.__struct_fields__}
+    settings["tls"] = {name: value for name, value in tls.items() if value}
     return load_config(parsed.config, settings, of_gateways)
 
 

@@ -14,12 +14,8 @@ from quorate.errors import ConfigurationError
 from quorate.node.members.peers import names_member
 from quorate.protocol.raft import Member
 from quorate.runtime.transport.address import split_address
-from quorate.runtime.transport.certificates import (
-    Certificate,
-    connect_in_memory,
-    own_certificate,
-)
-from quorate.runtime.transport.tls import TlsConfig
+from quorate.runtime.transport.certificates import NODE_MARK
+from quorate.runtime.transport.tls import TlsConfig, TlsFiles
 
 ABOUT: Final = "certificate"
 DAY_SECONDS: Final = 24 * 3600
@@ -35,16 +31,13 @@ WRONG_NAME: Final = (62, 64)
 def examine_certificates(tls: TlsConfig, name: str, address: str) -> list[Finding]:
     """Look at the files of the node with this name, which others reach at this address."""
     try:
-        server, client = tls.server_context(), tls.client_context()
+        files = TlsFiles(tls)
     except ConfigurationError as error:
         return [_unusable(tls, error)]
     host, _ = split_address(address)
-    certificate = own_certificate(tls)
-    findings = check_end(certificate, tls.certificate)
-    for authority in client.get_ca_certs():
-        findings += [each for each in check_end(authority, tls.authority) if each.advice]
+    findings = _check_ends(files)
     try:
-        connect_in_memory(client, server, host)
+        files.check(host)
     except ssl.SSLCertVerificationError as error:
         is_told = error.verify_code == EXPIRED and State.PROBLEM in {e.state for e in findings}
         if not is_told:
@@ -52,27 +45,43 @@ def examine_certificates(tls: TlsConfig, name: str, address: str) -> list[Findin
     except ssl.SSLError as error:
         findings.append(problem(ABOUT, f"{tls.certificate} can't be used: {error}", "replace it"))
     else:
-        if not names_member(_names_in(certificate), Member(0, name, address)):
+        if not names_member(files.certificate.names, Member(0, name, address)):
             findings.append(_unnamed(tls.certificate, host))
+    if not tls.node_mark:
+        meaning = "node_mark is not set, so a client's certificate may be able to act as a node"
+        advice = (
+            f'give all nodes certificates with OU={NODE_MARK}, then set node_mark = "{NODE_MARK}"'
+        )
+        findings.append(warning("node mark", meaning, advice))
     if Path(tls.key).stat().st_mode & stat.S_IROTH:
         meaning = f"every user on this machine can read {tls.key}, and so impersonate the node"
         findings.append(warning(ABOUT, meaning, f"chmod 600 {tls.key}"))
     return findings
 
 
-def check_end(certificate: Certificate, where: str) -> list[Finding]:
-    """Say when a certificate expires. `where` tells people which one it is."""
-    if "notAfter" not in certificate:
-        return []
-    end = ssl.cert_time_to_seconds(certificate["notAfter"])
-    date = datetime.fromtimestamp(end, UTC).date()
+def _check_ends(files: TlsFiles) -> list[Finding]:
+    tls, ends = files.config, files.expiries()
+    findings = [check_end(ends["node"], tls.certificate)]
+    if (authority := check_end(ends["authority"], tls.authority)).advice:
+        findings.append(authority)
+    if "revocations" in ends and ends["revocations"] < time.time() + DAY_SECONDS:
+        meaning = (
+            f"a revocation list in {tls.revocations or tls.authority} is due to be replaced on "
+            f"{_date(ends['revocations'])}; it is still obeyed, but may lack newer revocations"
+        )
+        findings.append(warning(ABOUT, meaning, "get the current list from your CA"))
+    return findings
+
+
+def check_end(end: float, where: str) -> Finding:
+    """Say when the first certificate of a chain or a file expires. `where` tells people which."""
     days = (end - time.time()) / DAY_SECONDS
     if days < 0:
-        return [_expired(where, f"expired on {date}")]
+        return _expired(where, f"expired on {_date(end)}")
     if days < SOON_DAYS:
-        meaning = f"{where} expires in {int(days)} days, on {date}"
-        return [warning(ABOUT, meaning, "replace the file; the node reloads it without a restart")]
-    return [fine(ABOUT, f"{where} is valid until {date}")]
+        meaning = f"{where} expires in {int(days)} days, on {_date(end)}"
+        return warning(ABOUT, meaning, "replace the file; the node reloads it without a restart")
+    return fine(ABOUT, f"{where} is valid until {_date(end)}")
 
 
 def explain(error: ssl.SSLCertVerificationError, where: str, host: str) -> Finding:
@@ -123,7 +132,5 @@ def _unnamed(where: str, host: str) -> Finding:
     )
 
 
-def _names_in(certificate: Certificate) -> list[str]:
-    subject = [pair for part in certificate.get("subject", ()) for pair in part]
-    names = [value for kind, value in subject if kind == "commonName"]
-    return [*names, *(value for _, value in certificate.get("subjectAltName", ()))]
+def _date(when: float) -> str:
+    return datetime.fromtimestamp(when, UTC).date().isoformat()

@@ -18,7 +18,6 @@ from quorate.engines.cluster.probe import gossip_at, members_at, probe
 from quorate.errors import QuorateError
 from quorate.kv.requests import MemberStatus, Status
 from quorate.runtime.transport.address import split_address
-from quorate.runtime.transport.certificates import Certificate
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 
@@ -111,7 +110,7 @@ async def _ask(
     """Connect to a node, and ask how it is."""
     where = address if name == address else f"{name} at {address}"
     try:
-        certificate = await _connect(address, tls)
+        end = await _connect(address, tls)
         start, clock = time.perf_counter(), time.time()
         status = await probe(address, 0, tls=tls, patience=PROBE_TIMEOUT_SECONDS)
     except (QuorateError, OSError) as error:
@@ -120,12 +119,13 @@ async def _ask(
     ahead = status.time_ms / 1000 - clock - took / 2 if status.time_ms else 0.0
     findings = [_check_health(where, status)]
     # One that is good for long is not worth a line for each node.
-    findings += [each for each in check_end(certificate, f"that of {where}") if each.advice]
+    if end is not None and (expiry := check_end(end, f"that of {where}")).advice:
+        findings.append(expiry)
     return findings, Answer(status, ahead, took / 2)
 
 
-async def _connect(address: str, tls: TlsConfig | None) -> Certificate:
-    """Connect as a client does, and return the node's certificate, if it has one.
+async def _connect(address: str, tls: TlsConfig | None) -> float | None:
+    """Connect as a client does, and return when the chain that the node uses expires, if any.
 
     Raises OSError. `probe` does not tell why it could not connect.
     """
@@ -133,9 +133,9 @@ async def _connect(address: str, tls: TlsConfig | None) -> Certificate:
     context = tls.client_context() if tls else None
     async with asyncio.timeout(PROBE_TIMEOUT_SECONDS):
         _, writer = await asyncio.open_connection(host, port, ssl=context)
-    certificate: Certificate = writer.get_extra_info("peercert") or {}
+    secured = writer.get_extra_info("ssl_object")
     writer.transport.abort()
-    return certificate
+    return min(each.ends for each in secured.chain.certificates) if secured else None
 
 
 def _unreachable(where: str, address: str, error: QuorateError | OSError) -> Finding:

@@ -67,7 +67,7 @@ class GatewayHost:
     async def _serve(self, module: ModuleType, listeners: list[socket.socket]) -> Closeable:
         config, context = self._node.config, None
         if config.tls is not None:
-            is_mutual = config.gateway_tls.get(self.gateway.name) != "server"
-            context = ReloadingContext.for_server(config.tls, is_mutual=is_mutual)
+            side = config.gateway_tls.get(self.gateway.name, "mutual")
+            context = ReloadingContext.for_server(config.tls, self.gateway.name, side)
         server: Closeable = await module.serve(listeners, self._users, context)
         return server

@@ -72,8 +72,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in
+            A certificate or revocation list of {{ $labels.instance }} ({{ $labels.certificate }}) expires in
             {{ $value | humanizeDuration }}. Replace the file; you don't need to restart the node.
+
+      - alert: QuorateCertificateFilesRejected
+        expr: quorate_certificate_files_rejected > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} can't use its changed TLS files, and goes on with the old ones. Its log says why.
+            Correct the files before the node restarts.
 
       - alert: QuorateFrequentElections
         expr: max by (job) (increase(quorate_elections_total[1h])) > 3

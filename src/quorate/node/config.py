@@ -302,6 +302,9 @@ def load_config(
         settings = tomllib.loads(Path(path).read_text("utf-8")) if path else {}
     except (OSError, tomllib.TOMLDecodeError) as error:
         raise ConfigurationError(f"{path} can't be read as TOML: {error}") from error
+    if isinstance(given := overrides.get("tls"), dict) and isinstance(settings.get("tls"), dict):
+        # One by one, or the option for a file would switch off the file's `node_mark`.
+        overrides = overrides | {"tls": settings["tls"] | given}
     settings.update({key: value for key, value in overrides.items() if value})
     for table in ("gateways", "gateway_tls"):
         if table in settings:  # it could name a gateway that there is not

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 from quorate.engines.maps.address import MapsAddress
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.runtime.transport.tls import load_key
 
 PORT: Final = 9042
 BUCKETS_MAX: Final = 65_536
@@ -37,8 +38,7 @@ class Settings:
         try:
             context = ssl.create_default_context(cafile=self.tls.get("authority"))
             if "certificate" in self.tls:
-                # Without a password, OpenSSL would ask for one on the terminal.
-                context.load_cert_chain(self.tls["certificate"], self.tls.get("key"), password="")
+                load_key(context, self.tls["certificate"], self.tls.get("key"))
         except OSError as error:
             raise ConfigurationError(f"can't load the TLS files of {self.url}: {error}") from None
         context.check_hostname = self.tls.get("check_hostname") != "no"

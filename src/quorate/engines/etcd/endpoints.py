@@ -325,6 +325,8 @@ def _serialize(message: Any) -> bytes:
 
 def _credentials(tls: TlsConfig) -> grpc.ChannelCredentials:
     """Read the TLS files that have a path: most servers ask for no certificate."""
+    if tls.revocations or tls.node_mark:
+        raise ConfigurationError("the etcd engine can't check TLS revocations or a node_mark")
     paths = (tls.authority, tls.key, tls.certificate)
     try:
         return grpc.ssl_channel_credentials(

@@ -91,8 +91,14 @@ class Connection:
         # timeout for connections. With its defaults, that takes 30 seconds.
         least, most = SILENCE_SECONDS
         silence_ms = 1_000 * min(max(self._timeout / 5, least), most)
-        defaults = {"heartbeatFrequencyMS": HEARTBEAT_MS, "connectTimeoutMS": silence_ms}
-        options |= {name: ms for name, ms in defaults.items() if name.lower() not in self._options}
+        defaults: dict[str, Any] = {
+            "heartbeatFrequencyMS": HEARTBEAT_MS,
+            "connectTimeoutMS": silence_ms,
+        }
+        if "tlscertificatekeyfile" in self._options:
+            # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+            defaults["tlsCertificateKeyFilePassword"] = "none"
+        options |= {name: to for name, to in defaults.items() if name.lower() not in self._options}
         # The driver would read a plus as a space, and refuse a colon in the password.
         user, colon, password = address.login.replace("+", "%2B").partition(":")
         login = f"{user}{colon}{password.replace(':', '%3A')}@" if address.login else ""

@@ -111,6 +111,8 @@ def _seconds(text: str) -> float:
 
 def _tls_parameters(tls: TlsConfig) -> dict[str, str]:
     files = {"sslcert": tls.certificate, "sslkey": tls.key, "sslrootcert": tls.authority}
+    # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+    files |= {"sslcrl": tls.revocations, "sslpassword": tls.key and "none"}
     return {"sslmode": "verify-full", **{name: path for name, path in files.items() if path}}
 
 

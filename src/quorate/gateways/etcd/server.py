@@ -36,6 +36,7 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
+from quorate.runtime.transport.tls import TlsFiles
 
 WORKER: Final = (sys.executable, "-m", "quorate.cli.gateway_worker")
 FIRST_PAUSE_SECONDS: Final = 0.1
@@ -47,6 +48,10 @@ END_SECONDS: Final = 5.0
 """A worker that does not stop in this time is killed. Its calls get less time to end."""
 
 logger = logging.getLogger("quorate.gateway")
+
+
+class _EtcdServer(GrpcServer):
+    port_name = "etcd"
 
 
 class Workers:
@@ -157,9 +162,11 @@ async def work(listener: int, channel: int) -> None:
     )
     methods = methods_of(callers, node)
     network = OpenedNetwork(socket.socket(fileno=listener))
-    server = GrpcServer(
+    server = _EtcdServer(
         methods, http=application_of(methods, node), tls=config.tls, network=network
     )
+    # Held until the end, so that this process rejects the same renewals as its node.
+    _files = config.tls and TlsFiles.of_node(config.tls, config.address)
     await server.start("", 0)
     logger.info("a gateway worker serves %s", config.etcd)
     await node.ended.wait()
@@ -209,7 +216,7 @@ class EtcdGateway:
         methods[PATH] = msgspec.structs.replace(methods[PATH], begin=direct.begin)
         network = OpenedNetwork(listener)
         http = application_of(methods, local, counts)
-        server = GrpcServer(methods, http=http, tls=config.tls, network=network)
+        server = _EtcdServer(methods, http=http, tls=config.tls, network=network)
         self._callers, self._server = callers, server
         await server.start(host, port)
         if shared is not None:

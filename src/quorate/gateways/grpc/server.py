@@ -103,8 +103,6 @@ class ProtocolSniffer(asyncio.Protocol):
             protocol.data_received(rest)
 
 
-PROTOCOLS: Final = ("h2", "http/1.1")
-"""The protocols that the TLS handshake offers. Still, the first bytes decide."""
 KEEPALIVE_SECONDS: Final = 75.0
 """How long an HTTP/1.1 connection may be idle."""
 
@@ -127,6 +125,9 @@ class GrpcServer:
     The keys of `methods` are paths, "/package.Service/Method". Without `http`, connections with
     HTTP/1.1 are closed.
     """
+
+    port_name = "grpc"
+    """What the audit log calls the port."""
 
     def __init__(
         self,
@@ -166,7 +167,7 @@ class GrpcServer:
             raise RuntimeError("the server listens already")
         tls = None
         if self._tls is not None:
-            tls = ReloadingContext.for_server(self._tls, protocols=PROTOCOLS)
+            tls = ReloadingContext.for_server(self._tls, self.port_name, "grpc")
         runner = None
         if self._application is not None:
             runner = web.AppRunner(

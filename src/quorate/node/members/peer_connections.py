@@ -19,6 +19,7 @@ from quorate.node.members.peers import KnownPeers, PeerAuthenticator
 from quorate.node.store_replica import StoreReplica
 from quorate.node.wire import VERSIONS
 from quorate.protocol.raft.step import Role as RaftRole
+from quorate.runtime.monitoring import audit
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import (
@@ -32,7 +33,7 @@ from quorate.runtime.transport.handshake import (
 )
 from quorate.runtime.transport.link import LinkEvents
 from quorate.runtime.transport.peer_links import PeerLinks
-from quorate.runtime.transport.tls import ReloadingContext
+from quorate.runtime.transport.tls import ReloadingContext, TlsFiles
 
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -57,7 +58,7 @@ class PeerConnections:
         )
         self.authenticator = PeerAuthenticator(
             self.participation.members,
-            enabled=config.tls is not None,
+            files=TlsFiles.of_node(config.tls, config.address) if config.tls else None,
             is_led=self._is_led,
             new_address=self._addresses.given,
         )
@@ -98,6 +99,14 @@ class PeerConnections:
             refusal = self.authenticator.check(hello, connection)
         if refusal is None and hello.role is not Role.CLIENT:
             refusal = self.participation.check_history(hello.node_id, hello.origin)
+        if refusal is not None and hello.role is not Role.CLIENT:
+            audit.record(
+                "handshake failed",
+                port="listen",
+                address=connection.peer_address,
+                user=connection.common_name,
+                reason=refusal.message,
+            )
         if refusal is not None and hello.role is Role.PEER:
             self._context.throttled.warning(
                 f"refused the node at {hello.address}: {refusal.message}"

@@ -8,7 +8,8 @@ Invariant: removed members are refused. But if a leader's addition of a member w
 the log, that member is not removed: in another leader's log it may be a member, and lead.
 
 Invariant: with TLS, a certificate of the cluster's authority alone makes a client, not a peer. A
-peer's certificate has to name the member, by its name or by the host of its address.
+peer's certificate has to name the member, by its name or by the host of its address. With a
+`node_mark` it must have that too, so no client can act as a node, whatever its names are.
 
 Invariant: a change in the log is carried out by every node, now and at each restart. So invalid
 changes of members are refused before they enter the log.
@@ -26,8 +27,10 @@ from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.protocol.raft import Member
 from quorate.protocol.raft.membership import AddLearner, Change, UpdateAddress, UpdateAddresses
 from quorate.runtime.transport.address import split_address
+from quorate.runtime.transport.certificates import Certificate
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.handshake import Hello, Refusal, RefusalCode, Role
+from quorate.runtime.transport.tls import TlsFiles
 
 REMEMBERED_MAX: Final = 64
 """How many removed members, and how many introduced peers, a node remembers."""
@@ -103,7 +106,7 @@ class KnownPeers:
 class PeerAuthenticator:
     """Checks that the certificate of a peer names the member that the peer claims to be.
 
-    `members` returns the current members. Without TLS (`enabled` is False) all peers are accepted.
+    `members` returns the current members. Without TLS (`files` is None) all peers are accepted.
     `is_led` returns True while this node votes and has a leader, and so knows all members soon.
     `new_address` returns where this node's own settings have moved a member, or "".
     """
@@ -112,40 +115,53 @@ class PeerAuthenticator:
         self,
         members: Callable[[], Sequence[Member]],
         *,
-        enabled: bool,
+        files: TlsFiles | None,
         is_led: Callable[[], bool] = lambda: False,
         new_address: Callable[[int], str] = lambda _: "",
     ) -> None:
         self._new_address = new_address
         self._is_led = is_led
         self._members = members
-        self._enabled = enabled
+        self._files = files
 
     def check(self, hello: Hello, connection: Connection) -> Refusal | None:
         """Return a refusal if the certificate is another member's, or None."""
-        if not self._enabled or hello.role is Role.CLIENT:
+        if self._files is None or hello.role is Role.CLIENT:
             return None
-        if self._is_led() and all(each.id != hello.node_id for each in self._members()):
-            # Any client's certificate names some address. A new member tries again.
-            return Refusal(
-                RefusalCode.CREDENTIAL, f"node {hello.node_id:x} is not a member of this cluster"
+        certificate = connection.certificate
+        if certificate is None or not self._may_be_node(certificate):
+            mark = self._files.config.node_mark
+            return _refuse(
+                f"{certificate} is a client's: a node's must allow server authentication"
+                + (f", and have OU={mark}" if mark else "")
             )
-        member = next(
-            (each for each in self._members() if each.id == hello.node_id),
+        member = next((each for each in self._members() if each.id == hello.node_id), None)
+        if member is None:
+            # Any client's common name could be taken for a host. A new member tries again.
+            if self._is_led() or (self._files.certificate.hosts and not certificate.hosts):
+                return _refuse(f"node {hello.node_id:x} is not a member of this cluster")
             # A joining node doesn't know all members yet. The certificate then has to name the
             # address that the peer gives for itself.
-            Member(hello.node_id, "", hello.address),
-        )
+            member = Member(hello.node_id, "", hello.address)
         moved = Member(member.id, "", self._new_address(member.id))
-        names = connection.peer_names
-        return None if names_member(names, moved) else _check_names(names, member)
+        if _is_of(certificate, member) or _is_of(certificate, moved):
+            return None
+        return _refuse(
+            f"the certificate of {', '.join(certificate.names) or 'nobody'} is not valid for the "
+            f"member {member.name or member.id} at {member.address}: give that node a certificate "
+            "with the host of its address"
+        )
 
     def is_member(self, connection: Connection) -> bool:
         """Return True if a client has a member's certificate, or runs in this process."""
-        names = connection.peer_names
-        return connection.within_process or any(
-            names_member(names, member) for member in self._members()
-        )
+        certificate = connection.certificate
+        if certificate is None or not self._may_be_node(certificate):
+            return connection.within_process
+        return any(_is_of(certificate, member) for member in self._members())
+
+    def _may_be_node(self, certificate: Certificate) -> bool:
+        mark = self._files.config.node_mark if self._files else ""
+        return certificate.may_serve and (not mark or mark in certificate.units)
 
 
 def names_member(names: Sequence[str], member: Member) -> bool:
@@ -161,15 +177,15 @@ def names_member(names: Sequence[str], member: Member) -> bool:
     return any(_normal(name) in wanted for name in names)
 
 
-def _check_names(names: Sequence[str], member: Member) -> Refusal | None:
-    if names_member(names, member):
-        return None
-    return Refusal(
-        RefusalCode.CREDENTIAL,
-        f"the certificate of {', '.join(names) or 'nobody'} is not valid for the member "
-        f"{member.name or member.id} at {member.address}: give that node a certificate with its "
-        "name or the host of its address",
-    )
+def _is_of(certificate: Certificate, member: Member) -> bool:
+    # Others can dial a node without alternative names only if its common name is its host.
+    # So with only the member's name, it is a user of the same name.
+    wanted = member if certificate.hosts else Member(member.id, "", member.address)
+    return names_member(certificate.names, wanted)
+
+
+def _refuse(message: str) -> Refusal:
+    return Refusal(RefusalCode.CREDENTIAL, message)
 
 
 def _normal(name: str) -> str:

@@ -108,8 +108,7 @@ class HttpServer(LazyServer):
         async def serve(module: ModuleType, listeners: list[socket.socket]) -> Closeable:
             tls = None
             if config.tls is not None and config.http_tls != "off":
-                is_mutual = config.http_tls == "mutual"
-                tls = ReloadingContext.for_server(config.tls, is_mutual=is_mutual)
+                tls = ReloadingContext.for_server(config.tls, "http", config.http_tls)
             return Runner(await module.serve(listeners, status, metrics, self.pages, tls))
 
         super().__init__(LazyModule("quorate.node.monitoring.http_pages"), serve)

@@ -6,11 +6,9 @@ series is limited, however many databases, maps and nodes there are.
 
 from __future__ import annotations
 
-import ssl
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from typing import Final
 
 from quorate.hosting.damage import DamageLog
@@ -23,12 +21,11 @@ from quorate.platforms.memory import resident_bytes
 from quorate.platforms.processes import count_open_files
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import Journal, RaftGroup
-from quorate.runtime.monitoring.prometheus import Kind, Labels, Metric, counter, gauge
+from quorate.runtime.monitoring.prometheus import Kind, Metric, counter, gauge
 from quorate.runtime.monitoring.watchdog import Watchdog
 from quorate.runtime.ports import Files
-from quorate.runtime.transport.certificates import authorities, own_certificate
 from quorate.runtime.transport.peer_links import PeerLinks
-from quorate.runtime.transport.tls import FileState, TlsConfig
+from quorate.runtime.transport.tls import TlsConfig, TlsFiles
 from quorate.runtime.wal import Wal
 from quorate.store.health import ClusterHealth, DiskHealth
 from quorate.store.transaction_keys import OPEN as OPEN_TRANSACTIONS
@@ -267,13 +264,20 @@ def of_loop(watchdog: Watchdog) -> Iterator[Metric]:
 
 
 def of_certificates(tls: TlsConfig | None) -> Iterator[Metric]:
-    """Report when the node's own certificate and that of its authority expire."""
+    """Report when the TLS files in use expire, and whether newer ones were rejected."""
     if tls is not None:
+        files = TlsFiles.of(tls)
+        files.refresh()
         yield Metric(
             "quorate_certificate_expiry_timestamp_seconds",
             "gauge",
             "The Unix time at which a certificate expires.",
-            _expiries(tls, tls.states()),
+            [({"certificate": use}, end) for use, end in files.expiries().items()],
+        )
+        yield gauge(
+            "quorate_certificate_files_rejected",
+            "1 if the TLS files on disk can't be used, so that older ones are.",
+            int(bool(files.problem)),
         )
 
 
@@ -286,20 +290,3 @@ def of_process(cpu_nanoseconds: int) -> Iterator[Metric]:
     yield gauge(
         "process_open_fds", "Files and sockets that the process has open.", count_open_files()
     )
-
-
-@lru_cache(maxsize=1)
-def _expiries(
-    tls: TlsConfig,
-    _: tuple[FileState | None, ...],  # so that changed files are read again
-) -> list[tuple[Labels, float]]:
-    found: list[tuple[Labels, float]] = []
-    try:
-        by_use = {"node": [own_certificate(tls)], "authority": authorities(tls)}
-    except OSError:  # new connections report what is wrong with the files
-        return found
-    for use, certificates in by_use.items():
-        ends = [each["notAfter"] for each in certificates if "notAfter" in each]
-        if ends:
-            found.append(({"certificate": use}, min(map(ssl.cert_time_to_seconds, ends))))
-    return found

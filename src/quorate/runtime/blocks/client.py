@@ -86,8 +86,8 @@ class BlockConnection:
         try:
             self._socket = socket.create_connection(split_address(address), CONNECT_SECONDS)
             if access.tls is not None:
-                context = access.tls.client_context()
-                # Workers have certificates of the cluster's authority, but may have any address.
+                # The other side may be a client, at any address. It has to know the job's secret.
+                context = msgspec.structs.replace(access.tls, node_mark="").client_context()
                 context.check_hostname = False
                 self._socket = context.wrap_socket(self._socket)
             self._socket.settimeout(ANSWER_SECONDS)

@@ -30,6 +30,7 @@ from quorate.runtime.blocks.client import (
     Write,
 )
 from quorate.runtime.transport.address import join_address
+from quorate.runtime.transport.tls import TlsFiles
 
 BLOCK_BYTES: Final = 1 << 20
 PART_BYTES: Final = 16 << 20
@@ -74,7 +75,7 @@ class BlockServer(socketserver.ThreadingTCPServer):
         self.access = access
         self.clients: set[_ClientConnection] = set()
         """The open connections."""
-        self._context = access.tls.server_context() if access.tls else None
+        self._tls = TlsFiles.of(access.tls) if access.tls else None
         serve = functools.partial(self.serve_forever, CLOSE_SECONDS)
         threading.Thread(target=serve, name="offering", daemon=True).start()
 
@@ -92,9 +93,9 @@ class BlockServer(socketserver.ThreadingTCPServer):
     def secured(self, connection: socket.socket) -> socket.socket:
         """Return the connection, with TLS if it is configured."""
         connection.settimeout(CONNECT_SECONDS)
-        if self._context is None:
+        if self._tls is None:
             return connection
-        return self._context.wrap_socket(connection, server_side=True)
+        return self._tls.context("mutual").wrap_socket(connection, server_side=True)
 
     def handle_error(self, request: object, client_address: object) -> None:
         """Ignore errors of single connections: the client notices and repeats its request."""

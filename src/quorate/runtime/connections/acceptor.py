@@ -1,6 +1,7 @@
 """Accepts the connections of a TCP port, as far as the process's budget goes.
 
 All ports use it. The servers of asyncio and aiohttp would accept until no descriptor is left.
+With TLS, it audits failed handshakes, and has each connection's certificate watched.
 """
 
 from __future__ import annotations
@@ -15,8 +16,12 @@ from functools import partial
 from typing import Final
 
 from quorate.runtime.connections.connection_budget import PortBudget
+from quorate.runtime.connections.withdrawals import watch_certificate
+from quorate.runtime.monitoring import audit
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
 from quorate.runtime.ports import NO_RESOURCES
+from quorate.runtime.transport.address import join_address
+from quorate.runtime.transport.tls import ReloadingContext, Withdrawn
 
 HANDSHAKE_SECONDS: Final = 30.0
 AT_ONCE: Final = 16
@@ -46,6 +51,8 @@ class Acceptor:
     ) -> None:
         self._on_open = on_open
         self._listener = listener
+        self._tls = tls
+        self._handshake_seconds = handshake_seconds
         self._loop = asyncio.get_running_loop()
         self._connect = partial(
             self._loop.connect_accepted_socket,
@@ -89,7 +96,7 @@ class Acceptor:
     def _accept(self) -> None:
         for _ in range(AT_ONCE):
             try:
-                accepted, _ = self._listener.accept()
+                accepted, peer = self._listener.accept()
             except OSError as error:  # usually, no more are waiting
                 if error.errno in NO_RESOURCES:
                     self._log.error(f"port {self._port} can't accept connections: {error}")
@@ -102,14 +109,40 @@ class Acceptor:
                     "open file limit: close idle ones, or raise the limit (ulimit -n)"
                 )
             else:
-                task = self._loop.create_task(self._open(admitted))
+                task = self._loop.create_task(self._open(admitted, join_address(*peer[:2])))
                 self._opening[task] = admitted
                 task.add_done_callback(self._opening.pop)
 
-    async def _open(self, admitted: socket.socket) -> None:
+    async def _open(self, admitted: socket.socket, address: str) -> None:
+        if self._tls is not None and not await self._has_spoken(admitted):
+            admitted.close()
+            return
         try:
             transport, _ = await self._connect(admitted)
         except OSError as error:  # its transport closes the socket
             logger.debug("a connection to port %d failed at once: %r", self._port, error)
+            if isinstance(self._tls, ReloadingContext) and self._listener.fileno() >= 0:
+                audit.record(
+                    "handshake failed",
+                    port=self._tls.port,
+                    address=address,
+                    user=error.user if isinstance(error, Withdrawn) else "",
+                    reason=str(error) or "the client hung up",
+                )
         else:
+            watch_certificate(transport, self._tls)
             self._on_open(transport)
+
+    async def _has_spoken(self, admitted: socket.socket) -> bool:
+        """Wait for the first byte. A load balancer's probe sends none, and is no handshake."""
+        readable = asyncio.Event()
+        self._loop.add_reader(admitted.fileno(), readable.set)
+        try:
+            async with asyncio.timeout(self._handshake_seconds):
+                await readable.wait()
+            admitted.setblocking(False)  # noqa: FBT003  it takes no keyword
+            return bool(admitted.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
+        finally:
+            self._loop.remove_reader(admitted.fileno())

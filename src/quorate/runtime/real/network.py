@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from quorate.platforms import forks, sockets
 from quorate.runtime.concurrency.tasks import TaskScope, shielded
+from quorate.runtime.connections.withdrawals import watch_certificate
 from quorate.runtime.interpreter.process_bound import FORKED, OwningProcess
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 
@@ -79,6 +80,7 @@ class RealNetwork:
         if opened is None or opened.fileno() < 0:
             # The connection is lost already, and the protocol was notified.
             return
+        watch_certificate(transport, tls)
         forks.keep_from_children(opened.fileno())
         with sockets.borrowed(opened) as own:
             _configure(own)

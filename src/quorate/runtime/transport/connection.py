@@ -23,8 +23,10 @@ from quorate.errors import ConnectionLost, FrameInvalid, LimitExceeded, Transpor
 from quorate.runtime.connections.keepalive import is_gone, is_on_tcp
 from quorate.runtime.connections.loopback import OWN_PROCESS
 from quorate.runtime.transport.address import join_address
+from quorate.runtime.transport.certificates import Certificate
 from quorate.runtime.transport.handshake import ConnectionLimits
 from quorate.runtime.transport.large_frame import LARGE_BYTES, LargeFrame
+from quorate.runtime.transport.tls import CheckedObject
 from quorate.runtime.transport.write_parts import write_parts
 
 logger = logging.getLogger("quorate.transport")
@@ -292,26 +294,21 @@ class Connection(asyncio.Protocol):
         return bool(own == other)
 
     @property
+    def certificate(self) -> Certificate | None:
+        """The other side's verified certificate, or None without TLS."""
+        secured = None if self._transport is None else self._transport.get_extra_info("ssl_object")
+        chain = secured.chain if isinstance(secured, CheckedObject) else None
+        return chain.certificates[0] if chain else None
+
+    @property
     def common_name(self) -> str:
-        """The common name in the other side's verified certificate, or "" without one."""
-        return next((value for kind, value in self._names() if kind == "commonName"), "")
+        """The common name in that certificate, or "" without one."""
+        return certificate.common_name if (certificate := self.certificate) else ""
 
     @property
     def peer_names(self) -> tuple[str, ...]:
-        """The names in the other side's verified certificate, the common name first.
-
-        Empty without TLS.
-        """
-        return tuple(dict.fromkeys(value for _, value in self._names()))
-
-    def _names(self) -> list[tuple[str, str]]:
-        transport = self._transport
-        certificate = None if transport is None else transport.get_extra_info("peercert")
-        if not certificate:
-            return []
-        subject = [pair for part in certificate.get("subject", ()) for pair in part]
-        names = [(kind, value) for kind, value in subject if kind == "commonName"]
-        return [*names, *certificate.get("subjectAltName", ())]
+        """The names in that certificate, the common name first. Empty without TLS."""
+        return certificate.names if (certificate := self.certificate) else ()
 
     def send(self, payload: bytes, data: bytes | memoryview = b"", end: bytes = b"") -> None:
         """Send one frame, together with the others of this turn of the event loop.
