@@ -179,12 +179,19 @@ class Pods:
         for spec in (each["spec"] for each in self._objects if each["kind"] == "Certificate"):
             if not spec.get("isCA"):
                 names = spec.get("dnsNames", ["client"])
-                self.certify(spec["secretName"], *names, common_name=spec.get("commonName"))
+                (unit,) = spec.get("subject", {}).get("organizationalUnits", [None])
+                self.certify(
+                    spec["secretName"], *names, common_name=spec.get("commonName"), unit=unit
+                )
 
-    def certify(self, secret: str, *names: str, common_name: str | None = None) -> TlsConfig:
+    def certify(
+        self, secret: str, *names: str, common_name: str | None = None, unit: str | None = None
+    ) -> TlsConfig:
         place = self.directory / secret
         place.mkdir(exist_ok=True)
-        issued = self._authority.issue_cert(*names, common_name=common_name)
+        issued = self._authority.issue_cert(
+            *names, common_name=common_name, organization_unit_name=unit
+        )
         self._authority.cert_pem.write_to_path(place / "ca.crt")
         issued.cert_chain_pems[0].write_to_path(place / "tls.crt")
         issued.private_key_pem.write_to_path(place / "tls.key")

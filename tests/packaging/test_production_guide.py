@@ -121,7 +121,7 @@ class Site:
         install, start = blocks("2.")
         for place, name in enumerate("abc", 1):
             machine = self.machines[name] = Machine(self.directory / name, self._addresses)
-            self._copy(machine, "authority.pem", f"{name}.pem", f"{name}.key")
+            self._copy(machine, "authority.pem", "revoked.pem", f"{name}.pem", f"{name}.key")
             own = settings.replace('name = "a"', f'name = "{name}"')
             own = own.replace('listen = "10.0.0.1', f'listen = "10.0.0.{place}')
             (machine.home / "quorate.toml").write_text(machine.here(own))

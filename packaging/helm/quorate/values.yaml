@@ -25,6 +25,12 @@ settings:
   quota_bytes: 536870912
   # With tls.enabled: TLS for the console, the probes and the metrics. Not mutual: probes have no certificate.
   # http_tls: server
+  # With jwt_key: accept only the tokens that this provider has issued for this cluster.
+  # jwt_issuer: https://login.example.com
+  # jwt_audience: quorate
+  # jwt_user_claim: sub
+  # The audit log is in the pod's log, unless it has a file.
+  # audit_log: /var/lib/quorate/audit.jsonl
 
 resources:
   requests:
@@ -89,6 +95,9 @@ tls:
   # A Secret with tls.crt, tls.key and ca.crt. The certificate names every pod, without wildcards:
   # quorate-0.quorate-nodes.NAMESPACE.svc and so on. Empty: cert-manager makes it.
   secret: ""
+  # The organizational unit (OU) that only the nodes' certificate has, so that no client can act as a node.
+  # Empty: quorate-node with the chart's own authority, and none with `secret` or `issuer`.
+  nodeMark: ""
   # The Issuer or ClusterIssuer of cert-manager that signs the certificates of nodes and clients. It must
   # have an authority of its own (CA, Vault). Empty: the chart makes one.
   issuer:

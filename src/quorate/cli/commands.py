@@ -14,6 +14,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.backup
     import quorate.cli.barrier
     import quorate.cli.cap
+    import quorate.cli.certs
     import quorate.cli.copies
     import quorate.cli.database
     import quorate.cli.demo
@@ -126,6 +127,7 @@ GROUPS: Final = {
         ),
     },
     "Control access": {
+        "certs": (LazyModule("quorate.cli.certs"), "make, renew and revoke TLS certificates"),
         "auth": (LazyModule("quorate.cli.auth"), "require logins, or stop requiring them"),
         "user": (LazyModule("quorate.cli.user"), "add and delete users, set passwords and roles"),
         "role": (LazyModule("quorate.cli.role"), "define which keys a role may read and write"),

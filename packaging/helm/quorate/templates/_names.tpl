@@ -21,6 +21,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
+{{- define "quorate.nodeMark" -}}
+{{ .Values.tls.nodeMark | default (ternary "" "quorate-node" (not (empty (or .Values.tls.secret .Values.tls.issuer.name)))) }}
+{{- end }}
+
 {{- define "quorate.certificates" -}}
 {{ .Values.tls.secret | default (printf "%s-certificate" (include "quorate.name" .)) }}
 {{- end }}

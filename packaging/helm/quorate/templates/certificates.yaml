@@ -10,6 +10,10 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   secretName: {{ include "quorate.certificates" . }}
+  {{- with include "quorate.nodeMark" . }}
+  subject:
+    organizationalUnits: [{{ quote . }}]
+  {{- end }}
   dnsNames:
     - {{ $name }}.{{ .Release.Namespace }}.svc
     {{- range $number := until (int .Values.replicas) }}

@@ -50,5 +50,8 @@ data:
     certificate = "/etc/quorate-tls/tls.crt"
     key = "/etc/quorate-tls/tls.key"
     authority = "/etc/quorate-tls/ca.crt"
+    {{- with include "quorate.nodeMark" $root }}
+    node_mark = {{ toJson . }}
+    {{- end }}
     {{- end }}
 {{- end }}
