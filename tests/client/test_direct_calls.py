@@ -22,6 +22,7 @@ from tests.waiting import until
 
 import quorate
 from quorate.cli.local_cluster import LocalCluster
+from quorate.cli.options import TLS_FILES
 from quorate.client import kv
 from quorate.client.portal import Portal
 from quorate.engines.cluster import direct_line
@@ -261,7 +262,7 @@ def test_a_closed_client_has_no_line(cluster: LocalCluster) -> None:
 @pytest.fixture
 def node_with_tls(tmp_path: Path) -> Iterator[tuple[str, quorate.TlsConfig]]:
     tls, one = certificate(trustme.CA(), tmp_path, "node1"), LocalCluster(tmp_path / "one", 1, 0)
-    one.nodes[0].start(*(f"--tls-{name}={getattr(tls, name)}" for name in tls.__struct_fields__))
+    one.nodes[0].start(*(f"--tls-{name}={getattr(tls, name)}" for name in TLS_FILES))
     yield one.url, tls
     one.nodes[0].kill()
 

@@ -287,6 +287,16 @@ SCRIPTS = [
         needs=("psql",),
     ),
     Script(
+        "docs/how-to/certificates.md",
+        """
+        @ --client alice
+        @ renew certs a b c
+        @ revoke certs alice
+        @ --replaced
+        """,
+        shows=("wrote certs/revoked.pem",) * 3,
+    ),
+    Script(
         "docs/how-to/production.md",
         """
         @ quorate monitoring

@@ -8,6 +8,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -123,6 +124,19 @@ def test_a_restore_runs_once_and_no_backup_runs_beside_it() -> None:
     of_nodes = one(objects, "StatefulSet")["spec"]["selector"]["matchLabels"]
     for each in (job, one(objects, "CronJob")):
         assert not of_nodes.items() <= template_of(each)["metadata"]["labels"].items()
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("values", "mark"),
+    [("", "quorate-node"), (",tls.issuer.name=own", None), (",tls.nodeMark=ours", "ours")],
+)
+def test_nodes_require_the_mark_that_their_certificate_gets(values: str, mark: str | None) -> None:
+    objects = rendered("--set", f"tls.enabled=true{values}")
+    settings = tomllib.loads(one(objects, "ConfigMap")["data"]["quorate-0.toml"])
+    assert settings["tls"].get("node_mark") == mark
+    subjects = [each["spec"].get("subject") for each in objects if each["kind"] == "Certificate"]
+    assert list(filter(None, subjects)) == ([{"organizationalUnits": [mark]}] if mark else [])
 
 
 @needs_helm

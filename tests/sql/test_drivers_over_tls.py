@@ -15,6 +15,7 @@ from tests.gateways.zookeeper.ensembles import Nodes
 
 import quorate.sql
 from quorate import TlsConfig
+from quorate.cli.options import TLS_FILES
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -168,7 +168,9 @@ def test_renewed_files_are_taken_without_a_restart(loop: str, tmp_path: Path) ->
             async with secure_channel(old_client, server.port) as channel:
                 with pytest.raises(grpc.aio.AioRpcError):
                     await unary_unary(channel, UNARY)(b"")
-            # Connections that were open live on.
-            assert await unary_unary(kept, UNARY)(b"still") == b"still"
+            # Connections that were open end with their authority.
+            await kept.wait_for_state_change(grpc.ChannelConnectivity.READY)
+            with pytest.raises(grpc.aio.AioRpcError):
+                await unary_unary(kept, UNARY)(b"")
 
     run(loop, main)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import ssl
 from pathlib import Path
@@ -93,7 +94,8 @@ def test_changed_certificate_files_are_reloaded(
     async def main() -> None:
         desk = Desk()
         caller = Caller(tls=ReloadingContext.for_client(client))
-        async with listening(desk, tls=ReloadingContext.for_server(server)) as listener:
+        context = ReloadingContext.for_server(server)
+        async with listening(desk, tls=context) as listener:
             first, _ = await caller.dial(listener.port)
             # Halfway through a replacement the old files stay in force.
             break_key()
@@ -106,14 +108,17 @@ def test_changed_certificate_files_are_reloaded(
             third, _ = await caller.dial(listener.port)
             assert third.peer_names[0] == "one, renewed"
             assert desk.names[-1][0] == "two, renewed"
-            # The old authority is not trusted any more, though old connections live on.
+            # The old authority is not trusted any more, and its connections end.
             distrusted = TlsConfig(kept.certificate, kept.key, client.authority)
             with pytest.raises((HandshakeRefused, ConnectionLost)):
                 await Caller(tls=distrusted.client_context()).dial(listener.port)
-            for connection in (first, second, third):
-                connection.send(b"still here")
-                assert await caller.frames.get() == b"still here"
-                await hang_up(connection)
+            await first.wait_lost()
+            await second.wait_lost()
+            third.send(b"still here")
+            assert await caller.frames.get() == b"still here"
+            await hang_up(third)
+            while context.watched:  # noqa: ASYNC110  nothing tells that it has forgotten them
+                await asyncio.sleep(0.05)
 
     run(loop, main)
 

@@ -175,7 +175,8 @@ class DatabaseClient(client.DatabaseClient):
             }
         if tls := settings_dict.get("OPTIONS", {}).get("tls"):
             for name in tls.__struct_fields__:
-                environment[f"QUORATE_TLS_{name.upper()}"] = str(getattr(tls, name))
+                if value := getattr(tls, name):
+                    environment[f"QUORATE_TLS_{name.upper()}"] = str(value)
         return [cls.executable_name, "sql", url.name, *place, *parameters], environment or None
 
 
