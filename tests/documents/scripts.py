@@ -294,6 +294,7 @@ SCRIPTS = [
         @ revoke certs alice
         @ --replaced
         """,
+        {f"10.0.0.{number}": "localhost" for number in (1, 2, 3)},
         shows=("wrote certs/revoked.pem",) * 3,
     ),
     Script(

@@ -76,8 +76,6 @@ TEXTS: Final = {
         ADDRESS,
         "the address at which Kafka clients reach this node, if it differs from --kafka",
     ),
-    "tls-revocations": ("FILE", "refuse the certificates on these revocation lists (CRL)"),
-    "tls-node-mark": ("OU", "accept only certificates with this organizational unit as nodes"),
     "peers": (None, "the members of a new cluster, or their new addresses: NAME=HOST:PORT,..."),
     "join": (None, "join the cluster of these nodes: HOST:PORT,..."),
     "token": (None, "a name that tells apart clusters with the same members"),
@@ -203,6 +201,11 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
         "znodes",
     )
     add_tls(parser, is_client=False)
+    for name, metavar, about in (
+        ("revocations", "FILE", "refuse the certificates on these revocation lists (CRL)"),
+        ("node-mark", "OU", "accept only certificates with this organizational unit as nodes"),
+    ):
+        parser.add_argument(f"--tls-{name}", default="", metavar=metavar, help=about)
 
 
 def config_of(parsed: argparse.Namespace) -> NodeConfig:
