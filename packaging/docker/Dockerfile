@@ -16,7 +16,7 @@ ENV HATCH_BUILD_HOOKS_ENABLE=1 PIP_BUILD_CONSTRAINT=tools/constraints.txt
 # The extras: the checksum of the AWS CLI, tokens of identity providers, sorts, and backups to URLs.
 RUN python -m venv --without-pip /opt/quorate \
     && python -m pip --python /opt/quorate/bin/python install --no-cache-dir \
-        --constraint tools/constraints.txt ".[s3,jwt,sort,fsspec]"
+        --constraint tools/constraints.txt ".[s3,jwt,encryption,sort,fsspec]"
 # Without the other constraints: s3fs needs an older botocore, and pip would fall back to an s3fs of 2020.
 RUN python -m pip --python /opt/quorate/bin/python install --no-cache-dir \
     "s3fs>=2025" "$(grep ^fsspec== tools/constraints.txt)"

@@ -132,7 +132,7 @@ class Site:
 
     def install_backups(self) -> None:
         machine = self.machines["a"]
-        self._copy(machine, "backup.pem", "backup.key")
+        self._copy(machine, "backup.pem", "backup.key", "backup.secret")
         (machine.home / "backup.env").write_text(machine.here(*blocks("5.", "ini")))
         machine.run(blocks("5.")[0])
 
@@ -198,7 +198,10 @@ def test_the_nightly_backup_restores_everything_after_all_nodes_are_lost(site: S
     site.lose_all()
     site.install()
     site.install_backups()
+    grant, revoke = re.findall(r"`(quorate user \S+-role backup root)`", PAGE)
+    site.as_root(grant)
     assert "restored everything" in site.machines["a"].run(*blocks("When all nodes are lost"))
+    site.as_root(revoke)
 
     assert site.dump() == saved
     with Client(site.url, tls=site.tls("app")) as program:
@@ -206,7 +209,7 @@ def test_the_nightly_backup_restores_everything_after_all_nodes_are_lost(site: S
         with pytest.raises(PermissionDenied):
             program.kv.get("other")
     site.back_up()
-    assert len(list((site.directory / "backup/quorate/backups").iterdir())) == 4
+    assert len(list((site.directory / "backup/quorate/encrypted/backups").iterdir())) == 4
 
 
 def test_a_new_authority_replaces_the_old_one_while_the_nodes_run(site: Site) -> None:

@@ -92,11 +92,11 @@ NEEDS = {
     "console": rows(
         anybody="LogIn",
         users="""ShowTimeline, ShowSamples, ShowHealth, FollowWrites, ShowAccounts, ListMaps,
-            ShowRing, ListDatabases, ListTopics""",
+            ShowRing, ListDatabases, ListTopics, ListConsumerGroups""",
         permitted="""ControlNode, OpenTransfer, ListKeys, ListFolder, ReadKey, ListVersions,
             WriteKey, DeleteKey, ListRecipes, ShowRecipe, EndHold, DecideElement, DropMap,
             RepairMaps, DropDatabase, ListTables, RunSql, ListFiles, MakeDirectory, RemovePath,
-            RenamePath, ListConsumerGroups, ShowMessages, DeleteTopic, ListZnodes, ShowZnode,
+            RenamePath, ShowMessages, DeleteTopic, ListZnodes, ShowZnode,
             ListTransactions, ShowTransaction, DecideTransaction, SwitchAccounts, ChangeUser,
             ChangeRole, GrantPermission, RevokePermission""",
     ),

@@ -159,7 +159,7 @@ class Native(Port):
         given: dict[str, Any] = {"lease": self.node.lease, "leases": [self.node.lease]}
         given["any_bytes"] = map_prefix(SECRET, PLAIN) if of_maps else SECRET.encode()
         given |= {"only": given["any_bytes"], "path": f"/{SECRET}", "session": 0}
-        given |= {"names": [SECRET], "name": "0" if kind == "RecoverShard" else SECRET}
+        given |= {"names": [SECRET], "name": "1" if kind == "RecoverShard" else SECRET}
         if kind in ("ExpireLeases", "CheckpointLeases"):
             del given["leases"]
         elif kind in ("RevokeLease", "GrantLease"):
@@ -295,6 +295,7 @@ class Kafka(Port):
 
     def _fields(self, kind: Any, version: int) -> dict[str, Any]:
         known = {"acks": 1, "records": batch(b"a"), "resource_type": 2, "key_type": 0}
+        known["state_filters"] = []
         known |= dict.fromkeys(("session_timeout_ms", "transaction_timeout_ms"), 60_000)
         fields: dict[str, Any] = {}
         for name, field in kind.fields.items():
@@ -487,6 +488,10 @@ class Console(WebSocket):
 
     def _ask(self, kind: str) -> Answer:
         given = {"path": f"/{SECRET}/{SECRET}", "target": "/other", "password": SECRET}
+        given |= {"kind": "plain"} if kind == "DropMap" else {}
+        given |= (
+            {"action": "retry", "id": "0" * 32, "element": "0" * 16} if "Decide" in kind else {}
+        )
         answer = self.call(kind, **msgspec.to_builtins(example(self.kinds[kind], **given)))
         assert answer.get("kind") != "page", answer
         if kind == "OpenTransfer" and "result" in answer:

@@ -69,7 +69,9 @@ backup:
   url: ""
   # A Secret with variables for `url`: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL.
   urlSecret: ""
-  # With accounts: a Secret with the `username` and `password` of a user with the role root.
+  # A Secret whose `passphrase` encrypts the backups. Keep a copy of it outside the cluster.
+  keySecret: ""
+  # With accounts: a Secret with the `username` and `password` of a user with a role for backups. A restore needs root.
   loginSecret: ""
   # With tls.secret: a Secret with tls.crt, tls.key and ca.crt of a client. Empty: cert-manager makes it.
   tlsSecret: ""

@@ -15,4 +15,5 @@ backup:
   keep: 2
   volume:
     persistentVolumeClaim: {claimName: backups}
+  keySecret: backup-key
   loginSecret: backup-login

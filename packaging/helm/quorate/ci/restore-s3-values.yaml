@@ -3,6 +3,7 @@ backup:
   enabled: true
   url: s3://backups/quorate
   urlSecret: backup-s3
+  keySecret: backup-key
   loginSecret: backup-login
   scratch:
     emptyDir: {sizeLimit: 20Gi}

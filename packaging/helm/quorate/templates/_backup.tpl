@@ -27,6 +27,11 @@
       value: quorate://{{ join "," $nodes }}
     - name: TMPDIR
       value: /scratch
+    {{- with $values.backup.keySecret }}
+    - name: QUORATE_BACKUP_PASSPHRASE
+      valueFrom:
+        secretKeyRef: {name: {{ . | quote }}, key: passphrase}
+    {{- end }}
     {{- with $values.backup.loginSecret }}
     - name: QUORATE_USER
       valueFrom:

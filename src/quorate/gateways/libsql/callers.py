@@ -70,6 +70,11 @@ class Callers:
         audit.current().record_visit(login.user, by=login.by)
         return User(account.name, account.since), login
 
+    def check(self, login: Login | None) -> None:
+        """Raise Unauthenticated if this node knows that a login is over."""
+        if login is not None and self._node.machine.accounts.enabled:
+            self.logins.account_of(login)
+
     @asynccontextmanager
     async def stream(self, user: User, database: str, state: StreamState) -> AsyncIterator[Stream]:
         """Give a stream, and close it afterwards. Raises HranaError if there are too many."""

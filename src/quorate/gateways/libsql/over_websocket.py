@@ -20,6 +20,7 @@ from quorate.gateways.libsql.errors import HranaError, ProtocolError, encode_err
 from quorate.gateways.libsql.results import Response, cursor_entries, encode
 from quorate.gateways.libsql.statements import StoredTexts
 from quorate.gateways.libsql.stream import Stream, StreamState
+from quorate.node.clients.logins import Login
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.monitoring import audit
 
@@ -60,6 +61,7 @@ class Socket:
         self._database = database
         self._token = ""
         self._user: User | None = None
+        self._login: Login | None = None
         self._texts = StoredTexts()
         self._streams: dict[int, SocketStream] = {}
         self._cursors: dict[int, SocketStream] = {}
@@ -102,11 +104,14 @@ class Socket:
         if self._user is None:
             raise ProtocolError("the first message must be a hello")
         try:
+            self._callers.check(self._login)
             held, work = self._plan(message.request, self._user)
         except ProtocolError:
             raise
         except QuorateError as error:
             await self._refuse(message.request_id, error)
+            if isinstance(error, Unauthenticated):
+                self._end(WSCloseCode.POLICY_VIOLATION, str(error))
             return True
         self._pending += 1
         self._pending_bytes += (size := len(received.data))
@@ -130,7 +135,7 @@ class Socket:
         if login is not None:
             close = partial(self._end, WSCloseCode.POLICY_VIOLATION)
             self._callers.logins.hold(self, login, audit.current(), close, SOCKETS_MAX)
-        self._user = user
+        self._user, self._login = user, login
 
     def _plan(self, request: requests.SocketRequest, user: User) -> tuple[SocketStream, Work]:
         """Note what a request means for later ones, and return what is left to do, and where."""
