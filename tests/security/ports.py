@@ -52,7 +52,7 @@ class Answer(NamedTuple):
     shown: str = ""
 
 
-def example(kind: Any, **given: Any) -> Any:
+def example(kind: Any, /, **given: Any) -> Any:
     """Return a value of a type in which all names are `SECRET`. `given` has fields by name."""
 
     def of(info: inspect.Type) -> Any:  # noqa: PLR0911  one for each kind of type
@@ -497,7 +497,7 @@ class Console(WebSocket):
         if kind == "OpenTransfer" and "result" in answer:
             with closing(Http(self.node, self.who)) as browser:
                 status, text = browser.send("GET", answer["result"])
-            return Answer(DENIED if "allows" in text and status == 409 else SERVED, text)
+            return Answer(DENIED) if "allows" in text and status == 409 else Answer(SERVED, text)
         verdicts = {"Unauthenticated": NO_LOGIN, "PermissionDenied": DENIED}
         verdict = SERVED if kind == "LogIn" else verdicts.get(answer.get("kind"), SERVED)
         return Answer(verdict, json.dumps(answer.get("result")))

@@ -111,6 +111,16 @@ def test_a_refused_token_is_replaced_and_a_failing_function_is_named(node: Guard
             client.kv.put("a", "3")
 
 
+def test_a_command_reads_each_fresh_token_from_a_file(node: GuardedNode, monkeypatch) -> None:
+    who, path = node.new_user("token", EVERYTHING), node.directory / "token"
+    monkeypatch.setenv("QUORATE_TOKEN_FILE", str(path))
+    with node.client(node.nobody) as client:
+        for _ in range(2):
+            path.write_text(node.token(who.user) + "\n")
+            client.kv.put("a", "b")
+            node.seconds_ahead += 7200
+
+
 def test_a_kafka_client_is_told_when_to_log_in_again_and_does_so(node: GuardedNode) -> None:
     who, other = node.new_user("token"), node.new_user("token")
 

@@ -78,9 +78,12 @@ ENVIRONMENT: Final = (
     "QUORATE_USER",
     "QUORATE_PASSWORD",
     "QUORATE_TOKEN",
+    "QUORATE_TOKEN_FILE",
     "QUORATE_TLS_CERTIFICATE",
     "QUORATE_TLS_KEY",
     "QUORATE_TLS_AUTHORITY",
+    "QUORATE_TLS_REVOCATIONS",
+    "QUORATE_TLS_NODE_MARK",
 )
 WITH_LOGIN: Final = re.compile(r"quorate://[^/:]*:.*@[^/@]*:\d+(/|$)", re.DOTALL)
 """The URL of a cluster where a path belongs. As a path, errors would show its password."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
 
 import msgspec
 
@@ -38,8 +40,13 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of_environment(cls) -> Credentials | None:
-        """Read QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN; None if neither is set."""
+        """Read QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN; None if neither is set.
+
+        QUORATE_TOKEN_FILE names a file with a token, which is read again for each fresh one.
+        """
         user, token = os.environ.get("QUORATE_USER", ""), os.environ.get("QUORATE_TOKEN", "")
+        if not token and (path := os.environ.get("QUORATE_TOKEN_FILE")):
+            return cls(user=user, token=partial(Path(path).absolute().read_text, "utf-8-sig"))
         if not user and not token:
             return None
         return cls(user=user, password=os.environ.get("QUORATE_PASSWORD", ""), token=token)

@@ -172,6 +172,7 @@ class DatabaseClient(client.DatabaseClient):
                 "QUORATE_USER": login.user,
                 "QUORATE_PASSWORD": login.password,
                 "QUORATE_TOKEN": "",
+                "QUORATE_TOKEN_FILE": "",
             }
         if tls := settings_dict.get("OPTIONS", {}).get("tls"):
             for name in tls.__struct_fields__:

@@ -73,6 +73,7 @@ LOGIN_SECONDS: Final = 120
 """How often a page gets a new token, by which it can log in again after it was loaded anew."""
 HEALTH_SECONDS: Final = 1.0
 """For how long pages of the same user may get the same report."""
+NO_LOGIN: Final = "log in first"
 NO_RIGHTS: Final = Rights(root=False, readable=KeyRanges(()), writable=KeyRanges(()))
 CHANGES: Final = (
     *(SwitchAccounts, ChangeUser, ChangeRole, GrantPermission, RevokePermission),
@@ -246,8 +247,7 @@ class Page:
             except msgspec.MsgspecError as error:
                 answer = {"error": f"the page sent an invalid request: {error}", "kind": "page"}
             except (QuorateError, ValueError) as error:
-                kind = Unauthenticated if isinstance(error, Unauthenticated) else type(error)
-                answer = {"error": str(error), "kind": kind.__name__}
+                answer = {"error": str(error), "kind": type(error).__name__}
                 if isinstance(error, PermissionDenied):
                     self._origin.record("denied", reason=str(error))
             await self._send({"id": number, **answer})
@@ -261,7 +261,7 @@ class Page:
                 return await self._log_in(request)
             except Unauthenticated as error:
                 self._origin.record_failure(error, request.user)
-                raise
+                raise Unauthenticated(NO_LOGIN if request.token else str(error)) from None
         self._check_login()
         match request:
             case ShowTimeline():
@@ -338,16 +338,18 @@ class Page:
 
     def _check_login(self) -> None:
         """Raise Unauthenticated if accounts are on, and the page has no valid login."""
-        node, login = self._access.node, self._login
-        self._login, self._user = None, ""
-        try:
-            if node.machine.accounts.enabled:
-                if login is None:
-                    raise Unauthenticated("log in first")
-                self._since = node.logins.account_of(login).since
-                self._login, self._user = login, login.user
-        finally:
-            self._origin.user = self._user
+        node = self._access.node
+        if node.machine.accounts.enabled and self._login is not None:
+            try:
+                self._since = node.logins.account_of(self._login).since
+            except Unauthenticated as error:
+                self._origin.record("login ended", reason=str(error))
+            else:
+                self._user = self._origin.user = self._login.user
+                return
+        self._login, self._user, self._origin.user = None, "", ""
+        if node.machine.accounts.enabled:
+            raise Unauthenticated(NO_LOGIN)
 
     async def _log_in(self, request: LogIn) -> Any:
         node, token = self._access.node, request.token
