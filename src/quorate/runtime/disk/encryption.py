@@ -44,7 +44,7 @@ class Stream:
             from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
         except ImportError as error:
             raise ConfigurationError(
-                "encryption needs a package: pip install 'quorate[encryption]'"
+                "encryption needs the package cryptography: pip install cryptography"
             ) from error
         self._cipher, self._mismatch = ChaCha20Poly1305(key), InvalidTag
         self._shown = shown

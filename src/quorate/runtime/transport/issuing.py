@@ -33,7 +33,7 @@ try:
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ImportError as error:
     raise ConfigurationError(
-        "making certificates needs the package cryptography: pip install 'quorate[certs]'"
+        "making certificates needs the package cryptography: pip install cryptography"
     ) from error
 
 AUTHORITY_DAYS: Final = 3650
