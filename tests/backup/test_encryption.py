@@ -282,6 +282,6 @@ def test_a_missing_library_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             await client.backups(tmp_path, passphrase=KEY).save()
 
     monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
-    with pytest.raises(ConfigurationError, match=r"quorate\[encryption\]"):
+    with pytest.raises(ConfigurationError, match="pip install cryptography"):
         asyncio.run(look())
     assert not files_in(tmp_path)

@@ -124,5 +124,5 @@ def test_the_ca_is_replaced_in_two_steps(made: Path) -> None:
 def test_the_missing_package_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "quorate.runtime.transport.issuing", raising=False)
     monkeypatch.setitem(sys.modules, "cryptography", None)
-    with pytest.raises(ConfigurationError, match=r"quorate\[certs\]"):
+    with pytest.raises(ConfigurationError, match="pip install cryptography"):
         run(tmp_path, "create")

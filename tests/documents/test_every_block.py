@@ -22,6 +22,7 @@ RUN_ELSEWHERE = {
     ("docs/how-to/ring.md", "sh"): (1, "test_documents.py"),
     ("docs/reference/configuration.md", "toml"): (1, "test_documents.py"),
     ("docs/how-to/frameworks.md", "python"): (4, "system/test_guides.py"),
+    ("docs/how-to/users.md", "toml"): (1, "node/test_tokens.py"),
     ("docs/how-to/production.md", "sh"): (11, "packaging/test_production_guide.py"),
     ("docs/how-to/production.md", "toml"): (1, "packaging/test_production_guide.py"),
     ("docs/how-to/production.md", "ini"): (1, "packaging/test_production_guide.py"),

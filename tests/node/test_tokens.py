@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -80,6 +81,14 @@ def test_a_token_for_another_service_or_of_another_issuer_is_refused(tmp_path: P
 )
 def test_a_token_counts_only_in_its_time(tmp_path: Path, claims: dict[str, Any]) -> None:
     assert not accepts(provider(tmp_path), token(**claims))
+
+
+def test_the_settings_of_the_guide_work(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs/how-to/users.md").read_text()
+    settings = tomllib.loads(page.partition("```toml")[2].partition("```")[0])
+    del settings["jwt_key"]
+    keys = provider(tmp_path, **settings)
+    assert accepts(keys, token(sub="ann", aud="quorate", iss="https://login.example.com"))
 
 
 def test_the_claim_that_names_the_user_is_a_setting(tmp_path: Path) -> None:
