@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -61,6 +62,13 @@ OFFERED: Final = {
 }
 TAGGED: Final = ("SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures")
 """The tagged fields that responses have. The others are hints, which a broker may leave out."""
+ALWAYS_EMPTY: Final = (
+    "BatchIndexAndErrorMessage",
+    "AbortedTransaction",
+    "DescribeConfigsSynonym",
+    "OngoingTopicReassignment",
+)
+"""The parts of responses that the gateway never sends. They get no class."""
 NEVER: Final = 0x7FFF
 PRIMITIVES: Final = {
     **{name: ("int", name, "0") for name in ("int8", "int16", "int32", "int64")},
@@ -122,6 +130,8 @@ class Module:
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._classes: dict[str, str] = {}
+        self._bodies: dict[str, str] = {}
+        """For the body of each part, the first class that has it."""
         self._api = ""
         self._common: dict[str, Any] = {}
 
@@ -131,24 +141,35 @@ class Module:
             schema = schema_of(api + self._kind)
             self._api = api
             self._common = {each["name"]: each for each in schema.get("commonStructs", ())}
-            self._struct(api + self._kind, schema["fields"])
+            self._struct(api + self._kind, schema["fields"], OFFERED[api])
         return "\n\n".join(self._classes.values())
 
-    def _struct(self, name: str, schemas: list[dict[str, Any]]) -> str:
-        fields = [field for each in schemas if (field := self._field(each))]
+    def _struct(self, name: str, schemas: list[dict[str, Any]], versions: tuple[int, int]) -> str:
+        """Add a struct that occurs in these versions, and return the name of its class."""
+        fields = [field for each in schemas if (field := self._field(each, *versions))]
         if name in self._classes:
             name = self._api + name.removeprefix("AlterConfigs")
-        first, last = OFFERED[self._api]
-        about = f"Versions {first} to {last}" if name == self._api + self._kind else ""
-        lines = [f"class {name}(msgspec.Struct, gc=False):"]
-        lines += [f'    """{about or f"A part of `{self._api}{self._kind}`"}."""', ""]
-        lines += [f"    {each.name}: {each.annotation} = {each.default}" for each in fields]
-        lines += _reading(fields) if self._kind == "Request" else _writing(fields)
-        self._classes[name] = "\n".join(lines) + "\n"
-        return name
+        is_whole = name == self._api + self._kind
+        if is_whole and self._kind == "Request":
+            head, lines = name, list(_request(name, fields))
+        else:
+            head = f"{name}(msgspec.Struct, gc=False)"
+            lines = [f"    {each.name}: {each.annotation} = {each.default}" for each in fields]
+            lines += _reading(fields) if self._kind == "Request" else _writing(fields)
+        body = "\n".join(lines)
+        first, last = versions
+        about = (
+            f"Versions {first} to {last}" if is_whole else f"A part of `{self._api}{self._kind}`"
+        )
+        same = name if is_whole else self._bodies.setdefault(body, name)
+        self._classes[name] = (
+            f'class {head}:\n    """{about}."""\n\n{body}\n'
+            if same == name
+            else f'{name} = {same}\n"""{about}."""\n'
+        )
+        return same
 
-    def _field(self, schema: dict[str, Any]) -> Field | None:
-        lowest, highest = OFFERED[self._api]
+    def _field(self, schema: dict[str, Any], lowest: int, highest: int) -> Field | None:
         first, last = span(schema["versions"])
         if first > highest or last < lowest or ("tag" in schema and schema["name"] not in TAGGED):
             return None
@@ -157,11 +178,14 @@ class Module:
         kind, element = schema["type"].removeprefix("[]"), ""
         if kind in PRIMITIVES:
             annotation, method, default = PRIMITIVES[kind]
+        elif kind in ALWAYS_EMPTY:
+            annotation = ""
         else:
-            annotation = self._struct(kind, self._common.get(kind, schema)["fields"])
+            versions = max(first, lowest), min(last, highest)
+            annotation = self._struct(kind, self._common.get(kind, schema)["fields"], versions)
         if schema["type"].startswith("[]"):
             element, method = (method, "array") if kind in PRIMITIVES else (annotation, "structs")
-            annotation, default = f"Sequence[{annotation}]", "()"
+            annotation, default = f"Sequence[{annotation}]" if annotation else "tuple[()]", "()"
         elif (given := str(schema.get("default", ""))) not in ("", "null"):
             default = given.title() if kind == "bool" else str(int(given, 0))
         if span(schema.get("nullableVersions", "none"))[0] <= highest:
@@ -174,29 +198,42 @@ class Module:
         )
 
 
+def _value(field: Field) -> str:
+    """Return the expression that reads a field."""
+    element = f"{field.element}.read" if "structs" in field.method else f"wire.{field.element}"
+    call = f"wire.{field.method}({element if field.element else ''})"
+    return f"{call} if {field.condition} else {field.default}" if field.condition else call
+
+
+def _request(name: str, fields: list[Field]) -> Iterator[str]:
+    """Give the body of a whole request, which is a plain class.
+
+    Its parts are structs, as there can be thousands, which the garbage collector should not visit.
+    """
+    # ApiVersions is also answered in versions that can't be read. Its version 0 has no fields.
+    default = " = _EMPTY" if name == "ApiVersionsRequest" else ""
+    yield f"    def __init__(self, wire: Reader{default}) -> None:"
+    yield from (f"        self.{field.name} = {_value(field)}" for field in fields)
+
+
 def _reading(fields: list[Field]) -> Iterator[str]:
     yield "\n    @classmethod\n    def read(cls, wire: Reader) -> Self:"
     yield '        """Decode it."""\n        return cls('
-    for field in fields:
-        element = f"{field.element}.read" if "structs" in field.method else f"wire.{field.element}"
-        call = f"wire.{field.method}({element if field.element else ''})"
-        otherwise = f" if {field.condition} else {field.default}" if field.condition else ""
-        yield f"            {field.name}={call}{otherwise},"
+    yield from (f"            {field.name}={_value(field)}," for field in fields)
     yield "        )"
 
 
 def _writing(fields: list[Field]) -> Iterator[str]:
     yield '\n    def write(self, wire: Writer) -> None:\n        """Encode it."""'
-    for field in fields:
-        element = f", wire.{field.element}" if "array" in field.method else ""
-        call = f"wire.{field.method}(self.{field.name}{element})"
-        if field.tag is not None:
-            call = f"wire.tagged({field.tag}).{field.method}(self.{field.name})"
-        yield (
-            f"        if {field.condition}:\n            {call}"
-            if field.condition
-            else (f"        {call}")
-        )
+    for condition, run in groupby(fields, key=lambda field: field.condition):
+        if condition:
+            yield f"        if {condition}:"
+        for field in run:
+            element = f", wire.{field.element}" if "array" in field.method else ""
+            call = f"wire.{field.method}(self.{field.name}{element})"
+            if field.tag is not None:
+                call = f"wire.tagged({field.tag}).{field.method}(self.{field.name})"
+            yield " " * (12 if condition else 8) + call
 
 
 def _table() -> str:
@@ -204,13 +241,14 @@ def _table() -> str:
     for api, (first, last) in OFFERED.items():
         schema = schema_of(f"{api}Request")
         flexible = min(span(schema["flexibleVersions"])[0], last + 1)
-        rows.append(f"{schema['apiKey']}: Api({first}, {last}, {flexible}, {api}Request.read),")
+        rows.append(f"{schema['apiKey']}: Api({first}, {last}, {flexible}, {api}Request),")
     return "\n\nAPIS: Final = {\n" + "\n".join(rows) + '\n}\n"""What is offered, by API key."""\n'
 
 
 def sources() -> dict[Path, str]:
     """Return the text of each generated file."""
     requests = HEAD.format(what="requests", typing="Final, Self", wire="NO_UUID, Api, Reader")
+    requests += '\n_EMPTY: Final = Reader(b"")\n'
     responses = HEAD.format(what="responses", typing="", wire="NO_UUID, Writer")
     texts = {
         TARGET / "requests.py": requests + Module("Request").classes() + _table(),

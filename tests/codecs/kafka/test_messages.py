@@ -17,8 +17,14 @@ from quorate.codecs.kafka.frames import RequestHeader, decode_request, encode_re
 from quorate.codecs.kafka.requests import APIS
 from quorate.codecs.kafka.wire import ELEMENTS_MAX
 
-NAMES = {key: api.read.__self__.__name__.removesuffix("Request") for key, api in APIS.items()}
+NAMES = {key: api.read.__name__.removesuffix("Request") for key, api in APIS.items()}
 KEYS = pytest.mark.parametrize("key", APIS, ids=NAMES.values())
+ALWAYS_EMPTY = {
+    "[]BatchIndexAndErrorMessage",
+    "[]AbortedTransaction",
+    "[]DescribeConfigsSynonym",
+    "[]OngoingTopicReassignment",
+}
 
 
 def sample(kind: Any, version: int, numbers: Iterator[int]) -> dict[str, Any]:
@@ -26,6 +32,8 @@ def sample(kind: Any, version: int, numbers: Iterator[int]) -> dict[str, Any]:
 
     def value(field: Any, name: str) -> Any:
         number = next(numbers) % 100 + 1
+        if name in ALWAYS_EMPTY:
+            return []
         if name.startswith("[]"):
             return [value(field, name[2:]) for _ in range(2)]
         if field.is_struct_array():

@@ -13,20 +13,6 @@ import msgspec
 from quorate.codecs.kafka.wire import NO_UUID, Writer
 
 
-class BatchIndexAndErrorMessage(msgspec.Struct, gc=False):
-    """A part of `ProduceResponse`."""
-
-    batch_index: int = 0
-    batch_index_error_message: str | None = None
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        if wire.version >= 8:
-            wire.int32(self.batch_index)
-        if wire.version >= 8:
-            wire.nullable_string(self.batch_index_error_message)
-
-
 class PartitionProduceResponse(msgspec.Struct, gc=False):
     """A part of `ProduceResponse`."""
 
@@ -35,7 +21,7 @@ class PartitionProduceResponse(msgspec.Struct, gc=False):
     base_offset: int = 0
     log_append_time_ms: int = -1
     log_start_offset: int = -1
-    record_errors: Sequence[BatchIndexAndErrorMessage] = ()
+    record_errors: tuple[()] = ()
     error_message: str | None = None
 
     def write(self, wire: Writer) -> None:
@@ -49,7 +35,6 @@ class PartitionProduceResponse(msgspec.Struct, gc=False):
             wire.int64(self.log_start_offset)
         if wire.version >= 8:
             wire.structs(self.record_errors)
-        if wire.version >= 8:
             wire.nullable_string(self.error_message)
 
 
@@ -78,18 +63,6 @@ class ProduceResponse(msgspec.Struct, gc=False):
             wire.int32(self.throttle_time_ms)
 
 
-class AbortedTransaction(msgspec.Struct, gc=False):
-    """A part of `FetchResponse`."""
-
-    producer_id: int = 0
-    first_offset: int = 0
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int64(self.producer_id)
-        wire.int64(self.first_offset)
-
-
 class PartitionData(msgspec.Struct, gc=False):
     """A part of `FetchResponse`."""
 
@@ -98,7 +71,7 @@ class PartitionData(msgspec.Struct, gc=False):
     high_watermark: int = 0
     last_stable_offset: int = -1
     log_start_offset: int = -1
-    aborted_transactions: Sequence[AbortedTransaction] | None = ()
+    aborted_transactions: tuple[()] | None = None
     preferred_read_replica: int = -1
     records: bytes | None = b""
 
@@ -145,7 +118,6 @@ class FetchResponse(msgspec.Struct, gc=False):
         wire.int32(self.throttle_time_ms)
         if wire.version >= 7:
             wire.int16(self.error_code)
-        if wire.version >= 7:
             wire.int32(self.session_id)
         wire.structs(self.responses)
 
@@ -333,16 +305,12 @@ class OffsetFetchResponsePartition(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version <= 7:
-            wire.int32(self.partition_index)
-        if wire.version <= 7:
-            wire.int64(self.committed_offset)
-        if wire.version >= 5 and wire.version <= 7:
+        wire.int32(self.partition_index)
+        wire.int64(self.committed_offset)
+        if wire.version >= 5:
             wire.int32(self.committed_leader_epoch)
-        if wire.version <= 7:
-            wire.nullable_string(self.metadata)
-        if wire.version <= 7:
-            wire.int16(self.error_code)
+        wire.nullable_string(self.metadata)
+        wire.int16(self.error_code)
 
 
 class OffsetFetchResponseTopic(msgspec.Struct, gc=False):
@@ -353,10 +321,8 @@ class OffsetFetchResponseTopic(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version <= 7:
-            wire.string(self.name)
-        if wire.version <= 7:
-            wire.structs(self.partitions)
+        wire.string(self.name)
+        wire.structs(self.partitions)
 
 
 class OffsetFetchResponsePartitions(msgspec.Struct, gc=False):
@@ -370,16 +336,11 @@ class OffsetFetchResponsePartitions(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 8:
-            wire.int32(self.partition_index)
-        if wire.version >= 8:
-            wire.int64(self.committed_offset)
-        if wire.version >= 8:
-            wire.int32(self.committed_leader_epoch)
-        if wire.version >= 8:
-            wire.nullable_string(self.metadata)
-        if wire.version >= 8:
-            wire.int16(self.error_code)
+        wire.int32(self.partition_index)
+        wire.int64(self.committed_offset)
+        wire.int32(self.committed_leader_epoch)
+        wire.nullable_string(self.metadata)
+        wire.int16(self.error_code)
 
 
 class OffsetFetchResponseTopics(msgspec.Struct, gc=False):
@@ -390,10 +351,8 @@ class OffsetFetchResponseTopics(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 8:
-            wire.string(self.name)
-        if wire.version >= 8:
-            wire.structs(self.partitions)
+        wire.string(self.name)
+        wire.structs(self.partitions)
 
 
 class OffsetFetchResponseGroup(msgspec.Struct, gc=False):
@@ -405,12 +364,9 @@ class OffsetFetchResponseGroup(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 8:
-            wire.string(self.group_id)
-        if wire.version >= 8:
-            wire.structs(self.topics)
-        if wire.version >= 8:
-            wire.int16(self.error_code)
+        wire.string(self.group_id)
+        wire.structs(self.topics)
+        wire.int16(self.error_code)
 
 
 class OffsetFetchResponse(msgspec.Struct, gc=False):
@@ -445,18 +401,12 @@ class Coordinator(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 4:
-            wire.string(self.key)
-        if wire.version >= 4:
-            wire.int32(self.node_id)
-        if wire.version >= 4:
-            wire.string(self.host)
-        if wire.version >= 4:
-            wire.int32(self.port)
-        if wire.version >= 4:
-            wire.int16(self.error_code)
-        if wire.version >= 4:
-            wire.nullable_string(self.error_message)
+        wire.string(self.key)
+        wire.int32(self.node_id)
+        wire.string(self.host)
+        wire.int32(self.port)
+        wire.int16(self.error_code)
+        wire.nullable_string(self.error_message)
 
 
 class FindCoordinatorResponse(msgspec.Struct, gc=False):
@@ -480,9 +430,7 @@ class FindCoordinatorResponse(msgspec.Struct, gc=False):
             wire.nullable_string(self.error_message)
         if wire.version <= 3:
             wire.int32(self.node_id)
-        if wire.version <= 3:
             wire.string(self.host)
-        if wire.version <= 3:
             wire.int32(self.port)
         if wire.version >= 4:
             wire.structs(self.coordinators)
@@ -554,12 +502,9 @@ class MemberResponse(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 3:
-            wire.string(self.member_id)
-        if wire.version >= 3:
-            wire.nullable_string(self.group_instance_id)
-        if wire.version >= 3:
-            wire.int16(self.error_code)
+        wire.string(self.member_id)
+        wire.nullable_string(self.group_instance_id)
+        wire.int16(self.error_code)
 
 
 class LeaveGroupResponse(msgspec.Struct, gc=False):
@@ -594,7 +539,6 @@ class SyncGroupResponse(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
         if wire.version >= 5:
             wire.nullable_string(self.protocol_type)
-        if wire.version >= 5:
             wire.nullable_string(self.protocol_name)
         wire.blob(self.assignment)
 
@@ -727,12 +671,9 @@ class SupportedFeatureKey(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 3:
-            wire.string(self.name)
-        if wire.version >= 3:
-            wire.int16(self.min_version)
-        if wire.version >= 3:
-            wire.int16(self.max_version)
+        wire.string(self.name)
+        wire.int16(self.min_version)
+        wire.int16(self.max_version)
 
 
 class FinalizedFeatureKey(msgspec.Struct, gc=False):
@@ -744,12 +685,9 @@ class FinalizedFeatureKey(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 3:
-            wire.string(self.name)
-        if wire.version >= 3:
-            wire.int16(self.max_version_level)
-        if wire.version >= 3:
-            wire.int16(self.min_version_level)
+        wire.string(self.name)
+        wire.int16(self.max_version_level)
+        wire.int16(self.min_version_level)
 
 
 class ApiVersionsResponse(msgspec.Struct, gc=False):
@@ -770,9 +708,7 @@ class ApiVersionsResponse(msgspec.Struct, gc=False):
             wire.int32(self.throttle_time_ms)
         if wire.version >= 3:
             wire.tagged(0).structs(self.supported_features)
-        if wire.version >= 3:
             wire.tagged(1).int64(self.finalized_features_epoch)
-        if wire.version >= 3:
             wire.tagged(2).structs(self.finalized_features)
 
 
@@ -787,16 +723,11 @@ class CreatableTopicConfigs(msgspec.Struct, gc=False):
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        if wire.version >= 5:
-            wire.string(self.name)
-        if wire.version >= 5:
-            wire.nullable_string(self.value)
-        if wire.version >= 5:
-            wire.boolean(self.read_only)
-        if wire.version >= 5:
-            wire.int8(self.config_source)
-        if wire.version >= 5:
-            wire.boolean(self.is_sensitive)
+        wire.string(self.name)
+        wire.nullable_string(self.value)
+        wire.boolean(self.read_only)
+        wire.int8(self.config_source)
+        wire.boolean(self.is_sensitive)
 
 
 class CreatableTopicResult(msgspec.Struct, gc=False):
@@ -819,9 +750,7 @@ class CreatableTopicResult(msgspec.Struct, gc=False):
         wire.nullable_string(self.error_message)
         if wire.version >= 5:
             wire.int32(self.num_partitions)
-        if wire.version >= 5:
             wire.int16(self.replication_factor)
-        if wire.version >= 5:
             wire.nullable_structs(self.configs)
 
 
@@ -1023,39 +952,22 @@ class EndTxnResponse(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
         if wire.version >= 5:
             wire.int64(self.producer_id)
-        if wire.version >= 5:
             wire.int16(self.producer_epoch)
 
 
-class WritableTxnMarkerPartitionResult(msgspec.Struct, gc=False):
-    """A part of `WriteTxnMarkersResponse`."""
-
-    partition_index: int = 0
-    error_code: int = 0
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(self.partition_index)
-        wire.int16(self.error_code)
+WritableTxnMarkerPartitionResult = OffsetCommitResponsePartition
+"""A part of `WriteTxnMarkersResponse`."""
 
 
-class WritableTxnMarkerTopicResult(msgspec.Struct, gc=False):
-    """A part of `WriteTxnMarkersResponse`."""
-
-    name: str = ""
-    partitions: Sequence[WritableTxnMarkerPartitionResult] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
+WritableTxnMarkerTopicResult = OffsetCommitResponseTopic
+"""A part of `WriteTxnMarkersResponse`."""
 
 
 class WritableTxnMarkerResult(msgspec.Struct, gc=False):
     """A part of `WriteTxnMarkersResponse`."""
 
     producer_id: int = 0
-    topics: Sequence[WritableTxnMarkerTopicResult] = ()
+    topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
@@ -1073,54 +985,24 @@ class WriteTxnMarkersResponse(msgspec.Struct, gc=False):
         wire.structs(self.markers)
 
 
-class TxnOffsetCommitResponsePartition(msgspec.Struct, gc=False):
-    """A part of `TxnOffsetCommitResponse`."""
-
-    partition_index: int = 0
-    error_code: int = 0
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(self.partition_index)
-        wire.int16(self.error_code)
+TxnOffsetCommitResponsePartition = OffsetCommitResponsePartition
+"""A part of `TxnOffsetCommitResponse`."""
 
 
-class TxnOffsetCommitResponseTopic(msgspec.Struct, gc=False):
-    """A part of `TxnOffsetCommitResponse`."""
-
-    name: str = ""
-    partitions: Sequence[TxnOffsetCommitResponsePartition] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
+TxnOffsetCommitResponseTopic = OffsetCommitResponseTopic
+"""A part of `TxnOffsetCommitResponse`."""
 
 
 class TxnOffsetCommitResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
     throttle_time_ms: int = 0
-    topics: Sequence[TxnOffsetCommitResponseTopic] = ()
+    topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int32(self.throttle_time_ms)
         wire.structs(self.topics)
-
-
-class DescribeConfigsSynonym(msgspec.Struct, gc=False):
-    """A part of `DescribeConfigsResponse`."""
-
-    name: str = ""
-    value: str | None = None
-    source: int = 0
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.nullable_string(self.value)
-        wire.int8(self.source)
 
 
 class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
@@ -1131,7 +1013,7 @@ class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
     read_only: bool = False
     config_source: int = -1
     is_sensitive: bool = False
-    synonyms: Sequence[DescribeConfigsSynonym] = ()
+    synonyms: tuple[()] = ()
     config_type: int = 0
     documentation: str | None = None
 
@@ -1145,7 +1027,6 @@ class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
         wire.structs(self.synonyms)
         if wire.version >= 3:
             wire.int8(self.config_type)
-        if wire.version >= 3:
             wire.nullable_string(self.documentation)
 
 
@@ -1371,60 +1252,20 @@ class ElectLeadersResponse(msgspec.Struct, gc=False):
         wire.structs(self.replica_election_results)
 
 
-class IncrementalAlterConfigsResourceResponse(msgspec.Struct, gc=False):
-    """A part of `IncrementalAlterConfigsResponse`."""
-
-    error_code: int = 0
-    error_message: str | None = None
-    resource_type: int = 0
-    resource_name: str = ""
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int16(self.error_code)
-        wire.nullable_string(self.error_message)
-        wire.int8(self.resource_type)
-        wire.string(self.resource_name)
+IncrementalAlterConfigsResourceResponse = AlterConfigsResourceResponse
+"""A part of `IncrementalAlterConfigsResponse`."""
 
 
 class IncrementalAlterConfigsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 1."""
 
     throttle_time_ms: int = 0
-    responses: Sequence[IncrementalAlterConfigsResourceResponse] = ()
+    responses: Sequence[AlterConfigsResourceResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int32(self.throttle_time_ms)
         wire.structs(self.responses)
-
-
-class OngoingPartitionReassignment(msgspec.Struct, gc=False):
-    """A part of `ListPartitionReassignmentsResponse`."""
-
-    partition_index: int = 0
-    replicas: Sequence[int] = ()
-    adding_replicas: Sequence[int] = ()
-    removing_replicas: Sequence[int] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(self.partition_index)
-        wire.array(self.replicas, wire.int32)
-        wire.array(self.adding_replicas, wire.int32)
-        wire.array(self.removing_replicas, wire.int32)
-
-
-class OngoingTopicReassignment(msgspec.Struct, gc=False):
-    """A part of `ListPartitionReassignmentsResponse`."""
-
-    name: str = ""
-    partitions: Sequence[OngoingPartitionReassignment] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
 
 
 class ListPartitionReassignmentsResponse(msgspec.Struct, gc=False):
@@ -1433,7 +1274,7 @@ class ListPartitionReassignmentsResponse(msgspec.Struct, gc=False):
     throttle_time_ms: int = 0
     error_code: int = 0
     error_message: str | None = None
-    topics: Sequence[OngoingTopicReassignment] = ()
+    topics: tuple[()] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
@@ -1443,28 +1284,12 @@ class ListPartitionReassignmentsResponse(msgspec.Struct, gc=False):
         wire.structs(self.topics)
 
 
-class OffsetDeleteResponsePartition(msgspec.Struct, gc=False):
-    """A part of `OffsetDeleteResponse`."""
-
-    partition_index: int = 0
-    error_code: int = 0
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(self.partition_index)
-        wire.int16(self.error_code)
+OffsetDeleteResponsePartition = OffsetCommitResponsePartition
+"""A part of `OffsetDeleteResponse`."""
 
 
-class OffsetDeleteResponseTopic(msgspec.Struct, gc=False):
-    """A part of `OffsetDeleteResponse`."""
-
-    name: str = ""
-    partitions: Sequence[OffsetDeleteResponsePartition] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
+OffsetDeleteResponseTopic = OffsetCommitResponseTopic
+"""A part of `OffsetDeleteResponse`."""
 
 
 class OffsetDeleteResponse(msgspec.Struct, gc=False):
@@ -1472,7 +1297,7 @@ class OffsetDeleteResponse(msgspec.Struct, gc=False):
 
     error_code: int = 0
     throttle_time_ms: int = 0
-    topics: Sequence[OffsetDeleteResponseTopic] = ()
+    topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""

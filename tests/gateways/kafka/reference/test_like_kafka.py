@@ -58,7 +58,7 @@ def test_drawn_requests_get_the_same_answers(addresses):
 def test_twenty_thousand_drawn_steps_get_the_same_answers(addresses):
     seen = run_examples(addresses, 20_000 // STEPS)
     for api in APIS.values():
-        name = api.read.__self__.__name__.removesuffix("Request")
+        name = api.read.__name__.removesuffix("Request")
         # Kafka 4 has dropped the first versions of Produce, and we refuse their batches.
         versions = range(3 if name == "Produce" else api.first, api.last + 1)
         assert name in NOT_DRAWN or all(seen[name, "version", each] for each in versions), name
