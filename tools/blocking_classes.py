@@ -274,7 +274,6 @@ def _source(name: str, module: Module) -> str:
             into[other] = f"from quorate.{home} import {other}"
     body = _with_lazy_names("\n\n".join(classes), (for_types.keys() & lazy.keys()) - own)
     imports["renamed"] = "from quorate.runtime.interpreter.renamed import renamed"
-    imports["not_picklable"] = "from quorate.runtime.interpreter.process_bound import not_picklable"
     imports["contextmanager"] = "from quorate.client.blocks import contextmanager"
     imports["lazy"] = "from quorate.client import lazy"
     used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
@@ -328,28 +327,37 @@ def _names(module: str, body: list[ast.stmt]) -> dict[str, str]:
 def _blocking_class(source: ast.ClassDef, name: str, wrapped: str) -> str:
     translated = [_translate(base) for base in source.bases]
     bases = [base for base in translated if base.startswith(("Generic", "Sync"))]
+    is_derived = any(base.startswith("Sync") for base in bases)
+    if not is_derived:
+        bases.insert(0, f"Blocking[{wrapped}]")
     if name in MIXINS:
         bases.insert(0, MIXINS[name])
-    lines = [
-        "@not_picklable",
-        f"class {name}({', '.join(bases)}):",
-        _docstring(source, name),
-        f"    @renamed({FORMER_NAMES[name]}='wrapped')" if name in FORMER_NAMES else "",
-        f"    def __init__(self, portal: Portal, wrapped: {wrapped}) -> None:",
-        "        self._portal = portal",
-        f"        self._wrapped: {wrapped} = wrapped",
-    ]
-    for node in ast.walk(source):
-        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute):
-            attribute, kind = node.target.attr, _translate(node.annotation)
-            if not attribute.startswith("_") and (name, attribute) not in BY_HAND:
-                value = _wrap(f"wrapped.{attribute}", kind)
-                lines.append(f"        self.{attribute}: {kind} = {value}")
+    lines = [f"class {name}({', '.join(bases)}):", _docstring(source, name)]
+    attributes = list(_attributes(source, name))
+    # These inherit a wider type of `_wrapped`, which their constructor narrows.
+    narrows = is_derived or list(MIXINS.values()).count(MIXINS.get(name, "")) > 1
+    if attributes or narrows or name in FORMER_NAMES:
+        lines += [
+            f"    @renamed({FORMER_NAMES[name]}='wrapped')" if name in FORMER_NAMES else "",
+            f"    def __init__(self, portal: Portal, wrapped: {wrapped}) -> None:",
+            "        self._portal = portal",
+            f"        self._wrapped: {wrapped} = wrapped",
+            *attributes,
+        ]
     for node in source.body:
         if isinstance(node, Function) and not node.name.startswith("_"):
             skipped = node.name in ASYNC_ONLY or (name, node.name) in BY_HAND
             lines += [] if skipped else _method(node, name)
     return "\n".join(lines)
+
+
+def _attributes(source: ast.ClassDef, name: str) -> Iterator[str]:
+    """Give the lines of a constructor that copy the public attributes."""
+    for node in ast.walk(source):
+        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute):
+            attribute, kind = node.target.attr, _translate(node.annotation)
+            if not attribute.startswith("_") and (name, attribute) not in BY_HAND:
+                yield f"        self.{attribute}: {kind} = {_wrap(f'wrapped.{attribute}', kind)}"
 
 
 def _method(method: Function, owner: str) -> Iterator[str]:

@@ -8,12 +8,10 @@ from __future__ import annotations
 from quorate.backup.backups import BackupInfos, Backups
 from quorate.backup.manifest import BackupInfo
 from quorate.backup.repository import OnProgress
-from quorate.client.portal import Portal
-from quorate.runtime.interpreter.process_bound import not_picklable
+from quorate.client.sync_mixins import Blocking
 
 
-@not_picklable
-class SyncBackups:
+class SyncBackups(Blocking[Backups]):
     """The backups in one location. A `backup` argument is a backup's id, or a prefix of it.
 
     `on_progress` is called with the name of a step, the bytes done so far, and the total (0 if
@@ -21,10 +19,6 @@ class SyncBackups:
     and ConfigurationError if its passphrase is wrong or missing, or it has plain backups and a
     passphrase was given.
     """
-
-    def __init__(self, portal: Portal, wrapped: Backups) -> None:
-        self._portal = portal
-        self._wrapped: Backups = wrapped
 
     def save(
         self,

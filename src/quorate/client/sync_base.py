@@ -15,7 +15,7 @@ from quorate.client.async_client import AsyncClient
 from quorate.client.kv import AsyncKV, Text
 from quorate.client.kv_mixins import KVBody
 from quorate.client.portal import Portal, iterate
-from quorate.client.sync_mixins import Events
+from quorate.client.sync_mixins import Blocking, Events
 from quorate.client.sync_recipes import (
     SyncBarrier,
     SyncClaim,
@@ -36,7 +36,6 @@ from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.config import Value
 from quorate.recipes.counters import BATCH
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.accounts import AccountList, Accounts, Permission
 from quorate.store.types import (
@@ -59,8 +58,7 @@ if TYPE_CHECKING:
     from quorate.dht.client.codecs import Value as MapValue
 
 
-@not_picklable
-class KV(KVBody):
+class KV(KVBody, Blocking[AsyncKV]):
     """The key-value store. Keys and values may be text (UTF-8) or bytes; results are bytes."""
 
     @renamed(kv="wrapped")
@@ -203,17 +201,12 @@ class KV(KVBody):
         self._portal.call(lambda: self._wrapped.compact(revision))
 
 
-@not_picklable
-class SyncAccounts:
+class SyncAccounts(Blocking[Accounts]):
     """Manages the users and roles of a store.
 
     Every change raises `AccountRefused` when it is not possible. Once accounts are enabled, only
     root may change them: others get `PermissionDenied`.
     """
-
-    def __init__(self, portal: Portal, wrapped: Accounts) -> None:
-        self._portal = portal
-        self._wrapped: Accounts = wrapped
 
     def list(self) -> AccountList:
         """Return the users and roles that the caller may see."""
@@ -271,8 +264,7 @@ class SyncAccounts:
         self._portal.call(lambda: self._wrapped.revoke_permission(role, start, end), goes_on=True)
 
 
-@not_picklable
-class ClientBase:
+class ClientBase(Blocking[AsyncClient]):
     """The methods of `Client`."""
 
     def __init__(self, portal: Portal, wrapped: AsyncClient) -> None:

@@ -10,7 +10,7 @@ from os import PathLike
 
 from quorate.client.database_mixins import DatabaseBody, TransactionBody, may_write
 from quorate.client.portal import Portal, collected, follow, iterate
-from quorate.runtime.interpreter.process_bound import not_picklable
+from quorate.client.sync_mixins import Blocking
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.sql.client.checking import CopyCheck
 from quorate.sql.client.database import Database, OnProgress, Position, Transaction
@@ -22,13 +22,8 @@ from quorate.sql.requests import ChangedRow
 from quorate.store.types import ReadConsistency
 
 
-@not_picklable
-class SyncTransaction(TransactionBody):
+class SyncTransaction(TransactionBody, Blocking[Transaction]):
     """An interactive transaction, which can span several calls. Use it with `with`."""
-
-    def __init__(self, portal: Portal, wrapped: Transaction) -> None:
-        self._portal = portal
-        self._wrapped: Transaction = wrapped
 
     def execute(self, sql: str, parameters: Given = ()) -> Result:
         """Run a statement. If SQLite refuses it, the transaction stays open."""
@@ -67,8 +62,7 @@ class SyncTransaction(TransactionBody):
         self._portal.call(self._wrapped.rollback, goes_on=True)
 
 
-@not_picklable
-class SyncDatabase(DatabaseBody[SyncTransaction]):
+class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
     """A SQL database in SQLite's dialect, replicated on several nodes of the cluster.
 
     It reads as empty until its first write or `transaction` creates it. Every call is its own

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from quorate.client.blocks import contextmanager
 from quorate.client.file_mixins import FilesBody, FileWriterBody
 from quorate.client.portal import Portal, entered, iterate
+from quorate.client.sync_mixins import Blocking
 from quorate.files.client.check import CopyReport
 from quorate.files.client.editor import FileEditor
 from quorate.files.client.files import (
@@ -26,12 +27,10 @@ from quorate.files.client.files import (
 from quorate.files.client.quotas import DirectoryQuota
 from quorate.files.client.tree import Found, Publish, Stage
 from quorate.files.client.writers import FileTransaction, FileWriter, PublishTarget
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 
 
-@not_picklable
-class SyncFileReader:
+class SyncFileReader(Blocking[FileReader]):
     """Reads one version of a file, even if the file is replaced in the meantime.
 
     The nodes keep this version until you call `release`, or the reader is garbage collected.
@@ -56,8 +55,7 @@ class SyncFileReader:
         return self._portal.call(lambda: self._wrapped.read(start, end))
 
 
-@not_picklable
-class SyncFileWriter(FileWriterBody):
+class SyncFileWriter(FileWriterBody, Blocking[FileWriter]):
     """Writes one file, which appears atomically at the end of a `with` or on `publish`."""
 
     def __init__(self, portal: Portal, wrapped: FileWriter) -> None:
@@ -96,8 +94,7 @@ class SyncFileWriter(FileWriterBody):
         self._portal.call(self._wrapped.give_up)
 
 
-@not_picklable
-class SyncFileEditor(FileWriterBody):
+class SyncFileEditor(FileWriterBody, Blocking[FileEditor]):
     """Edits a file in place. Changes appear at the end of a `with`, or on `publish`.
 
     `found` is the version to change. A new file has revision 0.
@@ -176,13 +173,8 @@ class SyncFileEditor(FileWriterBody):
         self._portal.run(self._wrapped.release)
 
 
-@not_picklable
-class SyncFileTransaction:
+class SyncFileTransaction(Blocking[FileTransaction]):
     """A set of files that are published atomically."""
-
-    def __init__(self, portal: Portal, wrapped: FileTransaction) -> None:
-        self._portal = portal
-        self._wrapped: FileTransaction = wrapped
 
     def write(
         self,
@@ -238,17 +230,12 @@ class SyncFileTransaction:
         self._portal.call(self._wrapped.give_up)
 
 
-@not_picklable
-class SyncFiles(FilesBody):
+class SyncFiles(FilesBody, Blocking[Files]):
     """The files of the cluster. A path looks like `bucket/directory/name`.
 
     A file appears atomically, once it is completely written and replicated. Errors about paths are
     subclasses of the built-in ones, such as FileNotFoundError.
     """
-
-    def __init__(self, portal: Portal, wrapped: Files) -> None:
-        self._portal = portal
-        self._wrapped: Files = wrapped
 
     @property
     def capabilities(self) -> FileCapabilities:

@@ -10,6 +10,7 @@ from typing import Any, Generic, overload
 
 from quorate.client.map_mixins import MapBrackets
 from quorate.client.portal import Portal, collected, follow, iterate
+from quorate.client.sync_mixins import Blocking
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.listing import MapInfo
 from quorate.dht.client.maps import AnyKey, Default, KeyT, Map, MapEntry, Value
@@ -28,12 +29,10 @@ from quorate.dht.requests import NEVER, Version
 from quorate.errors import ChangeUnknown
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.placement.keys import Key
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 
 
-@not_picklable
-class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
+class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT, Value]):
     """A distributed map. Open it with `client.map`.
 
     Keys are str, bytes, int, or tuples of these. The `consistency` of a call sets how many of a
@@ -225,13 +224,8 @@ class SyncMap(MapBrackets[KeyT, Value], Generic[KeyT, Value]):
         return self.watch(timeout=timeout)
 
 
-@not_picklable
-class SyncMergingCounter:
+class SyncMergingCounter(Blocking[MergingCounter]):
     """An integer that several clients may increment at the same time."""
-
-    def __init__(self, portal: Portal, wrapped: MergingCounter) -> None:
-        self._portal = portal
-        self._wrapped: MergingCounter = wrapped
 
     def get(self) -> int:
         """Return the number, 0 if it was never changed."""
@@ -250,16 +244,11 @@ class SyncMergingCounter:
         return self._portal.call(lambda: self._wrapped.decrement(by), goes_on=True)
 
 
-@not_picklable
-class SyncMergingSet:
+class SyncMergingSet(Blocking[MergingSet]):
     """A set of strings, bytes, integers and tuples.
 
     If one client adds an element while another one removes it, the element stays.
     """
-
-    def __init__(self, portal: Portal, wrapped: MergingSet) -> None:
-        self._portal = portal
-        self._wrapped: MergingSet = wrapped
 
     def get(self) -> frozenset[Any]:
         """Return the elements."""
@@ -274,13 +263,8 @@ class SyncMergingSet:
         return self._portal.call(lambda: self._wrapped.remove(*elements), goes_on=True)
 
 
-@not_picklable
-class SyncMergingRegister:
+class SyncMergingRegister(Blocking[MergingRegister]):
     """A last-write-wins register, which holds any plain value."""
-
-    def __init__(self, portal: Portal, wrapped: MergingRegister) -> None:
-        self._portal = portal
-        self._wrapped: MergingRegister = wrapped
 
     def get(self) -> Any:
         """Return the value, or None."""
@@ -291,13 +275,8 @@ class SyncMergingRegister:
         return self._portal.call(lambda: self._wrapped.set(value), goes_on=True)
 
 
-@not_picklable
-class SyncMergingSiblings:
+class SyncMergingSiblings(Blocking[MergingSiblings]):
     """A multi-value register: concurrent writes are all kept, for you to choose from."""
-
-    def __init__(self, portal: Portal, wrapped: MergingSiblings) -> None:
-        self._portal = portal
-        self._wrapped: MergingSiblings = wrapped
 
     def get(self) -> Siblings:
         """Return the current values: several if they were set at the same time."""
@@ -310,13 +289,8 @@ class SyncMergingSiblings:
         )
 
 
-@not_picklable
-class SyncMergingValues(Generic[NameT]):
+class SyncMergingValues(Blocking[MergingValues[NameT]], Generic[NameT]):
     """Gives access to values by name. `consistency` applies to all calls of the returned object."""
-
-    def __init__(self, portal: Portal, wrapped: MergingValues[NameT]) -> None:
-        self._portal = portal
-        self._wrapped: MergingValues[NameT] = wrapped
 
     def counter(
         self, name: NameT, *, consistency: MapConsistency | None = None
@@ -352,7 +326,6 @@ class SyncMergingValues(Generic[NameT]):
         return SyncMergingFields(self._portal, made)
 
 
-@not_picklable
 class SyncMergingFields(SyncMergingValues[str]):
     """A map of fields inside a value; each field is a merging value."""
 
@@ -369,7 +342,6 @@ class SyncMergingFields(SyncMergingValues[str]):
         return self._portal.call(lambda: self._wrapped.remove(name), goes_on=True)
 
 
-@not_picklable
 class SyncMergingMap(SyncMergingValues[KeyT]):
     """A distributed map whose values merge concurrent changes. Open it with `client.merging_map`.
 

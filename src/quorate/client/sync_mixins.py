@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import copy_context
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Generic, Self, TypeVar
 
 from quorate.client.event_stream import EventStream
 from quorate.client.portal import Portal, Resuming
@@ -18,6 +18,17 @@ from quorate.recipes.registry import CHECK
 from quorate.runtime.interpreter.callbacks import finished, refuse_generator
 from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.types import Event
+
+Wrapped = TypeVar("Wrapped")
+
+
+@not_picklable
+class Blocking(Generic[Wrapped]):
+    """The base of the generated classes, which call an async object through a portal."""
+
+    def __init__(self, portal: Portal, wrapped: Wrapped) -> None:
+        self._portal = portal
+        self._wrapped = wrapped
 
 
 @not_picklable

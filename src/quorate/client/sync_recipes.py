@@ -11,7 +11,7 @@ from typing import Generic
 from quorate.client.blocks import contextmanager
 from quorate.client.lock_mixins import ClaimBody, ElectionBody, SyncElement, blocking_element
 from quorate.client.portal import Portal, entered, follow
-from quorate.client.sync_mixins import in_thread
+from quorate.client.sync_mixins import Blocking, in_thread
 from quorate.recipes.barriers import Barrier, DoubleBarrier
 from quorate.recipes.claim import Claim, Claimant
 from quorate.recipes.config import Config, Value, Version
@@ -29,13 +29,11 @@ from quorate.recipes.registry import (
     Registration,
     Registry,
 )
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated, renamed
 from quorate.store.types import Compare, Put
 
 
-@not_picklable
-class SyncClaim(ClaimBody):
+class SyncClaim(ClaimBody, Blocking[Claim]):
     """A lock: take it with `with lock as held:`, as a decorator, or with `acquire`.
 
     A thread can't be cancelled when the lock is lost, so check `held.lost`.
@@ -55,7 +53,6 @@ class SyncClaim(ClaimBody):
         return self._portal.call(self._wrapped.queue)
 
 
-@not_picklable
 class SyncSemaphore(SyncClaim):
     """A lock that `permits` clients can hold at once.
 
@@ -76,7 +73,6 @@ class SyncSemaphore(SyncClaim):
         self._portal.call(lambda: self._wrapped.resize(permits), goes_on=True)
 
 
-@not_picklable
 class SyncElection(ElectionBody, SyncClaim):
     """A leader election. Clients can run for leader, or only observe.
 
@@ -100,13 +96,8 @@ class SyncElection(ElectionBody, SyncClaim):
         return follow(self._portal, self._wrapped.observe(timeout=timeout))
 
 
-@not_picklable
-class SyncCounter:
+class SyncCounter(Blocking[Counter]):
     """A shared number. It starts at 0, and may be negative."""
-
-    def __init__(self, portal: Portal, wrapped: Counter) -> None:
-        self._portal = portal
-        self._wrapped: Counter = wrapped
 
     def get(self) -> int:
         """Return the current number."""
@@ -121,32 +112,22 @@ class SyncCounter:
         return self._portal.call(lambda: self._wrapped.add(amount), goes_on=True)
 
 
-@not_picklable
-class SyncSequence:
+class SyncSequence(Blocking[Sequence]):
     """Unique ids that increase within each client, which reserves them in batches.
 
     The unused ids of a batch are lost, so there are gaps.
     """
-
-    def __init__(self, portal: Portal, wrapped: Sequence) -> None:
-        self._portal = portal
-        self._wrapped: Sequence = wrapped
 
     def next(self) -> int:
         """Return a new id. The first one is 1."""
         return self._portal.call(self._wrapped.next)
 
 
-@not_picklable
-class SyncLatch:
+class SyncLatch(Blocking[Latch]):
     """Opens after `count` calls of `count_down`, and stays open.
 
     The first client sets the count.
     """
-
-    def __init__(self, portal: Portal, wrapped: Latch) -> None:
-        self._portal = portal
-        self._wrapped: Latch = wrapped
 
     def count_down(self) -> int:
         """Count down once, and return how many calls are still needed."""
@@ -160,16 +141,11 @@ class SyncLatch:
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
 
-@not_picklable
-class SyncRateLimiter:
+class SyncRateLimiter(Blocking[RateLimiter]):
     """Allows `rate` tokens per second on average, and at most `burst` at once.
 
     The limit is for all clients together.
     """
-
-    def __init__(self, portal: Portal, wrapped: RateLimiter) -> None:
-        self._portal = portal
-        self._wrapped: RateLimiter = wrapped
 
     def try_acquire(self, tokens: int = 1) -> bool:
         """Take tokens if they are available now. Return whether they were."""
@@ -185,13 +161,8 @@ class SyncRateLimiter:
         self._portal.call(lambda: self._wrapped.acquire(tokens, timeout=timeout))
 
 
-@not_picklable
-class SyncBarrier:
+class SyncBarrier(Blocking[Barrier]):
     """While the barrier is up, `wait` blocks. Any client can raise or lift it."""
-
-    def __init__(self, portal: Portal, wrapped: Barrier) -> None:
-        self._portal = portal
-        self._wrapped: Barrier = wrapped
 
     def raise_(self) -> None:
         """Close the barrier: later calls of `wait` block."""
@@ -209,18 +180,13 @@ class SyncBarrier:
         self._portal.call(lambda: self._wrapped.wait(timeout=timeout))
 
 
-@not_picklable
-class SyncDoubleBarrier:
+class SyncDoubleBarrier(Blocking[DoubleBarrier]):
     """Several parties enter together and leave together. Each party needs its own object.
 
     Use each name for only one round: a party that came back immediately would be mistaken for one
     that has not left yet. A party that dies stops counting after its `ttl`, so that the others can
     leave.
     """
-
-    def __init__(self, portal: Portal, wrapped: DoubleBarrier) -> None:
-        self._portal = portal
-        self._wrapped: DoubleBarrier = wrapped
 
     def enter(self, *, timeout: float | None = None) -> None:
         """Wait until all parties have arrived.
@@ -240,8 +206,7 @@ class SyncDoubleBarrier:
         self._portal.call(lambda: self._wrapped.leave(timeout=timeout))
 
 
-@not_picklable
-class SyncQueue:
+class SyncQueue(Blocking[Queue]):
     """A first-in, first-out queue. Elements with a lower priority number come first.
 
     An element is set aside after `tries` workers have failed or died on it (see `failed`); 0 means
@@ -249,10 +214,6 @@ class SyncQueue:
     is delayed by `backoff` seconds, and the delay then doubles each time, up to 100 times
     `backoff`.
     """
-
-    def __init__(self, portal: Portal, wrapped: Queue) -> None:
-        self._portal = portal
-        self._wrapped: Queue = wrapped
 
     def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
         """Add an element at the end of its priority (0 to 255, 0 is taken first).
@@ -305,8 +266,7 @@ class SyncQueue:
         return self.delete(element)
 
 
-@not_picklable
-class SyncMembership:
+class SyncMembership(Blocking[Membership]):
     """This client's membership in a group. After a loss, it joins again by itself."""
 
     def __init__(self, portal: Portal, wrapped: Membership) -> None:
@@ -329,13 +289,8 @@ class SyncMembership:
         self._portal.call(lambda: self._wrapped.update(data), goes_on=True)
 
 
-@not_picklable
-class SyncGroup:
+class SyncGroup(Blocking[Group]):
     """A named group of clients."""
-
-    def __init__(self, portal: Portal, wrapped: Group) -> None:
-        self._portal = portal
-        self._wrapped: Group = wrapped
 
     @contextmanager
     def join(self, data: bytes | str = b"") -> Iterator[SyncMembership]:
@@ -371,13 +326,8 @@ class SyncGroup:
             yield found
 
 
-@not_picklable
-class SyncConfig(Generic[Value]):
+class SyncConfig(Blocking[Config[Value]], Generic[Value]):
     """A named configuration of one type. `default` is its value before the first write."""
-
-    def __init__(self, portal: Portal, wrapped: Config[Value]) -> None:
-        self._portal = portal
-        self._wrapped: Config[Value] = wrapped
 
     def get(self) -> Version[Value]:
         """Return the current version. Raises InvalidRequest if it does not have this type."""
@@ -417,8 +367,7 @@ class SyncConfig(Generic[Value]):
         return self.watch(timeout=timeout)
 
 
-@not_picklable
-class SyncRegistration:
+class SyncRegistration(Blocking[Registration]):
     """This client's registered instance. It ends with the body of `register`."""
 
     def __init__(self, portal: Portal, wrapped: Registration) -> None:
@@ -448,16 +397,11 @@ class SyncRegistration:
         )
 
 
-@not_picklable
-class SyncInstanceView:
+class SyncInstanceView(Blocking[InstanceView]):
     """The instances of a service, updated in the background. Reading it is a local operation.
 
     While the store can't be reached, it answers with the last known instances.
     """
-
-    def __init__(self, portal: Portal, wrapped: InstanceView) -> None:
-        self._portal = portal
-        self._wrapped: InstanceView = wrapped
 
     @property
     def instances(self) -> list[Instance]:
@@ -492,13 +436,8 @@ class SyncInstanceView:
         self._portal.call(lambda: self._wrapped.wait(count, timeout=timeout))
 
 
-@not_picklable
-class SyncRegistry:
+class SyncRegistry(Blocking[Registry]):
     """The registry of one service. Instances register here, and clients discover them."""
-
-    def __init__(self, portal: Portal, wrapped: Registry) -> None:
-        self._portal = portal
-        self._wrapped: Registry = wrapped
 
     @contextmanager
     def register(

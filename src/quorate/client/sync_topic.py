@@ -10,10 +10,10 @@ from datetime import datetime, timedelta
 from typing import Generic
 
 from quorate.client.portal import Portal, follow
+from quorate.client.sync_mixins import Blocking
 from quorate.client.topic_mixins import TopicBody
 from quorate.engines.cluster.group_recovery import GroupRecovery
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.runtime.interpreter.renamed import deprecated
 from quorate.streams.client.destination import GivenHeaders
 from quorate.streams.client.listing import TopicInfo
@@ -24,8 +24,7 @@ from quorate.streams.client.topic import BACKOFF_SECONDS, TRIES, Forever, Topic
 from quorate.streams.client.values import Value
 
 
-@not_picklable
-class SyncTopic(TopicBody[Value], Generic[Value]):
+class SyncTopic(TopicBody[Value], Blocking[Topic[Value]], Generic[Value]):
     """A partitioned log of messages. The first message creates it.
 
     Messages with the same key go to the same partition, and so keep their order.

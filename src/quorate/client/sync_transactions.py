@@ -8,10 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Literal
 
-from quorate.client.portal import Portal
 from quorate.client.sync_files import SyncFileTransaction
+from quorate.client.sync_mixins import Blocking
 from quorate.client.transaction_mixins import DistributedTransactionBody
-from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.types import Compare
 from quorate.streams.client.message import Message
 from quorate.transactions.info import Misfit, PartInfo, TransactionInfo
@@ -23,18 +22,13 @@ from quorate.transactions.transaction import DistributedTransaction
 from quorate.transactions.transactions import Transactions
 
 
-@not_picklable
-class SyncDistributedTransaction(DistributedTransactionBody):
+class SyncDistributedTransaction(DistributedTransactionBody, Blocking[DistributedTransaction]):
     """A transaction over services, databases and the store. Use it with `with`.
 
     It commits when the block ends, and is undone if the block raises. With a `name`, it commits at
     most once: entering another transaction with that name raises `TransactionExists`, and its block
     does not run.
     """
-
-    def __init__(self, portal: Portal, wrapped: DistributedTransaction) -> None:
-        self._portal = portal
-        self._wrapped: DistributedTransaction = wrapped
 
     @property
     def id(self) -> str:
@@ -119,13 +113,8 @@ class SyncDistributedTransaction(DistributedTransactionBody):
         self._portal.run(lambda: self._wrapped.require(*conditions))
 
 
-@not_picklable
-class SyncTransactions:
+class SyncTransactions(Blocking[Transactions]):
     """The transactions of one store."""
-
-    def __init__(self, portal: Portal, wrapped: Transactions) -> None:
-        self._portal = portal
-        self._wrapped: Transactions = wrapped
 
     def keep(self, *, named: float | None = None, unnamed: float | None = None) -> None:
         """Set how many seconds this client's transactions are remembered after they finish.
