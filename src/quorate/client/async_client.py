@@ -52,7 +52,7 @@ from quorate.recipes.locks import Lock, ReadLock, ReentrantLock, Semaphore, Writ
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
 from quorate.recipes.turns import LocalTurns
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.interpreter.callbacks import finished, refuse_generator, refuse_unstarted
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.interpreter.renamed import deprecated
@@ -150,7 +150,7 @@ class AsyncClient:
         self._options = EngineOptions(tls, credentials, timeout, ports)
         self._store = open_store(url, self._options)
         self._store.home = home  # type: ignore[attr-defined]  # engines don't need it
-        self._scope = TaskScope(_failed, closed=lambda: Unavailable(CLIENT_CLOSED))
+        self._scope = TaskScope(logged_by(logger), closed=lambda: Unavailable(CLIENT_CLOSED))
         self._closed = False
         # Simulated clients run in one process, and must not depend on it.
         who = b"" if simulated else f"{socket.gethostname()}/{os.getpid()}".encode()
@@ -739,10 +739,6 @@ class AsyncClient:
     ) -> None:
         if self._process.is_current:  # a forked child may leave its parent's block
             await self.close()
-
-
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)
 
 
 def resolve_url(url: str | None) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.files.client.editor import FileEditor
 from quorate.files.requests import PIECE_BYTES
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.tasks import ignore_error, shielded
 
 AHEAD: Final = 4
 """How many pieces are read ahead."""
@@ -49,7 +49,7 @@ class ReadAhead:
             begin = number * PIECE_BYTES
             if number not in self._pieces and begin < editor.size:
                 task = asyncio.create_task(editor.read(begin, begin + PIECE_BYTES))
-                task.add_done_callback(_look_at)
+                task.add_done_callback(ignore_error)
                 self._pieces[number] = task
         needed, parts = dict(self._pieces), []
         for number in range(first, last + 1):
@@ -66,9 +66,3 @@ class ReadAhead:
 
 def _has_failed(task: asyncio.Task[bytes]) -> bool:
     return task.done() and (task.cancelled() or task.exception() is not None)
-
-
-def _look_at(task: asyncio.Task[bytes]) -> None:
-    """Python warns of errors that nobody has looked at."""
-    if not task.cancelled():
-        task.exception()

@@ -37,7 +37,7 @@ from quorate.errors import (
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, resolve
 from quorate.runtime.interpreter.caching import cached_property
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Background, Clock, Ports, Randomness
@@ -162,7 +162,7 @@ class NodePool:
         A `patient` call waits as long as a node that has its request answers pings.
         """
         future: asyncio.Future[Any] = self._loop.create_future()
-        call = _Call(route, make, partial(_resolve, future), retry, until)
+        call = _Call(route, make, partial(resolve, future), retry, until)
         call.is_patient, call.on_doubt = patient, on_doubt
         self._begin(call)
         try:
@@ -426,11 +426,6 @@ class _Call:
 def _decoder(answers: Any) -> Callable[[bytes | bytearray | memoryview], Any]:
     common = Failed | Challenge | Token | Members | RingView | Status | GroupRecovered
     return msgspec.msgpack.Decoder(answers | common).decode
-
-
-def _resolve(future: asyncio.Future[Any], answer: Any) -> None:
-    if not future.done():  # the caller was cancelled
-        future.set_result(answer)
 
 
 def log_failure(name: str, error: BaseException) -> None:

@@ -39,7 +39,7 @@ from quorate.errors import (
     OutcomeUnknown,
     QuorateError,
 )
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
@@ -98,7 +98,7 @@ class EtcdStore:
         timeout: float = 10.0,
     ) -> None:
         self._endpoints = Endpoints(addresses, tls=tls, user=user, timeout=timeout)
-        self._scope = TaskScope(_failed)
+        self._scope = TaskScope(logged_by(logger))
         self._watches = EtcdWatches(self._endpoints, self._scope)
         self._seal = SealCheck(lambda: self.get(OWNERSHIP), self._watches.all, self._scope)
         self._closed = False
@@ -315,10 +315,6 @@ class EtcdStore:
         finally:
             await watch.close()
         return Compacted(f"etcd: {error.details()}")
-
-
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)
 
 
 def _no_lease(lease: int) -> LeaseNotFound:

@@ -25,7 +25,7 @@ from quorate.engines.etcd.translation import FROM_KEY, bounds, event
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.engines.validation import open_watch
 from quorate.errors import Compacted, PermissionDenied, QuorateError, Refused, Unauthenticated
-from quorate.runtime.concurrency.tasks import TaskScope, shielded
+from quorate.runtime.concurrency.tasks import TaskScope, ignore_error, shielded
 from quorate.store.types import WatchBatch, WatchDetail, WatchRequest
 
 RETRY_SECONDS: Final = 0.1
@@ -244,14 +244,8 @@ async def _responses(
             yield response
     finally:
         if reading is not None:
-            reading.add_done_callback(_ignore_error)
+            reading.add_done_callback(ignore_error)
             reading.cancel()
-
-
-def _ignore_error(reading: asyncio.Future[Any]) -> None:
-    """Retrieve the error of an abandoned read, so that asyncio does not log it."""
-    if not reading.cancelled():
-        reading.exception()
 
 
 async def _iterate(requests: asyncio.Queue[Any]) -> AsyncIterator[Any]:

@@ -31,7 +31,7 @@ from quorate.engines.seal_check import SealCheck
 from quorate.engines.validation import check_request, retyped
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable
 from quorate.kv.commands import Compact, Enqueue, GrantLease, RaiseRevision, RevokeLease
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.clock import StoreClock
 from quorate.store.connection import ServerConnection
@@ -86,7 +86,7 @@ class PostgreSqlStore:
         self._servers = Servers(self._address, timeout)
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
-        self._scope = TaskScope(_failed)
+        self._scope = TaskScope(logged_by(logger))
         self._reads = Reads(self._servers, self._scope)
         self._writes = Writes(self._servers, self._scope)
         self._watches = PostgreSqlWatches(self._servers, self._reads, self._scope)
@@ -304,7 +304,3 @@ class PostgreSqlStore:
 def _as(kind: type[Kind], answer: object) -> Kind:
     assert isinstance(answer, kind)
     return answer
-
-
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)

@@ -30,7 +30,7 @@ from quorate.errors import (
     Unauthenticated,
     UnsupportedByEngine,
 )
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.tasks import resolve, shielded
 
 Answer = TypeVar("Answer")
 HEADER_BYTES: Final = 8
@@ -189,20 +189,15 @@ class Connection(asyncio.Protocol):
             self.zxid = max(self.zxid, zxid)
         if xid == records.PING:
             if self._pings:
-                _resolve(self._pings.popleft(), None)
+                resolve(self._pings.popleft(), None)
         elif xid == records.AUTHENTICATION:
-            _resolve(self._authentication, code)
+            resolve(self._authentication, code)
         elif self._waiting:
-            _resolve(self._waiting.popleft(), Reply(zxid, code, reader))
+            resolve(self._waiting.popleft(), Reply(zxid, code, reader))
         else:
             raise RecordError("an answer without a request")
         if code == Code.SESSION_EXPIRED:
             self.abort()
-
-
-def _resolve(future: asyncio.Future[Answer], answer: Answer) -> None:
-    if not future.done():
-        future.set_result(answer)
 
 
 # ZooKeeper's error codes (`KeeperException.Code`), and our errors.

@@ -32,7 +32,7 @@ from quorate.engines.zookeeper.tree import (
 )
 from quorate.engines.zookeeper.watches import Watches
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable, UnsupportedByEngine
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.ports import Ports
 from quorate.runtime.real.ports import real_ports
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
@@ -214,7 +214,7 @@ class ZooKeeperStore:
         self._acl = ANYONE if user is None else CREATOR
         self._paths = Paths(root)
         self._timeout = timeout
-        self._scope = TaskScope(_failed)
+        self._scope = TaskScope(logged_by(logger))
         self._session = RenewingSession(servers, SESSION_MILLISECONDS)
         self._tree = Tree(self._session, self._paths, timeout)
         self._watches = Watches(self._session, self._tree, self._paths, self._scope, timeout)
@@ -468,10 +468,6 @@ class ZooKeeperStore:
     def _check_open(self) -> None:
         if self._closed:
             raise InvalidRequest("this store is closed")
-
-
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)
 
 
 def _failure(reply: Reply, parts: int, stats: list[records.Stat] | None = None) -> int:

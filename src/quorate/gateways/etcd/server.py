@@ -32,7 +32,7 @@ from quorate.gateways.user_clients import UserClients
 from quorate.node.config import NodeConfig
 from quorate.node.node import Node
 from quorate.runtime.concurrency.backoff import backoff
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
@@ -68,7 +68,7 @@ class Workers:
         self._listener = listener
         self._config = config
         self._node = node
-        self._scope = TaskScope(_failed)
+        self._scope = TaskScope(logged_by(logger))
 
     def start(self) -> None:
         """Start the workers."""
@@ -104,7 +104,7 @@ class Workers:
                 *self._command, *map(str, descriptors), pass_fds=descriptors, stdin=DEVNULL
             )
         reader, writer = await asyncio.open_unix_connection(sock=near)
-        answers = TaskScope(_failed)
+        answers = TaskScope(logged_by(logger))
         try:
             await answer_questions(self._node, self._config, reader, writer, answers)
             return await process.wait()
@@ -124,10 +124,6 @@ async def _end(process: Process) -> None:
         await process.wait()
 
 
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)
-
-
 async def work(listener: int, channel: int) -> None:
     """Run a gateway worker until its node has ended.
 
@@ -144,7 +140,7 @@ async def work(listener: int, channel: int) -> None:
         return
     config, status = introduction.config, introduction.state.status
     write_audit_log_to(config.audit_log)
-    scope = TaskScope(lambda name, error: logger.error("%s failed", name, exc_info=error))
+    scope = TaskScope(logged_by(logger))
     scope.spawn(node.listen(), "answers of the node")
     scope.spawn(node.look(), "term of the node")
     open_store = store_opener(config.address, config.tls)

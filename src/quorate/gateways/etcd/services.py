@@ -41,7 +41,7 @@ from quorate.gateways.grpc.methods import (
     UnaryMethod,
 )
 from quorate.kv.requests import Status
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.ports import Ports
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
@@ -254,13 +254,9 @@ def callers_of(place: Place) -> Callers[Services]:
         finally:
             await store.close()
 
-    scope = TaskScope(_failed)
+    scope = TaskScope(logged_by(logger))
     shared = Shared(headers, neighbours, TokenIssuer(log_in), AnswerMemory(), scope)
     return Callers(lambda who: Services(place, shared, who), place.node.has_accounts, scope)
-
-
-def _failed(name: str, error: BaseException) -> None:
-    logger.error("%s failed", name, exc_info=error)
 
 
 def methods_of(

@@ -26,7 +26,7 @@ from quorate.protocol.consumer_groups import (
     Reply,
     Tick,
 )
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, resolve
 from quorate.store import mod_revision
 from quorate.store.types import (
     Compare,
@@ -108,7 +108,7 @@ class Group:
                 self.close()
             if not self.is_closed:
                 for ticket, reply in output.replies.items():
-                    _resolve(self._waiting.pop(ticket), reply)
+                    resolve(self._waiting.pop(ticket), reply)
                 self._set_timer(output.wake_at)
 
     async def fence(self, who: Identity, *, is_transactional: bool = False) -> tuple[Compare, ...]:
@@ -141,7 +141,7 @@ class Group:
         self.is_closed = True
         self._set_timer(None)
         while self._waiting:
-            _resolve(self._waiting.popitem()[1], Reply(code))
+            resolve(self._waiting.popitem()[1], Reply(code))
 
     async def _loaded(self) -> GroupCoordinator:
         if self.is_closed:
@@ -253,8 +253,3 @@ class Groups:
         for name, group in list(self._groups.items()):
             if group.is_closed or (group.is_idle and group.used_at <= since):
                 self._groups.pop(name).close()
-
-
-def _resolve(future: asyncio.Future[Reply], reply: Reply) -> None:
-    if not future.done():  # the gateway is closing
-        future.set_result(reply)

@@ -31,7 +31,7 @@ from quorate.gateways.kafka.transaction_requests import TransactionApi
 from quorate.gateways.kafka.transactional_ids import TransactionalIds
 from quorate.gateways.kafka.transactional_produce import OpenPartitions
 from quorate.gateways.user_clients import UserClients
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.connections.acceptor import Acceptor
 from quorate.runtime.monitoring import audit
 from quorate.runtime.monitoring.throttled_log import ThrottledLog
@@ -49,7 +49,7 @@ class KafkaGateway:
 
     def __init__(self, users: UserClients, port: int) -> None:
         self._users = users
-        self._scope = TaskScope(lambda name, error: logger.error("%s failed", name, exc_info=error))
+        self._scope = TaskScope(logged_by(logger))
         self._log = ThrottledLog(logger)
         self._catalog = Catalog(users.node)
         self._brokers = Brokers(users, self._catalog, self._scope, port)

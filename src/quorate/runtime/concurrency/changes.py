@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
 from quorate.errors import InvalidRequest
-from quorate.runtime.concurrency.tasks import ended
+from quorate.runtime.concurrency.tasks import ended, ignore_error
 from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 
 Item = TypeVar("Item")
@@ -69,7 +69,7 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
         if self._next is None:
             # A task of its own, which is not cancelled together with a call that waits for it.
             self._next = asyncio.get_running_loop().create_task(_next_of(self._pages))
-            self._next.add_done_callback(_see_error)
+            self._next.add_done_callback(ignore_error)
         return self._next
 
     async def asend(self, value: None) -> Item:
@@ -156,9 +156,3 @@ async def _next_of(pages: AsyncGenerator[list[Item], None]) -> list[Item]:
         if page:
             return page
     return []
-
-
-def _see_error(task: asyncio.Task[list[Item]]) -> None:
-    """Keep asyncio from reporting an error that nobody waits for any more."""
-    if not task.cancelled():
-        task.exception()

@@ -8,6 +8,7 @@ repeatable. (`asyncio.TaskGroup` and `asyncio.wait` keep tasks in sets, whose or
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
@@ -97,6 +98,23 @@ class TaskScope:
         del self._tasks[task]
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_error(task.get_name(), error)
+
+
+def logged_by(logger: logging.Logger) -> Callable[[str, BaseException], None]:
+    """Return an `on_error` for a `TaskScope` that logs each failure."""
+    return lambda name, error: logger.error("%s failed", name, exc_info=error)
+
+
+def resolve(future: asyncio.Future[Result], result: Result) -> None:
+    """Set the result of a future, unless it is done, as when its waiter was cancelled."""
+    if not future.done():
+        future.set_result(result)
+
+
+def ignore_error(future: asyncio.Future[Any]) -> None:
+    """Retrieve the error that nobody waits for any more, so that asyncio does not log it."""
+    if not future.cancelled():
+        future.exception()
 
 
 def shielded(work: Awaitable[Result]) -> asyncio.Future[Result]:

@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias
 
 from quorate.codecs.kafka import batches
 from quorate.errors import FileDamaged
+from quorate.runtime.concurrency.tasks import resolve
 from quorate.streams.commands import Code, Drop, Entry, Trim, Written
 from quorate.streams.requests import (
     FETCH_BYTES_MAX,
@@ -101,7 +102,7 @@ class Shard:
 
     def _wake(self, partition: Partition) -> None:
         for woken in self._waiting.pop(partition, ()):
-            _resolve(woken)
+            resolve(woken, None)
 
     def has_enough(self, request: Fetch) -> bool:
         """Return whether a fetch would give its `min_bytes`, or an error."""
@@ -127,7 +128,7 @@ class Shard:
         """Wait for a batch in one of a fetch's partitions, for `wake_all`, or for a time."""
         loop = asyncio.get_running_loop()
         woken: asyncio.Future[None] = loop.create_future()
-        timer = loop.call_at(min(until, loop.time() + WAIT_SECONDS_MAX), _resolve, woken)
+        timer = loop.call_at(min(until, loop.time() + WAIT_SECONDS_MAX), resolve, woken, None)
         for read in request.reads:
             self._waiting.setdefault(read.partition, {})[woken] = None
         try:
@@ -245,11 +246,6 @@ class Shard:
             offset = reached
             await asyncio.sleep(0)
         return None
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 def _first_in(batch: bytes, offset: int, time: int) -> tuple[int, int] | None:
