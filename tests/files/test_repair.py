@@ -10,8 +10,8 @@ import pytest
 
 import quorate
 from quorate.errors import Unavailable
+from quorate.files.client.chunk_router import NODE
 from quorate.files.entries import extent_of, left_key
-from quorate.files.memory import NODE
 from quorate.files.server.repair import Cluster, Repair
 
 

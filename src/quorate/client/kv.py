@@ -31,14 +31,10 @@ from quorate.store.types import (
     WatchDetail,
     WatchRequest,
     prefix_end,
+    to_bytes,
 )
 
 Text = str | bytes
-
-
-def to_bytes(text: Text) -> bytes:
-    """Encode text as UTF-8; bytes stay."""
-    return text.encode() if isinstance(text, str) else text
 
 
 def get(key: Text) -> Get:

@@ -7,27 +7,25 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 from sortedcontainers import SortedDict
 
 from quorate.engines.memory import MemoryStore
-from quorate.files.client.chunk_router import ChunkRouter, Make
-from quorate.files.requests import LOCATES, FileAnswer, FileResponse, LocateFile, WriteChunk
+from quorate.files.client.chunk_router import NODE, Make, OnePlaceRouter
+from quorate.files.requests import FileAnswer, FileResponse, LocateFile, WriteChunk
 from quorate.files.server.chunk_store import MemoryChunks
 from quorate.files.server.garbage_collector import GarbageCollector
 from quorate.files.server.inventory import Inventory
 from quorate.files.server.service import FileService
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
-from quorate.protocol.placement import PlacedNode
 from quorate.runtime.concurrency.loop_local import LoopLocal
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Background, Done, Table
 from quorate.store.types import Operation
 
-NODE: Final = 1
 _named: LoopLocal[_Node] = LoopLocal()
 """The shared nodes by the store's name, for each event loop; they live as long as the loop."""
 
@@ -110,31 +108,13 @@ class _Node:
         return True
 
 
-class LocalRouter(ChunkRouter):
+class LocalRouter(OnePlaceRouter):
     """Asks a node in this process. Routers of one store's name and event loop share it."""
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store
         self._node: _Node | None = None
         self._inventory: Inventory | None = None
-
-    async def nodes_for(self, file: bytes, chunk: int) -> tuple[int, ...]:
-        """Return the only node."""
-        del file, chunk
-        return (NODE,)
-
-    async def layout(self, *, fresh: bool = False) -> tuple[int, tuple[PlacedNode, ...]]:
-        """Return one copy, and the only node."""
-        del fresh
-        return 1, (PlacedNode(NODE),)
-
-    async def require_upgraded(self, what: str) -> None:
-        """Do nothing: the node is of this release."""
-
-    async def version_of(self, node: int, until: float) -> int:
-        """Return the version of this release."""
-        del node, until
-        return LOCATES
 
     async def ask(self, node: int, make: Make, *, until: float = 0.0) -> FileAnswer:
         """Return the node's answer. Raises its refusal."""

@@ -28,7 +28,7 @@ from quorate.kv.commands import (
     RevokeLease,
 )
 from quorate.kv.leases import LeaseTable
-from quorate.kv.refusals import CommandRefusedError
+from quorate.kv.refusals import CommandRefusedError, permission_denied
 from quorate.store.types import Commit, Delete, DeleteRange, Get, Operation, Put, Range, prefix_end
 
 _SHOWN: Final = 64
@@ -42,7 +42,7 @@ def check_rights(command: Command, rights: Rights, leases: LeaseTable) -> None:
         return
     check = _CHECKS.get(command.__class__)
     if check is None:
-        raise _denied(f"{command.__class__.__name__} needs the role root")
+        raise permission_denied(f"{command.__class__.__name__} needs the role root")
     check(command, rights, leases)
 
 
@@ -57,7 +57,7 @@ def check_read(operation: Get | Range, rights: Rights) -> None:
 def check_readable(start: bytes, end: bytes | None, rights: Rights) -> None:
     """Refuse to show keys that the user may not read. Raises `CommandRefusedError`."""
     if not rights.root and not rights.readable.covers(start, end):
-        raise _denied(f"no role of this user allows to read {_describe(start, end)}")
+        raise permission_denied(f"no role of this user allows to read {_describe(start, end)}")
 
 
 def check_alarms(command: Command, alarms: Iterable[Alarm]) -> None:
@@ -141,16 +141,14 @@ def _allow(_command: GrantLease, _rights: Rights, _leases: LeaseTable) -> None:
 def _check_lease(lease: int, rights: Rights, leases: LeaseTable) -> None:
     for key in leases.attached(lease):
         if not rights.writable.covers(key, None):
-            raise _denied(f"lease {lease:x} holds keys that no role of this user allows to write")
+            raise permission_denied(
+                f"lease {lease:x} holds keys that no role of this user allows to write"
+            )
 
 
 def _check_writable(start: bytes, end: bytes | None, rights: Rights) -> None:
     if not rights.writable.covers(start, end):
-        raise _denied(f"no role of this user allows to write {_describe(start, end)}")
-
-
-def _denied(message: str) -> CommandRefusedError:
-    return CommandRefusedError(Refusal(RefusalCode.PERMISSION_DENIED, message))
+        raise permission_denied(f"no role of this user allows to write {_describe(start, end)}")
 
 
 def _describe(start: bytes, end: bytes | None) -> str:

@@ -26,7 +26,16 @@ from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
 from quorate.store.port import Store
-from quorate.store.types import Event, EventKind, KeyValue, Put, Range, WatchRequest, prefix_end
+from quorate.store.types import (
+    Event,
+    EventKind,
+    KeyValue,
+    Put,
+    Range,
+    WatchRequest,
+    prefix_end,
+    to_bytes,
+)
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -79,7 +88,7 @@ class Membership:
         token = self._token
         result = await self._store.commit(
             when=[create_revision(self._own.key) == token],
-            then=[Put(self._own.key, _bytes(data), self._own.lease)],
+            then=[Put(self._own.key, to_bytes(data), self._own.lease)],
         )
         if not result.succeeded:
             self._own.note_loss(token)
@@ -87,7 +96,7 @@ class Membership:
                 f"the membership {self.id} was lost: while its block runs, it will join again, "
                 "with its earlier data"
             )
-        self._data = _bytes(data)
+        self._data = to_bytes(data)
 
     async def _stay(self) -> None:
         """Join again after each loss."""
@@ -145,7 +154,7 @@ class Group:
         the background, or when its lease ends.
         """
         own = EphemeralKey(self._workshop, self._prefix, self._ttl)
-        membership = Membership(self._store, own, await own.put(_bytes(data)), _bytes(data))
+        membership = Membership(self._store, own, await own.put(to_bytes(data)), to_bytes(data))
         staying = self._scope.spawn(membership._stay(), name="group-stay")  # noqa: SLF001  not for programs
         try:
             yield membership
@@ -264,7 +273,3 @@ class Group:
 def members_prefix(name: str) -> bytes:
     """Return the prefix of the keys of a group's members. The member's id follows it."""
     return f"{name}/members/".encode()
-
-
-def _bytes(data: bytes | str) -> bytes:
-    return data.encode() if isinstance(data, str) else data

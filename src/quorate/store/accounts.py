@@ -15,7 +15,7 @@ import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.store import backup_keys, transaction_keys
-from quorate.store.types import prefix_end
+from quorate.store.types import prefix_end, to_bytes
 
 ROOT: Final = "root"
 """The user that must exist before accounts can be enabled, and the role that may do everything."""
@@ -65,12 +65,12 @@ class Permission(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @classmethod
     def on_key(cls, key: bytes | str, access: Access) -> Permission:
         """Return a permission on one key."""
-        return cls(access, _encoded(key))
+        return cls(access, to_bytes(key))
 
     @classmethod
     def on_prefix(cls, prefix: bytes | str, access: Access) -> Permission:
         """Return a permission on all keys with this prefix; an empty prefix means all keys."""
-        start = _encoded(prefix)
+        start = to_bytes(prefix)
         return cls(access, start, prefix_end(start))
 
     @classmethod
@@ -229,7 +229,3 @@ def _reading(access: Access) -> Access:
             "write access to files and transactions requires read access: grant both"
         )
     return access
-
-
-def _encoded(text: bytes | str) -> bytes:
-    return text.encode() if isinstance(text, str) else text

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from quorate.store.types import Compare, CompareOperator, CompareTarget
+from quorate.store.types import Compare, CompareOperator, CompareTarget, to_bytes
 
 
 class Attribute:
@@ -42,30 +42,26 @@ class Attribute:
         return self._compare(CompareOperator.GREATER, operand)
 
 
-def _key(key: str | bytes) -> bytes:
-    return key.encode() if isinstance(key, str) else key
-
-
 def value(key: str | bytes) -> Attribute:
     """The key's value. Any comparison is false if the key is absent."""
-    return Attribute(_key(key), CompareTarget.VALUE)
+    return Attribute(to_bytes(key), CompareTarget.VALUE)
 
 
 def version(key: str | bytes) -> Attribute:
     """The number of writes since the key was created; 0 if the key is absent."""
-    return Attribute(_key(key), CompareTarget.VERSION)
+    return Attribute(to_bytes(key), CompareTarget.VERSION)
 
 
 def create_revision(key: str | bytes) -> Attribute:
     """The revision that created the key; 0 if the key is absent."""
-    return Attribute(_key(key), CompareTarget.CREATE_REVISION)
+    return Attribute(to_bytes(key), CompareTarget.CREATE_REVISION)
 
 
 def mod_revision(key: str | bytes) -> Attribute:
     """The revision of the key's last write; 0 if the key is absent."""
-    return Attribute(_key(key), CompareTarget.MOD_REVISION)
+    return Attribute(to_bytes(key), CompareTarget.MOD_REVISION)
 
 
 def lease(key: str | bytes) -> Attribute:
     """The id of the key's lease; 0 if it has none."""
-    return Attribute(_key(key), CompareTarget.LEASE)
+    return Attribute(to_bytes(key), CompareTarget.LEASE)

@@ -297,3 +297,8 @@ def prefix_end(prefix: bytes) -> bytes:
 def prefix_range(prefix: bytes) -> Range:
     """Return the range of all keys with this prefix."""
     return Range(start=prefix, end=prefix_end(prefix))
+
+
+def to_bytes(text: str | bytes) -> bytes:
+    """Encode text as UTF-8; bytes stay."""
+    return text.encode() if isinstance(text, str) else text

@@ -15,6 +15,7 @@ from quorate.errors import InvalidRequest, Unavailable
 from quorate.files.client.indexes import IndexReader
 from quorate.files.client.late_nodes import LateNodes
 from quorate.files.requests import (
+    LOCATES,
     PIECE_BYTES,
     SERVICE,
     ChunkWritten,
@@ -33,6 +34,8 @@ POLL_SECONDS: Final = 0.05
 
 Make: TypeAlias = Callable[[int], FileRequest]
 """Makes a request from its number."""
+NODE: Final = 1
+"""The id of the place of a `OnePlaceRouter`."""
 
 
 class ChunkRouter(Protocol):
@@ -85,6 +88,28 @@ class ChunkRouter(Protocol):
 
     async def close(self) -> None:
         """Close the connections."""
+
+
+class OnePlaceRouter(ChunkRouter):
+    """The base of routers that have one place for all chunks, which counts as the node `NODE`."""
+
+    async def nodes_for(self, file: bytes, chunk: int) -> tuple[int, ...]:
+        """Return the only place."""
+        del file, chunk
+        return (NODE,)
+
+    async def layout(self, *, fresh: bool = False) -> tuple[int, tuple[PlacedNode, ...]]:
+        """Return one copy, and the only place."""
+        del fresh
+        return 1, (PlacedNode(NODE),)
+
+    async def require_upgraded(self, what: str) -> None:
+        """Do nothing: the place is served by this release."""
+
+    async def version_of(self, node: int, until: float) -> int:
+        """Return the version of this release."""
+        del node, until
+        return LOCATES
 
 
 class NodeRouter(ChunkRouter):

@@ -21,7 +21,7 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.ports import Randomness
 from quorate.store.arguments import kept_in_process
 from quorate.store.port import Store
-from quorate.store.types import Delete, Operation, Put
+from quorate.store.types import Delete, Operation, Put, to_bytes
 
 TTL_SECONDS: Final = 60.0
 """How long the chunks of a client stay that died before it published them."""
@@ -245,12 +245,12 @@ class FileTransaction:
 
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the files."""
-        self._operations.append(Put(_as_bytes(key), _as_bytes(value)))
+        self._operations.append(Put(to_bytes(key), to_bytes(value)))
         self._on_change()
 
     def delete(self, key: bytes | str) -> None:
         """Delete a key of `client.kv`, atomically with the files."""
-        self._operations.append(Delete(_as_bytes(key)))
+        self._operations.append(Delete(to_bytes(key)))
         self._on_change()
 
     async def publish(self, publish: Publish | None = None) -> None:
@@ -302,7 +302,3 @@ async def _publish(
     finally:
         for writer in writers:
             writer._release()  # noqa: SLF001  users must not call it
-
-
-def _as_bytes(text: bytes | str) -> bytes:
-    return text.encode() if isinstance(text, str) else text

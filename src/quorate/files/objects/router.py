@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.errors import FileDamaged, UnsupportedByEngine
-from quorate.files.client.chunk_router import ChunkRouter, Make
+from quorate.files.client.chunk_router import Make, OnePlaceRouter
 from quorate.files.client.tree import found_in
 from quorate.files.entries import (
     CHUNK_BYTES,
@@ -20,7 +20,6 @@ from quorate.files.objects.binding import Binding
 from quorate.files.objects.keys import place_key
 from quorate.files.objects.layout import OBJECT_BYTES, decode, name_of, stored_bytes
 from quorate.files.requests import (
-    LOCATES,
     ChunkBlocks,
     DescribeDisk,
     DiskState,
@@ -30,17 +29,15 @@ from quorate.files.requests import (
     ReadChunk,
     WriteChunk,
 )
-from quorate.protocol.placement import PlacedNode
 from quorate.recipes.changes import read_key
 from quorate.store.port import Store
 
-NODE: Final = 1
 """Stands for the object store in extents."""
 ENDLESS: Final = 1 << 50
 """The size that `df` shows of a place that has none."""
 
 
-class ObjectRouter(ChunkRouter):
+class ObjectRouter(OnePlaceRouter):
     """Reads objects, and finds renamed files. `ObjectUpload` writes."""
 
     read_bytes = OBJECT_BYTES
@@ -49,24 +46,6 @@ class ObjectRouter(ChunkRouter):
         self._store = store
         self._binding = binding
         self.timeout = timeout
-
-    async def nodes_for(self, file: bytes, chunk: int) -> tuple[int, ...]:
-        """Return the only place."""
-        del file, chunk
-        return (NODE,)
-
-    async def layout(self, *, fresh: bool = False) -> tuple[int, tuple[PlacedNode, ...]]:
-        """Return one copy, and the only place."""
-        del fresh
-        return 1, (PlacedNode(NODE),)
-
-    async def require_upgraded(self, what: str) -> None:
-        """Do nothing: there are no nodes."""
-
-    async def version_of(self, node: int, until: float) -> int:
-        """Return the version of this release."""
-        del node, until
-        return LOCATES
 
     async def ask(self, node: int, make: Make, *, until: float = 0.0) -> FileAnswer:
         """Answer a request. Raises FileDamaged for a lost object, and the place's errors."""

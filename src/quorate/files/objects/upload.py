@@ -8,12 +8,13 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorate.errors import QuorateError
+from quorate.files.client.chunk_router import NODE
 from quorate.files.client.upload import Permit, Upload
 from quorate.files.entries import CHUNK_BYTES, Extent
 from quorate.files.objects.binding import Binding
 from quorate.files.objects.keys import upload_key
 from quorate.files.objects.layout import OBJECT_BYTES, encode, name_of
-from quorate.files.objects.router import NODE, ObjectRouter
+from quorate.files.objects.router import ObjectRouter
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.port import Store
 

@@ -13,7 +13,7 @@ import signal
 import socket
 import ssl
 import sys
-from asyncio.subprocess import DEVNULL, Process
+from asyncio.subprocess import DEVNULL
 from collections.abc import Sequence
 from typing import Final
 
@@ -32,7 +32,7 @@ from quorate.gateways.user_clients import UserClients
 from quorate.node.config import NodeConfig
 from quorate.node.node import Node
 from quorate.runtime.concurrency.backoff import backoff
-from quorate.runtime.concurrency.tasks import TaskScope, logged_by
+from quorate.runtime.concurrency.tasks import TaskScope, end_process, logged_by
 from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
@@ -111,17 +111,7 @@ class Workers:
         finally:
             await answers.close()
             writer.close()
-            await _end(process)
-
-
-async def _end(process: Process) -> None:
-    """Wait for a process that was told to stop, and kill it if it takes too long."""
-    try:
-        async with asyncio.timeout(END_SECONDS):
-            await process.wait()
-    except TimeoutError:
-        process.kill()
-        await process.wait()
+            await end_process(process, END_SECONDS)
 
 
 async def work(listener: int, channel: int) -> None:

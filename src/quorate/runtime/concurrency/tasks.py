@@ -167,6 +167,16 @@ async def ended(task: asyncio.Future[Any]) -> None:
         task.remove_done_callback(wake)
 
 
+async def end_process(process: asyncio.subprocess.Process, seconds: float) -> None:
+    """Wait for a process that was told to stop, and kill it if it takes too long."""
+    try:
+        async with asyncio.timeout(seconds):
+            await process.wait()
+    except TimeoutError:
+        process.kill()
+        await process.wait()
+
+
 async def result_of(begin: Callable[[Callable[[Result], None]], object]) -> Result:
     """Call `begin` with a callback, and return the value that the callback gets."""
     told: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
