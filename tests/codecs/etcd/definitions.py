@@ -13,7 +13,15 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 from tests.engines.etcd_servers import program
 
+from quorate.codecs.etcd import error_codes
 from quorate.codecs.etcd.schema import ProtoFile, describe
+from quorate.codecs.etcd.services import RPCS
+
+FAILURES = {
+    each.text: each for each in vars(error_codes).values() if isinstance(each, error_codes.Failure)
+}
+"""Our failures by their text."""
+RPCS_BY_HTTP_PATH = {path: rpc for rpc in RPCS.values() for path in rpc.http_paths}
 
 COMPRESSED = re.compile(rb"\x1f\x8b\x08")
 LARGEST = 200_000

@@ -18,10 +18,11 @@ import grpc
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from tests.codecs.etcd.definitions import FAILURES, RPCS_BY_HTTP_PATH
 from tests.engines.etcd_servers import EtcdServers, program
 from tests.examples import share_of
 
-from quorate.codecs.etcd.error_codes import FAILURES, Failure
+from quorate.codecs.etcd.error_codes import Failure
 from quorate.codecs.etcd.json_codec import (
     each_from_json,
     error_json,
@@ -31,7 +32,7 @@ from quorate.codecs.etcd.json_codec import (
     stream_json,
     to_json,
 )
-from quorate.codecs.etcd.services import RPCS_BY_HTTP_PATH, Rpc
+from quorate.codecs.etcd.services import Rpc
 from quorate.errors import InvalidRequest
 
 pytestmark = [pytest.mark.peer, pytest.mark.system]

@@ -125,5 +125,5 @@ def test_an_unknown_enum_number_is_kept() -> None:
 
 def test_the_names_of_this_module_are_its_classes() -> None:
     named = {name for name in vars(messages) if name in MESSAGES}
-    assert named >= {"RangeRequest", "PutResponse", "KeyValue", "WatchResponse"}
+    assert named >= {"RangeRequest", "RangeResponse", "KeyValue", "WatchRequest"}
     assert all(vars(messages)[name] is MESSAGES[name] for name in named)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.codecs.etcd.messages import MESSAGES
-from quorate.codecs.etcd.services import RPCS, RPCS_BY_HTTP_PATH, SERVICES, Rpc
+from quorate.codecs.etcd.services import RPCS, SERVICES, Rpc
 
-from .definitions import definitions, http_paths
+from .definitions import RPCS_BY_HTTP_PATH, definitions, http_paths
 
 CORRECTED = "/etcdserverpb.Maintenance/HashKV"
 """In 3.5 its path of HTTP is that of another call."""

@@ -65,7 +65,6 @@ def _rpcs() -> dict[str, Rpc]:
 
 RPCS: Final = _rpcs()
 """All calls by their gRPC path."""
-RPCS_BY_HTTP_PATH: Final = {path: rpc for rpc in RPCS.values() for path in rpc.http_paths}
 SERVICES: Final = tuple(dict.fromkeys(rpc.service for rpc in RPCS.values()))
 """The names of all services."""
 
