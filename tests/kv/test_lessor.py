@@ -217,18 +217,16 @@ def test_idle_sessions_are_expired() -> None:
         write(session, 1)
     leader.now = 50 * SECOND
     write(6, 2)
-    assert leader.lessor.session_active(7, leader.now)
+    write(7, 2)
     leader.now = 60 * SECOND
     assert leader.expire() == [ExpireSessions(((5, 1),))]
-    assert not leader.lessor.session_active(5, leader.now)
     leader.now = 110 * SECOND
     proposed = leader.lessor.due(leader.now)
-    assert proposed == [ExpireSessions(((6, 4), (7, 3)))]
-    assert not leader.lessor.session_active(6, leader.now)
+    assert proposed == [ExpireSessions(((6, 4), (7, 5)))]
     leader.lessor.proposal_failed(proposed, leader.now)
-    assert leader.lessor.session_active(6, leader.now)
+    write(6, 3)
     leader.now += SECOND
-    assert leader.expire() == [ExpireSessions(((7, 3),))]
+    assert leader.expire() == [ExpireSessions(((7, 5),))]
     assert list(machine.sessions) == [6]
 
 

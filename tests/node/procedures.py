@@ -111,7 +111,7 @@ class Cluster:
         identifier = self.nodes[name].status(0).node_id
         async with self._store() as store:
             await store.place_node(identifier, weight=0)
-        await until(lambda: not any(each.ring.may_hold(identifier) for each in self.nodes.values()))
+        await until(lambda: not any(may_hold(each, identifier) for each in self.nodes.values()))
         await self.moved()
         await self._change(Remove(identifier), name, None)
         self.members.remove(name)
@@ -137,7 +137,7 @@ class Cluster:
         def is_moved(node: Node) -> bool:
             view, places = node.ring.view, node.service(Databases).all.places.values()
             voters = node.configuration.voters
-            holders = {each for each in voters if node.ring.may_hold(each)}
+            holders = {each for each in voters if may_hold(node, each)}
             return (
                 len(voters) == len(self.members)
                 and (view is None or {each.identifier for each in view.current.nodes} == holders)
@@ -234,3 +234,9 @@ def _keys(number: int) -> list[str]:
 
 def _content(number: int) -> bytes:
     return Random(number).randbytes(100_000)
+
+
+def may_hold(node: Node, other: int) -> bool:
+    """Return False if `node` knows that `other` is to give all its data to others."""
+    placed = node.ring.view.wanted if node.ring.view is not None else ()
+    return all(each.weight > 0 for each in placed if each.identifier == other)

@@ -14,7 +14,7 @@ from tests.node.procedures import Cluster, until, with_cluster
 
 from quorate import AsyncClient
 from quorate.node import NodeConfig
-from quorate.node.recovery import begin_new_cluster, read_stopped_node
+from quorate.node.recovery import read_stopped_node, recover_cluster
 from quorate.runtime.real.ports import real_ports
 
 pytestmark = pytest.mark.slow
@@ -37,8 +37,8 @@ def test_databases_go_on_in_the_new_cluster(tmp_path: Path) -> None:
         create = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT)"
         assert await run(create, insert, insert) == [1, 2]
         ports = real_ports()
-        found = read_stopped_node(ports.files, str(tmp_path))
-        begin_new_cluster(ports, str(tmp_path), found, "127.0.0.1:1")
+        name = read_stopped_node(ports.files, str(tmp_path)).identity.name
+        recover_cluster(ports, str(tmp_path), name=name, address="127.0.0.1:1")
         assert await run(insert) == [1, 2, 3]
         assert await run(insert) == [1, 2, 3, 4], "also after a restart"
 

@@ -122,11 +122,6 @@ class PlacementDriver:
         """Return True if a node belongs to the cluster, reachable or not."""
         return node in self._group.raft.configuration.identifiers
 
-    def may_hold(self, node: int) -> bool:
-        """Return False if a node is to give all its data to others."""
-        placed = self.view.wanted if self.view is not None else ()
-        return all(each.weight > 0 for each in placed if each.identifier == node)
-
     def voting_holders(self) -> list[PlacedNode]:
         """Return the voters that are not being drained, with their weights and zones."""
         placed = {each.identifier: each for each in self.view.wanted} if self.view else {}

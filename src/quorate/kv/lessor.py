@@ -153,13 +153,6 @@ class Lessor:
         left = self._deadlines[lease] - now_ns
         return max(0, min(left, known.ttl_ms * MILLISECOND))
 
-    def session_active(self, session: int, now_ns: int) -> bool:
-        """Keep an idle session alive. Return False if it ended, is ending, or never existed."""
-        if session not in self._idle or session in self._closing:
-            return False
-        self._idle[session] = max(self._idle[session], now_ns + self._session_ttl)
-        return True
-
     def due(self, now_ns: int) -> list[Command]:
         """Return the commands to propose now.
 

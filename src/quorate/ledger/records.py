@@ -11,7 +11,7 @@ import enum
 import re
 from collections.abc import Sequence
 from typing import Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 import msgspec
 
@@ -272,11 +272,6 @@ def name_key(name: str) -> bytes:
     if len(name.encode()) > NAME_BYTES_MAX:
         raise InvalidRequest(f"a transaction's name can be at most {NAME_BYTES_MAX} bytes")
     return NAMES + quote(name, safe=" ").encode()
-
-
-def name_of(key: bytes) -> str:
-    """Return the name that a key below NAMES stands for."""
-    return unquote(key.removeprefix(NAMES).decode())
 
 
 def undone_key(name: str) -> bytes:

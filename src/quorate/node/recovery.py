@@ -317,20 +317,6 @@ def disk_directories(ports: Ports, directory: str, name: str, disks: Sequence[st
     return [e for kind in SERVICES for e in kind.disk_directories(ports, directory, name, disks)]
 
 
-def begin_new_cluster(
-    ports: Ports, directory: str, found: StoppedNode, address: str
-) -> tuple[Identity, str]:
-    """Do what `recover_cluster` does, for one node that was read. The caller holds its lock.
-
-    Return the node's new identity, and the directory with the old files.
-    """
-    _salvage(ports, [(directory, found)], (), address)
-    kept = data_directory.put_in_place(ports.files, directory)
-    identity = load_identity(ports.files, directory)
-    assert identity is not None
-    return identity, kept
-
-
 def _lock_other(files: Files, other: str) -> Callable[[], None]:
     try:
         return files.lock(f"{other}/lock")

@@ -101,7 +101,7 @@ class Transactions:
         self._fit = Fit(context.store, engines, messages.topics, self._services)
         self._recovery = Recovery(self._context, self._planned, owner, self._fit)
         self._inspection = Inspection(context.store)
-        self._repairs = Repairs(context.store, coordinator, self._inspection, branches)
+        self._repairs = Repairs(coordinator, self._inspection, branches)
 
     def begin(
         self, name: str, *, timeout: float | None, join: bool, keep: float | None = None

@@ -81,7 +81,7 @@ class Desk:
         )
 
     def welcome(self, hello: Hello, connection: Connection) -> Answer:
-        self.names.append(connection.peer_names)
+        self.names.append(peer_names(connection))
         refusal = check_hello(hello, cluster_id=CLUSTER, is_member=self.members.__contains__)
         return refusal or Welcome(PROTOCOL_VERSION, CLUSTER, self.node_id, 0, 7, "")
 
@@ -152,3 +152,8 @@ def write_certificate(directory: Path, authority: trustme.CA, name: str) -> TlsC
     issued.private_key_pem.write_to_path(paths[1])
     authority.cert_pem.write_to_path(paths[2])
     return TlsConfig(*(str(path) for path in paths))
+
+
+def peer_names(connection: Connection) -> tuple[str, ...]:
+    """Return the names in the peer's certificate, the common name first. Empty without TLS."""
+    return connection.certificate.names if connection.certificate else ()

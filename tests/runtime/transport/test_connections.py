@@ -20,7 +20,7 @@ from quorate.runtime.transport.connection import Connection, encode_frame
 from quorate.runtime.transport.handshake import MAGIC, ConnectionLimits, Hello, Role, encode_hello
 from quorate.runtime.transport.large_frame import LARGE_BYTES
 
-from .places import LOOPS, Caller, Desk, hang_up, hello, listening, run
+from .places import LOOPS, Caller, Desk, hang_up, hello, listening, peer_names, run
 
 pytestmark = pytest.mark.parametrize("loop", LOOPS)
 
@@ -32,7 +32,7 @@ def test_frames_go_both_ways(loop: str) -> None:
             connection, welcome = await caller.dial(listener.port)
             assert (welcome.node_id, welcome.commit_index) == (1, 7)
             assert connection.is_open
-            assert connection.peer_names == ()
+            assert peer_names(connection) == ()
             sent = [bytes([number]) * (number * 999 + 1) for number in range(200)]
             for payload in sent:
                 connection.send(payload)

@@ -13,7 +13,7 @@ import trustme
 from quorate.errors import ConfigurationError, ConnectionLost, HandshakeRefused, TransportError
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 
-from .places import LOOPS, Caller, Desk, hang_up, listening, run, write_certificate
+from .places import LOOPS, Caller, Desk, hang_up, listening, peer_names, run, write_certificate
 
 all_loops = pytest.mark.parametrize("loop", LOOPS)
 
@@ -30,7 +30,7 @@ def test_matching_certificates_are_accepted(loop: str, tmp_path: Path) -> None:
         async with listening(desk, tls=ReloadingContext.for_server(server)) as listener:
             connection, _ = await caller.dial(listener.port)
             assert desk.names == [("two", "127.0.0.1")]
-            assert connection.peer_names == ("one", "127.0.0.1")
+            assert peer_names(connection) == ("one", "127.0.0.1")
             connection.on_large = lambda frame: caller.frames.put_nowait(bytes(frame))
             sent = [bytes(300_000), b"small", bytes(1_000_000)]
             for payload in sent:
@@ -106,7 +106,7 @@ def test_changed_certificate_files_are_reloaded(
                 await caller.dial(listener.port)
             write_certificate(tmp_path / "client", new, "two, renewed")
             third, _ = await caller.dial(listener.port)
-            assert third.peer_names[0] == "one, renewed"
+            assert peer_names(third)[0] == "one, renewed"
             assert desk.names[-1][0] == "two, renewed"
             # The old authority is not trusted any more, and its connections end.
             distrusted = TlsConfig(kept.certificate, kept.key, client.authority)

@@ -49,7 +49,7 @@ from quorate.protocol.leaderless import (
     newest,
 )
 from quorate.protocol.leaderless.messages import COUNT_BITS
-from quorate.protocol.paxos import Ballot, Proposal, Register
+from quorate.protocol.paxos import Ballot, Proposal
 from quorate.runtime.disk.storage import Change, Storage
 from quorate.runtime.ports import PREFIX_BYTES
 
@@ -60,7 +60,6 @@ SERVED_MAX: Final = 10_000
 """How many changes are remembered to recognize repeated ones, which arrive soon if at all."""
 WHOLE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Older nodes and clients need all records in one frame, which can't have more."""
-_NOTHING: Final = Register()
 _encode = msgspec.msgpack.Encoder().encode
 
 Tell: TypeAlias = Callable[[Reply], None]

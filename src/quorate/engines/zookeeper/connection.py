@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import (
@@ -32,7 +32,6 @@ from quorate.errors import (
 )
 from quorate.runtime.concurrency.tasks import resolve, shielded
 
-Answer = TypeVar("Answer")
 HEADER_BYTES: Final = 8
 """The number and the operation of a request."""
 _LENGTH_BYTES: Final = 4

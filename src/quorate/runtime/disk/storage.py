@@ -136,19 +136,17 @@ class LoggedStorage(Storage):
         self._recent: Recent = {}
         self._moving: Recent = {}
         self._bytes = 0
-        self._durable = 0
         self._unsynced: dict[bytes, int] = {}
         self._waiting: dict[int, list[Callable[[], None]]] = {}
         self._closed = False
-        self._orders: dict[int, list[bytes]] = {}
         self._index = 0
         self.on_damage: Callable[[TableDamaged], bool] = lambda _: False
         """Returns True if it has called `stop`. Otherwise the read raises the error."""
         if recovered is not None:
-            self._index = self._durable = recovered.snapshot[0]
+            self._index = recovered.snapshot[0]
             for entry in recovered.entries:
                 self._remember(_decode(entry.data))
-                self._index = self._durable = entry.index
+                self._index = entry.index
 
     def open(self) -> None:
         """Open the table. Raises StorageError."""
@@ -255,7 +253,6 @@ class LoggedStorage(Storage):
             self._schedule_move()
 
     def _synced(self, index: int, changes: Sequence[Change], done: Callable[[], None]) -> None:
-        self._durable = index
         for key, _ in changes:
             if self._unsynced.get(key) == index:
                 del self._unsynced[key]

@@ -305,11 +305,6 @@ class Connection(asyncio.Protocol):
         """The common name in that certificate, or "" without one."""
         return certificate.common_name if (certificate := self.certificate) else ""
 
-    @property
-    def peer_names(self) -> tuple[str, ...]:
-        """The names in that certificate, the common name first. Empty without TLS."""
-        return certificate.names if (certificate := self.certificate) else ()
-
     def send(self, payload: bytes, data: bytes | memoryview = b"", end: bytes = b"") -> None:
         """Send one frame, together with the others of this turn of the event loop.
 

@@ -8,7 +8,6 @@ leaves their bytes where they are.
 from __future__ import annotations
 
 import threading
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from quorate.errors import FileChanged, QuorateError
@@ -150,12 +149,7 @@ class SortedFiles:
         """Do nothing: the first file opens the client."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Close the client."""
         for name in self._names:
             del remote_inputs[name]

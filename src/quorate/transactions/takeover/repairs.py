@@ -12,7 +12,6 @@ from quorate.ledger.duties import left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, lane_key, parked_key, wake
 from quorate.protocol.commit import PartState, Phase
-from quorate.store.port import Store
 from quorate.store.types import Delete
 from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
@@ -26,10 +25,9 @@ class Repairs:
     """Changes transactions that other processes run, or that are parked."""
 
     def __init__(
-        self, store: Store, coordinator: Coordinator, inspection: Inspection, branches: Branches
+        self, coordinator: Coordinator, inspection: Inspection, branches: Branches
     ) -> None:
         self._branches = branches
-        self._store = store
         self._coordinator = coordinator
         self._inspection = inspection
 
