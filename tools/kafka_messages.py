@@ -62,13 +62,16 @@ OFFERED: Final = {
 }
 TAGGED: Final = ("SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures")
 """The tagged fields that responses have. The others are hints, which a broker may leave out."""
+CONSTANT: Final = (
+    *("ThrottleTimeMs", "ClusterAuthorizedOperations", "PreferredReadReplica", "IsInternal"),
+    *("IsSensitive", "Documentation", "OffsetLag", "IsFutureKey"),
+)
+"""The fields of responses that the gateway never sets. They are written with their default."""
 ALWAYS_EMPTY: Final = (
-    "BatchIndexAndErrorMessage",
-    "AbortedTransaction",
-    "DescribeConfigsSynonym",
+    *("BatchIndexAndErrorMessage", "AbortedTransaction", "DescribeConfigsSynonym"),
     "OngoingTopicReassignment",
 )
-"""The parts of responses that the gateway never sends. They get no class."""
+"""The same for arrays of these parts, which get no class."""
 NEVER: Final = 0x7FFF
 PRIMITIVES: Final = {
     **{name: ("int", name, "0") for name in ("int8", "int16", "int32", "int64")},
@@ -108,6 +111,7 @@ class Field(NamedTuple):
     condition: str
     """Which versions have it, as an expression; empty: all."""
     tag: int | None
+    is_constant: bool
 
 
 def schema_of(name: str) -> dict[str, Any]:
@@ -131,7 +135,7 @@ class Module:
         self._kind = kind
         self._classes: dict[str, str] = {}
         self._bodies: dict[str, str] = {}
-        """For the body of each part, the first class that has it."""
+        """For the body of each struct, the first class that has it."""
         self._api = ""
         self._common: dict[str, Any] = {}
 
@@ -150,18 +154,24 @@ class Module:
         if name in self._classes:
             name = self._api + name.removeprefix("AlterConfigs")
         is_whole = name == self._api + self._kind
-        if is_whole and self._kind == "Request":
+        is_plain = is_whole and self._kind == "Request"
+        if is_plain:
             head, lines = name, list(_request(name, fields))
         else:
             head = f"{name}(msgspec.Struct, gc=False)"
-            lines = [f"    {each.name}: {each.annotation} = {each.default}" for each in fields]
+            lines = [
+                f"    {each.name}: {each.annotation} = {each.default}"
+                for each in fields
+                if not each.is_constant
+            ]
             lines += _reading(fields) if self._kind == "Request" else _writing(fields)
         body = "\n".join(lines)
         first, last = versions
         about = (
             f"Versions {first} to {last}" if is_whole else f"A part of `{self._api}{self._kind}`"
         )
-        same = name if is_whole else self._bodies.setdefault(body, name)
+        # The gateway finds the handler of a request by its class.
+        same = name if is_plain else self._bodies.setdefault(body, name)
         self._classes[name] = (
             f'class {head}:\n    """{about}."""\n\n{body}\n'
             if same == name
@@ -179,13 +189,13 @@ class Module:
         if kind in PRIMITIVES:
             annotation, method, default = PRIMITIVES[kind]
         elif kind in ALWAYS_EMPTY:
-            annotation = ""
+            annotation = kind
         else:
             versions = max(first, lowest), min(last, highest)
             annotation = self._struct(kind, self._common.get(kind, schema)["fields"], versions)
         if schema["type"].startswith("[]"):
             element, method = (method, "array") if kind in PRIMITIVES else (annotation, "structs")
-            annotation, default = f"Sequence[{annotation}]" if annotation else "tuple[()]", "()"
+            annotation, default = f"Sequence[{annotation}]", "()"
         elif (given := str(schema.get("default", ""))) not in ("", "null"):
             default = given.title() if kind == "bool" else str(int(given, 0))
         if span(schema.get("nullableVersions", "none"))[0] <= highest:
@@ -193,8 +203,12 @@ class Module:
             default = default if element or kind == "records" else "None"
         name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", schema["name"].replace("V3AndBelow", ""))
         condition = " and ".join(limits)
+        is_constant = self._kind == "Response" and (
+            schema["name"] in CONSTANT or kind in ALWAYS_EMPTY
+        )
+        tag = schema.get("tag")
         return Field(
-            name.lower(), annotation, default, method, element, condition, schema.get("tag")
+            name.lower(), annotation, default, method, element, condition, tag, is_constant
         )
 
 
@@ -231,7 +245,10 @@ def _writing(fields: list[Field]) -> Iterator[str]:
         for field in run:
             element = f", wire.{field.element}" if "array" in field.method else ""
             call = f"wire.{field.method}(self.{field.name}{element})"
-            if field.tag is not None:
+            if field.is_constant:
+                default = field.default.replace("False", "0")
+                call = f"wire.{field.method}({default})  # {field.name}"
+            elif field.tag is not None:
                 call = f"wire.tagged({field.tag}).{field.method}(self.{field.name})"
             yield " " * (12 if condition else 8) + call
 

@@ -19,12 +19,6 @@ from quorate.codecs.kafka.wire import ELEMENTS_MAX
 
 NAMES = {key: api.read.__name__.removesuffix("Request") for key, api in APIS.items()}
 KEYS = pytest.mark.parametrize("key", APIS, ids=NAMES.values())
-ALWAYS_EMPTY = {
-    "[]BatchIndexAndErrorMessage",
-    "[]AbortedTransaction",
-    "[]DescribeConfigsSynonym",
-    "[]OngoingTopicReassignment",
-}
 
 
 def sample(kind: Any, version: int, numbers: Iterator[int]) -> dict[str, Any]:
@@ -32,8 +26,6 @@ def sample(kind: Any, version: int, numbers: Iterator[int]) -> dict[str, Any]:
 
     def value(field: Any, name: str) -> Any:
         number = next(numbers) % 100 + 1
-        if name in ALWAYS_EMPTY:
-            return []
         if name.startswith("[]"):
             return [value(field, name[2:]) for _ in range(2)]
         if field.is_struct_array():
@@ -90,7 +82,9 @@ def test_responses_are_written_as_the_other_codec_does(key: int) -> None:
         if name != "ApiVersions" or version < 3:  # it leaves out the tags that have their default
             assert bytes(theirs.encode(header=True, framed=True)) == frame
         for field, value in theirs.to_dict(json=False).items():
-            if isinstance(value, int | str) and ours(field) in values:
+            if field == "throttle_time_ms":
+                assert value == 0
+            elif isinstance(value, int | str) and ours(field) in values.keys() & set(dir(response)):
                 assert value == values[ours(field)]
 
 

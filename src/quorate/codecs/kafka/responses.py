@@ -21,7 +21,6 @@ class PartitionProduceResponse(msgspec.Struct, gc=False):
     base_offset: int = 0
     log_append_time_ms: int = -1
     log_start_offset: int = -1
-    record_errors: tuple[()] = ()
     error_message: str | None = None
 
     def write(self, wire: Writer) -> None:
@@ -34,7 +33,7 @@ class PartitionProduceResponse(msgspec.Struct, gc=False):
         if wire.version >= 5:
             wire.int64(self.log_start_offset)
         if wire.version >= 8:
-            wire.structs(self.record_errors)
+            wire.structs(())  # record_errors
             wire.nullable_string(self.error_message)
 
 
@@ -54,13 +53,12 @@ class ProduceResponse(msgspec.Struct, gc=False):
     """Versions 0 to 12."""
 
     responses: Sequence[TopicProduceResponse] = ()
-    throttle_time_ms: int = 0
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.structs(self.responses)
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
 
 
 class PartitionData(msgspec.Struct, gc=False):
@@ -71,8 +69,6 @@ class PartitionData(msgspec.Struct, gc=False):
     high_watermark: int = 0
     last_stable_offset: int = -1
     log_start_offset: int = -1
-    aborted_transactions: tuple[()] | None = None
-    preferred_read_replica: int = -1
     records: bytes | None = b""
 
     def write(self, wire: Writer) -> None:
@@ -83,9 +79,9 @@ class PartitionData(msgspec.Struct, gc=False):
         wire.int64(self.last_stable_offset)
         if wire.version >= 5:
             wire.int64(self.log_start_offset)
-        wire.nullable_structs(self.aborted_transactions)
+        wire.nullable_structs(())  # aborted_transactions
         if wire.version >= 11:
-            wire.int32(self.preferred_read_replica)
+            wire.int32(-1)  # preferred_read_replica
         wire.nullable_blob(self.records)
 
 
@@ -108,14 +104,13 @@ class FetchableTopicResponse(msgspec.Struct, gc=False):
 class FetchResponse(msgspec.Struct, gc=False):
     """Versions 4 to 17."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     session_id: int = 0
     responses: Sequence[FetchableTopicResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         if wire.version >= 7:
             wire.int16(self.error_code)
             wire.int32(self.session_id)
@@ -156,13 +151,12 @@ class ListOffsetsTopicResponse(msgspec.Struct, gc=False):
 class ListOffsetsResponse(msgspec.Struct, gc=False):
     """Versions 1 to 6."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[ListOffsetsTopicResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 2:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -213,7 +207,6 @@ class MetadataResponseTopic(msgspec.Struct, gc=False):
     error_code: int = 0
     name: str | None = None
     topic_id: bytes = NO_UUID
-    is_internal: bool = False
     partitions: Sequence[MetadataResponsePartition] = ()
     topic_authorized_operations: int = -2147483648
 
@@ -224,7 +217,7 @@ class MetadataResponseTopic(msgspec.Struct, gc=False):
         if wire.version >= 10:
             wire.uuid(self.topic_id)
         if wire.version >= 1:
-            wire.boolean(self.is_internal)
+            wire.boolean(0)  # is_internal
         wire.structs(self.partitions)
         if wire.version >= 8:
             wire.int32(self.topic_authorized_operations)
@@ -233,18 +226,16 @@ class MetadataResponseTopic(msgspec.Struct, gc=False):
 class MetadataResponse(msgspec.Struct, gc=False):
     """Versions 0 to 13."""
 
-    throttle_time_ms: int = 0
     brokers: Sequence[MetadataResponseBroker] = ()
     cluster_id: str | None = None
     controller_id: int = -1
     topics: Sequence[MetadataResponseTopic] = ()
-    cluster_authorized_operations: int = -2147483648
     error_code: int = 0
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 3:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.structs(self.brokers)
         if wire.version >= 2:
             wire.nullable_string(self.cluster_id)
@@ -252,7 +243,7 @@ class MetadataResponse(msgspec.Struct, gc=False):
             wire.int32(self.controller_id)
         wire.structs(self.topics)
         if wire.version >= 8 and wire.version <= 10:
-            wire.int32(self.cluster_authorized_operations)
+            wire.int32(-2147483648)  # cluster_authorized_operations
         if wire.version >= 13:
             wire.int16(self.error_code)
 
@@ -284,13 +275,12 @@ class OffsetCommitResponseTopic(msgspec.Struct, gc=False):
 class OffsetCommitResponse(msgspec.Struct, gc=False):
     """Versions 2 to 9."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 3:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -372,7 +362,6 @@ class OffsetFetchResponseGroup(msgspec.Struct, gc=False):
 class OffsetFetchResponse(msgspec.Struct, gc=False):
     """Versions 1 to 9."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[OffsetFetchResponseTopic] = ()
     error_code: int = 0
     groups: Sequence[OffsetFetchResponseGroup] = ()
@@ -380,7 +369,7 @@ class OffsetFetchResponse(msgspec.Struct, gc=False):
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 3:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         if wire.version <= 7:
             wire.structs(self.topics)
         if wire.version >= 2 and wire.version <= 7:
@@ -412,7 +401,6 @@ class Coordinator(msgspec.Struct, gc=False):
 class FindCoordinatorResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     error_message: str | None = None
     node_id: int = 0
@@ -423,7 +411,7 @@ class FindCoordinatorResponse(msgspec.Struct, gc=False):
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         if wire.version <= 3:
             wire.int16(self.error_code)
         if wire.version >= 1 and wire.version <= 3:
@@ -454,7 +442,6 @@ class JoinGroupResponseMember(msgspec.Struct, gc=False):
 class JoinGroupResponse(msgspec.Struct, gc=False):
     """Versions 0 to 9."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     generation_id: int = -1
     protocol_type: str | None = None
@@ -467,7 +454,7 @@ class JoinGroupResponse(msgspec.Struct, gc=False):
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 2:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.int32(self.generation_id)
         if wire.version >= 7:
@@ -483,13 +470,12 @@ class JoinGroupResponse(msgspec.Struct, gc=False):
 class HeartbeatResponse(msgspec.Struct, gc=False):
     """Versions 0 to 4."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
 
 
@@ -510,14 +496,13 @@ class MemberResponse(msgspec.Struct, gc=False):
 class LeaveGroupResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     members: Sequence[MemberResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         if wire.version >= 3:
             wire.structs(self.members)
@@ -526,7 +511,6 @@ class LeaveGroupResponse(msgspec.Struct, gc=False):
 class SyncGroupResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     protocol_type: str | None = None
     protocol_name: str | None = None
@@ -535,7 +519,7 @@ class SyncGroupResponse(msgspec.Struct, gc=False):
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         if wire.version >= 5:
             wire.nullable_string(self.protocol_type)
@@ -593,13 +577,12 @@ class DescribedGroup(msgspec.Struct, gc=False):
 class DescribeGroupsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 6."""
 
-    throttle_time_ms: int = 0
     groups: Sequence[DescribedGroup] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.structs(self.groups)
 
 
@@ -624,14 +607,13 @@ class ListedGroup(msgspec.Struct, gc=False):
 class ListGroupsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     groups: Sequence[ListedGroup] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.structs(self.groups)
 
@@ -695,7 +677,6 @@ class ApiVersionsResponse(msgspec.Struct, gc=False):
 
     error_code: int = 0
     api_keys: Sequence[ApiVersion] = ()
-    throttle_time_ms: int = 0
     supported_features: Sequence[SupportedFeatureKey] = ()
     finalized_features_epoch: int = -1
     finalized_features: Sequence[FinalizedFeatureKey] = ()
@@ -705,7 +686,7 @@ class ApiVersionsResponse(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
         wire.structs(self.api_keys)
         if wire.version >= 1:
-            wire.int32(self.throttle_time_ms)
+            wire.int32(0)  # throttle_time_ms
         if wire.version >= 3:
             wire.tagged(0).structs(self.supported_features)
             wire.tagged(1).int64(self.finalized_features_epoch)
@@ -719,7 +700,6 @@ class CreatableTopicConfigs(msgspec.Struct, gc=False):
     value: str | None = None
     read_only: bool = False
     config_source: int = -1
-    is_sensitive: bool = False
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
@@ -727,7 +707,7 @@ class CreatableTopicConfigs(msgspec.Struct, gc=False):
         wire.nullable_string(self.value)
         wire.boolean(self.read_only)
         wire.int8(self.config_source)
-        wire.boolean(self.is_sensitive)
+        wire.boolean(0)  # is_sensitive
 
 
 class CreatableTopicResult(msgspec.Struct, gc=False):
@@ -757,12 +737,11 @@ class CreatableTopicResult(msgspec.Struct, gc=False):
 class CreateTopicsResponse(msgspec.Struct, gc=False):
     """Versions 2 to 7."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[CreatableTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -787,12 +766,11 @@ class DeletableTopicResult(msgspec.Struct, gc=False):
 class DeleteTopicsResponse(msgspec.Struct, gc=False):
     """Versions 1 to 6."""
 
-    throttle_time_ms: int = 0
     responses: Sequence[DeletableTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.responses)
 
 
@@ -825,26 +803,24 @@ class DeleteRecordsTopicResult(msgspec.Struct, gc=False):
 class DeleteRecordsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 2."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[DeleteRecordsTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
 class InitProducerIdResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     producer_id: int = -1
     producer_epoch: int = 0
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.int64(self.producer_id)
         wire.int16(self.producer_epoch)
@@ -881,12 +857,11 @@ class OffsetForLeaderTopicResult(msgspec.Struct, gc=False):
 class OffsetForLeaderEpochResponse(msgspec.Struct, gc=False):
     """Versions 2 to 4."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[OffsetForLeaderTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -917,38 +892,35 @@ class AddPartitionsToTxnTopicResult(msgspec.Struct, gc=False):
 class AddPartitionsToTxnResponse(msgspec.Struct, gc=False):
     """Versions 0 to 3."""
 
-    throttle_time_ms: int = 0
     results_by_topic: Sequence[AddPartitionsToTxnTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.results_by_topic)
 
 
 class AddOffsetsToTxnResponse(msgspec.Struct, gc=False):
     """Versions 0 to 4."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
 
 
 class EndTxnResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     producer_id: int = -1
     producer_epoch: int = -1
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         if wire.version >= 5:
             wire.int64(self.producer_id)
@@ -996,12 +968,11 @@ TxnOffsetCommitResponseTopic = OffsetCommitResponseTopic
 class TxnOffsetCommitResponse(msgspec.Struct, gc=False):
     """Versions 0 to 5."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -1012,10 +983,7 @@ class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
     value: str | None = None
     read_only: bool = False
     config_source: int = -1
-    is_sensitive: bool = False
-    synonyms: tuple[()] = ()
     config_type: int = 0
-    documentation: str | None = None
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
@@ -1023,11 +991,11 @@ class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
         wire.nullable_string(self.value)
         wire.boolean(self.read_only)
         wire.int8(self.config_source)
-        wire.boolean(self.is_sensitive)
-        wire.structs(self.synonyms)
+        wire.boolean(0)  # is_sensitive
+        wire.structs(())  # synonyms
         if wire.version >= 3:
             wire.int8(self.config_type)
-            wire.nullable_string(self.documentation)
+            wire.nullable_string(None)  # documentation
 
 
 class DescribeConfigsResult(msgspec.Struct, gc=False):
@@ -1051,12 +1019,11 @@ class DescribeConfigsResult(msgspec.Struct, gc=False):
 class DescribeConfigsResponse(msgspec.Struct, gc=False):
     """Versions 1 to 4."""
 
-    throttle_time_ms: int = 0
     results: Sequence[DescribeConfigsResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.results)
 
 
@@ -1079,12 +1046,11 @@ class AlterConfigsResourceResponse(msgspec.Struct, gc=False):
 class AlterConfigsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 2."""
 
-    throttle_time_ms: int = 0
     responses: Sequence[AlterConfigsResourceResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.responses)
 
 
@@ -1093,15 +1059,13 @@ class DescribeLogDirsPartition(msgspec.Struct, gc=False):
 
     partition_index: int = 0
     partition_size: int = 0
-    offset_lag: int = 0
-    is_future_key: bool = False
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int32(self.partition_index)
         wire.int64(self.partition_size)
-        wire.int64(self.offset_lag)
-        wire.boolean(self.is_future_key)
+        wire.int64(0)  # offset_lag
+        wire.boolean(0)  # is_future_key
 
 
 class DescribeLogDirsTopic(msgspec.Struct, gc=False):
@@ -1133,13 +1097,12 @@ class DescribeLogDirsResult(msgspec.Struct, gc=False):
 class DescribeLogDirsResponse(msgspec.Struct, gc=False):
     """Versions 1 to 3."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     results: Sequence[DescribeLogDirsResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         if wire.version >= 3:
             wire.int16(self.error_code)
         wire.structs(self.results)
@@ -1179,12 +1142,11 @@ class CreatePartitionsTopicResult(msgspec.Struct, gc=False):
 class CreatePartitionsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 3."""
 
-    throttle_time_ms: int = 0
     results: Sequence[CreatePartitionsTopicResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.results)
 
 
@@ -1203,12 +1165,11 @@ class DeletableGroupResult(msgspec.Struct, gc=False):
 class DeleteGroupsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 2."""
 
-    throttle_time_ms: int = 0
     results: Sequence[DeletableGroupResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.results)
 
 
@@ -1241,13 +1202,12 @@ class ReplicaElectionResult(msgspec.Struct, gc=False):
 class ElectLeadersResponse(msgspec.Struct, gc=False):
     """Versions 1 to 2."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     replica_election_results: Sequence[ReplicaElectionResult] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.structs(self.replica_election_results)
 
@@ -1256,32 +1216,22 @@ IncrementalAlterConfigsResourceResponse = AlterConfigsResourceResponse
 """A part of `IncrementalAlterConfigsResponse`."""
 
 
-class IncrementalAlterConfigsResponse(msgspec.Struct, gc=False):
-    """Versions 0 to 1."""
-
-    throttle_time_ms: int = 0
-    responses: Sequence[AlterConfigsResourceResponse] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(self.throttle_time_ms)
-        wire.structs(self.responses)
+IncrementalAlterConfigsResponse = AlterConfigsResponse
+"""Versions 0 to 1."""
 
 
 class ListPartitionReassignmentsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 0."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     error_message: str | None = None
-    topics: tuple[()] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.nullable_string(self.error_message)
-        wire.structs(self.topics)
+        wire.structs(())  # topics
 
 
 OffsetDeleteResponsePartition = OffsetCommitResponsePartition
@@ -1296,13 +1246,12 @@ class OffsetDeleteResponse(msgspec.Struct, gc=False):
     """Versions 0 to 0."""
 
     error_code: int = 0
-    throttle_time_ms: int = 0
     topics: Sequence[OffsetCommitResponseTopic] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int16(self.error_code)
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -1328,18 +1277,16 @@ class DescribeClusterBroker(msgspec.Struct, gc=False):
 class DescribeClusterResponse(msgspec.Struct, gc=False):
     """Versions 0 to 2."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     error_message: str | None = None
     endpoint_type: int = 1
     cluster_id: str = ""
     controller_id: int = -1
     brokers: Sequence[DescribeClusterBroker] = ()
-    cluster_authorized_operations: int = -2147483648
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.nullable_string(self.error_message)
         if wire.version >= 1:
@@ -1347,7 +1294,7 @@ class DescribeClusterResponse(msgspec.Struct, gc=False):
         wire.string(self.cluster_id)
         wire.int32(self.controller_id)
         wire.structs(self.brokers)
-        wire.int32(self.cluster_authorized_operations)
+        wire.int32(-2147483648)  # cluster_authorized_operations
 
 
 class ProducerState(msgspec.Struct, gc=False):
@@ -1401,12 +1348,11 @@ class TopicResponse(msgspec.Struct, gc=False):
 class DescribeProducersResponse(msgspec.Struct, gc=False):
     """Versions 0 to 0."""
 
-    throttle_time_ms: int = 0
     topics: Sequence[TopicResponse] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
 
 
@@ -1449,12 +1395,11 @@ class TransactionState(msgspec.Struct, gc=False):
 class DescribeTransactionsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 0."""
 
-    throttle_time_ms: int = 0
     transaction_states: Sequence[TransactionState] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.structs(self.transaction_states)
 
 
@@ -1475,14 +1420,13 @@ class ListTransactionsTransactionState(msgspec.Struct, gc=False):
 class ListTransactionsResponse(msgspec.Struct, gc=False):
     """Versions 0 to 1."""
 
-    throttle_time_ms: int = 0
     error_code: int = 0
     unknown_state_filters: Sequence[str] = ()
     transaction_states: Sequence[ListTransactionsTransactionState] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
-        wire.int32(self.throttle_time_ms)
+        wire.int32(0)  # throttle_time_ms
         wire.int16(self.error_code)
         wire.array(self.unknown_state_filters, wire.string)
         wire.structs(self.transaction_states)

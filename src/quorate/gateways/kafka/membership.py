@@ -80,7 +80,7 @@ async def sync_group(
         return responses.SyncGroupResponse(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     sync = partial(Sync, who=who, assignments=assignments, protocol=protocol)
     reply = await _ask(groups, call, request.group_id, sync)
-    return responses.SyncGroupResponse(0, reply.error, *protocol, reply.assignment)
+    return responses.SyncGroupResponse(reply.error, *protocol, reply.assignment)
 
 
 async def heartbeat(

@@ -116,7 +116,7 @@ class MetadataApi:
         """Answer DescribeCluster."""
         if request.endpoint_type != BROKERS:
             message = "there are no controllers apart from the brokers"
-            return responses.DescribeClusterResponse(0, ErrorCode.MISMATCHED_ENDPOINT_TYPE, message)
+            return responses.DescribeClusterResponse(ErrorCode.MISMATCHED_ENDPOINT_TYPE, message)
         live = await self._brokers.live(call.caller)
         return responses.DescribeClusterResponse(
             cluster_id=f"{self._brokers.cluster_id:x}",
@@ -135,7 +135,7 @@ class MetadataApi:
             return responses.FindCoordinatorResponse(coordinators=answers)
         one = _coordinator(call.caller, request.key_type, request.key, found)
         return responses.FindCoordinatorResponse(
-            0, one.error_code, one.error_message, one.node_id, one.host, one.port
+            one.error_code, one.error_message, one.node_id, one.host, one.port
         )
 
     def _controller(self, live: dict[int, BrokerAddress]) -> int:

@@ -60,13 +60,13 @@ class TransactionApi:
             call.caller.check_transactional_id(name)
             self._brokers.check_coordinator()
             if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-                return responses.InitProducerIdResponse(0, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+                return responses.InitProducerIdResponse(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
             async with self._transactions.use(name) as transactional:
                 record = await transactional.take_over(timeout_ms, known)
         except QuorateError as error:
             code = _code(error, knows_fenced=call.version >= 4)
-            return responses.InitProducerIdResponse(0, code, -1, -1)
-        return responses.InitProducerIdResponse(0, ErrorCode.NONE, record.producer, record.epoch)
+            return responses.InitProducerIdResponse(code, -1, -1)
+        return responses.InitProducerIdResponse(ErrorCode.NONE, record.producer, record.epoch)
 
     async def add_partitions(
         self, call: Call, request: requests.AddPartitionsToTxnRequest
@@ -115,9 +115,7 @@ class TransactionApi:
             async with self._owned(call, request) as transactional:
                 await transactional.add_partitions(())
         except QuorateError as error:
-            return responses.AddOffsetsToTxnResponse(
-                0, _code(error, knows_fenced=call.version >= 2)
-            )
+            return responses.AddOffsetsToTxnResponse(_code(error, knows_fenced=call.version >= 2))
         return responses.AddOffsetsToTxnResponse()
 
     async def commit_offsets(
@@ -177,8 +175,8 @@ class TransactionApi:
                 with suppress(QuorateError):  # it is decided, and the streams service goes on
                     await transactional.maintain()
         except QuorateError as error:
-            return responses.EndTxnResponse(0, _code(error, knows_fenced=call.version >= 2))
-        return responses.EndTxnResponse(0, ErrorCode.NONE, *owner)
+            return responses.EndTxnResponse(_code(error, knows_fenced=call.version >= 2))
+        return responses.EndTxnResponse(ErrorCode.NONE, *owner)
 
     @asynccontextmanager
     async def _owned(
