@@ -72,6 +72,15 @@ ALWAYS_EMPTY: Final = (
     "OngoingTopicReassignment",
 )
 """The same for arrays of these parts, which get no class."""
+SHAPES: Final = {
+    "_Topic": (("name", "string", ""), ("partitions", "structs", "")),
+    "_Topics": (("throttle_time_ms", "int32", ""), ("topics", "structs", "")),
+    "_Results": (("throttle_time_ms", "int32", ""), ("results", "structs", "")),
+}
+"""Generic bases for responses that differ only in the type of their last field, an array.
+
+For each field: its name, its method and its condition.
+"""
 NEVER: Final = 0x7FFF
 PRIMITIVES: Final = {
     **{name: ("int", name, "0") for name in ("int8", "int16", "int32", "int64")},
@@ -156,28 +165,42 @@ class Module:
         is_whole = name == self._api + self._kind
         is_plain = is_whole and self._kind == "Request"
         if is_plain:
-            head, lines = name, list(_request(name, fields))
+            head, body = name, "\n".join(_request(name, fields))
+        elif base := self._base(fields):
+            head, body = f"{name}({base}, gc=False)", ""
         else:
-            head = f"{name}(msgspec.Struct, gc=False)"
-            lines = [
-                f"    {each.name}: {each.annotation} = {each.default}"
-                for each in fields
-                if not each.is_constant
-            ]
-            lines += _reading(fields) if self._kind == "Request" else _writing(fields)
-        body = "\n".join(lines)
+            head, body = f"{name}(msgspec.Struct, gc=False)", self._body(fields)
         first, last = versions
         about = (
             f"Versions {first} to {last}" if is_whole else f"A part of `{self._api}{self._kind}`"
         )
         # The gateway finds the handler of a request by its class.
-        same = name if is_plain else self._bodies.setdefault(body, name)
+        same = name if is_plain else self._bodies.setdefault(body or base, name)
         self._classes[name] = (
             f'class {head}:\n    """{about}."""\n\n{body}\n'
             if same == name
             else f'{name} = {same}\n"""{about}."""\n'
         )
         return same
+
+    def _body(self, fields: list[Field]) -> str:
+        kept = [each for each in fields if not each.is_constant]
+        lines = [f"    {each.name}: {each.annotation} = {each.default}" for each in kept]
+        lines += _reading(fields) if self._kind == "Request" else _writing(fields)
+        return "\n".join(lines)
+
+    def _base(self, fields: list[Field]) -> str:
+        """Return the base in `SHAPES` that has these fields, and add it. Empty if there is none."""
+        shape = tuple((each.name, each.method, each.condition) for each in fields)
+        name = next((name for name, each in SHAPES.items() if each == shape), "")
+        if not name or self._kind == "Request":
+            return ""
+        array = fields[-1]
+        body = self._body([*fields[:-1], array._replace(annotation="Sequence[Part]")])
+        head = f"class {name}(msgspec.Struct, Generic[Part], gc=False):"
+        about = f"The base of structs that differ only in the type of their `{array.name}`"
+        self._classes[name] = f'{head}\n    """{about}."""\n\n{body}\n'
+        return f"{name}[{array.element}]"
 
     def _field(self, schema: dict[str, Any], lowest: int, highest: int) -> Field | None:
         first, last = span(schema["versions"])
@@ -266,11 +289,13 @@ def sources() -> dict[Path, str]:
     """Return the text of each generated file."""
     requests = HEAD.format(what="requests", typing="Final, Self", wire="NO_UUID, Api, Reader")
     requests += '\n_EMPTY: Final = Reader(b"")\n'
-    responses = HEAD.format(what="responses", typing="", wire="NO_UUID, Writer")
+    responses = HEAD.format(
+        what="responses", typing="Generic, TypeVar", wire="NO_UUID, Writable, Writer"
+    )
+    responses += '\nPart = TypeVar("Part", bound=Writable)\n'
     texts = {
         TARGET / "requests.py": requests + Module("Request").classes() + _table(),
-        TARGET / "responses.py": responses.replace("from typing import \n", "")
-        + Module("Response").classes(),
+        TARGET / "responses.py": responses + Module("Response").classes(),
     }
     return {path: _formatted(path, text) for path, text in texts.items()}
 

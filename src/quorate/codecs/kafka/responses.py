@@ -7,10 +7,13 @@ the Apache License 2.0.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Generic, TypeVar
 
 import msgspec
 
-from quorate.codecs.kafka.wire import NO_UUID, Writer
+from quorate.codecs.kafka.wire import NO_UUID, Writable, Writer
+
+Part = TypeVar("Part", bound=Writable)
 
 
 class PartitionProduceResponse(msgspec.Struct, gc=False):
@@ -136,16 +139,20 @@ class ListOffsetsPartitionResponse(msgspec.Struct, gc=False):
             wire.int32(self.leader_epoch)
 
 
-class ListOffsetsTopicResponse(msgspec.Struct, gc=False):
-    """A part of `ListOffsetsResponse`."""
+class _Topic(msgspec.Struct, Generic[Part], gc=False):
+    """The base of structs that differ only in the type of their `partitions`."""
 
     name: str = ""
-    partitions: Sequence[ListOffsetsPartitionResponse] = ()
+    partitions: Sequence[Part] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.string(self.name)
         wire.structs(self.partitions)
+
+
+class ListOffsetsTopicResponse(_Topic[ListOffsetsPartitionResponse], gc=False):
+    """A part of `ListOffsetsResponse`."""
 
 
 class ListOffsetsResponse(msgspec.Struct, gc=False):
@@ -260,16 +267,8 @@ class OffsetCommitResponsePartition(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
 
 
-class OffsetCommitResponseTopic(msgspec.Struct, gc=False):
+class OffsetCommitResponseTopic(_Topic[OffsetCommitResponsePartition], gc=False):
     """A part of `OffsetCommitResponse`."""
-
-    name: str = ""
-    partitions: Sequence[OffsetCommitResponsePartition] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
 
 
 class OffsetCommitResponse(msgspec.Struct, gc=False):
@@ -303,16 +302,8 @@ class OffsetFetchResponsePartition(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
 
 
-class OffsetFetchResponseTopic(msgspec.Struct, gc=False):
+class OffsetFetchResponseTopic(_Topic[OffsetFetchResponsePartition], gc=False):
     """A part of `OffsetFetchResponse`."""
-
-    name: str = ""
-    partitions: Sequence[OffsetFetchResponsePartition] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
 
 
 class OffsetFetchResponsePartitions(msgspec.Struct, gc=False):
@@ -333,16 +324,8 @@ class OffsetFetchResponsePartitions(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
 
 
-class OffsetFetchResponseTopics(msgspec.Struct, gc=False):
+class OffsetFetchResponseTopics(_Topic[OffsetFetchResponsePartitions], gc=False):
     """A part of `OffsetFetchResponse`."""
-
-    name: str = ""
-    partitions: Sequence[OffsetFetchResponsePartitions] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
 
 
 class OffsetFetchResponseGroup(msgspec.Struct, gc=False):
@@ -734,15 +717,19 @@ class CreatableTopicResult(msgspec.Struct, gc=False):
             wire.nullable_structs(self.configs)
 
 
-class CreateTopicsResponse(msgspec.Struct, gc=False):
-    """Versions 2 to 7."""
+class _Topics(msgspec.Struct, Generic[Part], gc=False):
+    """The base of structs that differ only in the type of their `topics`."""
 
-    topics: Sequence[CreatableTopicResult] = ()
+    topics: Sequence[Part] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int32(0)  # throttle_time_ms
         wire.structs(self.topics)
+
+
+class CreateTopicsResponse(_Topics[CreatableTopicResult], gc=False):
+    """Versions 2 to 7."""
 
 
 class DeletableTopicResult(msgspec.Struct, gc=False):
@@ -788,27 +775,12 @@ class DeleteRecordsPartitionResult(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
 
 
-class DeleteRecordsTopicResult(msgspec.Struct, gc=False):
+class DeleteRecordsTopicResult(_Topic[DeleteRecordsPartitionResult], gc=False):
     """A part of `DeleteRecordsResponse`."""
 
-    name: str = ""
-    partitions: Sequence[DeleteRecordsPartitionResult] = ()
 
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
-
-
-class DeleteRecordsResponse(msgspec.Struct, gc=False):
+class DeleteRecordsResponse(_Topics[DeleteRecordsTopicResult], gc=False):
     """Versions 0 to 2."""
-
-    topics: Sequence[DeleteRecordsTopicResult] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.topics)
 
 
 class InitProducerIdResponse(msgspec.Struct, gc=False):
@@ -854,15 +826,8 @@ class OffsetForLeaderTopicResult(msgspec.Struct, gc=False):
         wire.structs(self.partitions)
 
 
-class OffsetForLeaderEpochResponse(msgspec.Struct, gc=False):
+class OffsetForLeaderEpochResponse(_Topics[OffsetForLeaderTopicResult], gc=False):
     """Versions 2 to 4."""
-
-    topics: Sequence[OffsetForLeaderTopicResult] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.topics)
 
 
 class AddPartitionsToTxnPartitionResult(msgspec.Struct, gc=False):
@@ -965,15 +930,8 @@ TxnOffsetCommitResponseTopic = OffsetCommitResponseTopic
 """A part of `TxnOffsetCommitResponse`."""
 
 
-class TxnOffsetCommitResponse(msgspec.Struct, gc=False):
+class TxnOffsetCommitResponse(_Topics[OffsetCommitResponseTopic], gc=False):
     """Versions 0 to 5."""
-
-    topics: Sequence[OffsetCommitResponseTopic] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.topics)
 
 
 class DescribeConfigsResourceResult(msgspec.Struct, gc=False):
@@ -1016,15 +974,19 @@ class DescribeConfigsResult(msgspec.Struct, gc=False):
         wire.structs(self.configs)
 
 
-class DescribeConfigsResponse(msgspec.Struct, gc=False):
-    """Versions 1 to 4."""
+class _Results(msgspec.Struct, Generic[Part], gc=False):
+    """The base of structs that differ only in the type of their `results`."""
 
-    results: Sequence[DescribeConfigsResult] = ()
+    results: Sequence[Part] = ()
 
     def write(self, wire: Writer) -> None:
         """Encode it."""
         wire.int32(0)  # throttle_time_ms
         wire.structs(self.results)
+
+
+class DescribeConfigsResponse(_Results[DescribeConfigsResult], gc=False):
+    """Versions 1 to 4."""
 
 
 class AlterConfigsResourceResponse(msgspec.Struct, gc=False):
@@ -1068,16 +1030,8 @@ class DescribeLogDirsPartition(msgspec.Struct, gc=False):
         wire.boolean(0)  # is_future_key
 
 
-class DescribeLogDirsTopic(msgspec.Struct, gc=False):
+class DescribeLogDirsTopic(_Topic[DescribeLogDirsPartition], gc=False):
     """A part of `DescribeLogDirsResponse`."""
-
-    name: str = ""
-    partitions: Sequence[DescribeLogDirsPartition] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
 
 
 class DescribeLogDirsResult(msgspec.Struct, gc=False):
@@ -1139,15 +1093,8 @@ class CreatePartitionsTopicResult(msgspec.Struct, gc=False):
         wire.nullable_string(self.error_message)
 
 
-class CreatePartitionsResponse(msgspec.Struct, gc=False):
+class CreatePartitionsResponse(_Results[CreatePartitionsTopicResult], gc=False):
     """Versions 0 to 3."""
-
-    results: Sequence[CreatePartitionsTopicResult] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.results)
 
 
 class DeletableGroupResult(msgspec.Struct, gc=False):
@@ -1162,15 +1109,8 @@ class DeletableGroupResult(msgspec.Struct, gc=False):
         wire.int16(self.error_code)
 
 
-class DeleteGroupsResponse(msgspec.Struct, gc=False):
+class DeleteGroupsResponse(_Results[DeletableGroupResult], gc=False):
     """Versions 0 to 2."""
-
-    results: Sequence[DeletableGroupResult] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.results)
 
 
 class PartitionResult(msgspec.Struct, gc=False):
@@ -1333,27 +1273,12 @@ class PartitionResponse(msgspec.Struct, gc=False):
         wire.structs(self.active_producers)
 
 
-class TopicResponse(msgspec.Struct, gc=False):
+class TopicResponse(_Topic[PartitionResponse], gc=False):
     """A part of `DescribeProducersResponse`."""
 
-    name: str = ""
-    partitions: Sequence[PartitionResponse] = ()
 
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.string(self.name)
-        wire.structs(self.partitions)
-
-
-class DescribeProducersResponse(msgspec.Struct, gc=False):
+class DescribeProducersResponse(_Topics[TopicResponse], gc=False):
     """Versions 0 to 0."""
-
-    topics: Sequence[TopicResponse] = ()
-
-    def write(self, wire: Writer) -> None:
-        """Encode it."""
-        wire.int32(0)  # throttle_time_ms
-        wire.structs(self.topics)
 
 
 class TopicData(msgspec.Struct, gc=False):
