@@ -5,12 +5,14 @@ from __future__ import annotations
 import ssl
 import stat
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 from tests.runtime.transport.test_certificates import connect
 
-from quorate.cli import certs
+from quorate.cli import certs, options
 from quorate.errors import ConfigurationError
 from quorate.runtime.transport.certificates import NODE_MARK
 from quorate.runtime.transport.tls import TlsConfig, TlsFiles, Withdrawn
@@ -100,6 +102,22 @@ def test_revoking_a_name_covers_its_earlier_certificates(made: Path) -> None:
     connect(node, files_of(made, "bob").client_context())
     run(made, "renew")
     assert not (made / "alice.pem").exists()
+
+
+def test_revocations_at_the_same_time_all_count(made: Path) -> None:
+    names = [f"user{number}" for number in range(8)]
+    run(made, "create " + " ".join(f"--client {name}" for name in names))
+    with ThreadPoolExecutor(len(names)) as threads:
+        list(threads.map(lambda name: run(made, f"revoke {name}"), names))
+    assert len(x509.load_pem_x509_crl((made / "revoked.pem").read_bytes())) == len(names)
+
+
+def test_commands_take_all_tls_settings_from_the_environment(made: Path, monkeypatch) -> None:
+    wanted = files_of(made, "alice")
+    for name in TlsConfig.__struct_fields__:
+        monkeypatch.setenv(f"QUORATE_TLS_{name.upper()}", getattr(wanted, name))
+    options.add_cluster(parser := options.new_parser("any", ""))
+    assert options.tls_of(parser.parse_args([])) == wanted
 
 
 def test_the_ca_is_replaced_in_two_steps(made: Path) -> None:

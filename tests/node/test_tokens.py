@@ -11,7 +11,7 @@ from typing import Any
 import jwt
 import pytest
 import trustme
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     PublicFormat,
@@ -114,6 +114,8 @@ def test_a_key_set_is_used_as_providers_publish_it(tmp_path: Path, encoding: str
         jwk(small.public_key(), "EdDSA", kid="2"),
         jwk(KEY.public_key(), "ES256", kid="3", use="enc", alg="ECDH-ES"),
         jwk(b"s" * 32, "HS256", kid="4"),
+        jwk(ed448.Ed448PrivateKey.generate().public_key(), "EdDSA", kid="5"),
+        {"kty": "AKP", "kid": "6"},
     ]
     keys = provider(tmp_path, json.dumps({"keys": published}).encode(encoding))
     assert accepts(keys, token(large, "RS256", "1"))

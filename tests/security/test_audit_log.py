@@ -121,6 +121,14 @@ def test_changes_through_gateways_have_the_clients_address(node: GuardedNode) ->
     assert SECRET not in json.dumps(node.audit.lines)
 
 
+def test_a_client_that_only_watches_is_written_too(node: GuardedNode, monkeypatch) -> None:
+    who = node.new_user("certificate", EVERYTHING)
+    monkeypatch.setattr(Etcd, "_log_in", lambda self, _: setattr(self, "_token", ""))
+    with closing(Etcd(node, who)) as etcd:
+        assert etcd.ask("Watch/Watch").verdict == "served"
+    assert node.audit.having(event="login", port="etcd", user=who.user)
+
+
 def test_a_flood_is_bounded_counted_and_hides_nothing_else(node: GuardedNode, monkeypatch) -> None:
     now = [0.0]
     monkeypatch.setattr(audit, "time", type("Clock", (), {"monotonic": lambda: now[0]}))
@@ -128,9 +136,12 @@ def test_a_flood_is_bounded_counted_and_hides_nothing_else(node: GuardedNode, mo
         audit.record("login failed", port="listen", address=f"10.0.0.1:{number}", user=str(number))
         audit.record("denied", port="listen", address="10.0.0.1:1", user="ann")
     audit.record("denied", port="listen", address="10.0.0.2:1", user="bob")
-    audit.record("change", port="listen", address="10.0.0.1:1", user="ann")
     assert len(node.audit.lines) < 4000
-    assert [line["user"] for line in node.audit.lines[-2:]] == ["bob", "ann"]
+    assert node.audit.lines[-1]["user"] == "bob"
+    assert node.audit.having(user="ann")[-1]["throttled"]
+    for _ in range(5000):
+        audit.record("change", port="listen", address="10.0.0.1:1", user="ann")
+    assert len(node.audit.having(event="change")) == 5000
     now[0] += 1
     audit.record("denied", port="listen", address="10.0.0.1:1", user="ann")
     written = node.audit.having(event="denied", user="ann")

@@ -9,13 +9,15 @@ from contextlib import closing
 import pytest
 from tests.gateways.kafka.wire import Wire
 from tests.security.guarded_node import EVERYTHING, PASSWORD, SECRET, GuardedNode
-from tests.security.ports import Etcd, Kafka
+from tests.security.ports import Etcd, Kafka, Libsql
 from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 from quorate import Credentials, InvalidRequest, PermissionDenied, Unauthenticated
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.engines.cluster import login
 from quorate.gateways.s3.access_keys import delete_key
+from quorate.kv.commands import ChangePassword
 
 pytestmark = pytest.mark.slow
 
@@ -164,7 +166,7 @@ def test_users_change_their_own_password_also_beside_other_writes(node: GuardedN
             with pytest.raises(PermissionDenied):
                 await client.accounts.change_password(other.user, "taken over")
             verifier = await client.accounts._verifier("new")
-            change = quorate.kv.commands.ChangePassword(who.user, verifier)
+            change = ChangePassword(who.user, verifier)
             await asyncio.gather(client.kv.put("a", "b"), client.accounts.change(change))
 
     asyncio.run(main())
@@ -182,6 +184,56 @@ def test_another_credential_is_not_turned_into_a_password(node: GuardedNode, by:
     who = node.new_user(by)
     with node.client(who) as client, pytest.raises(PermissionDenied, match="current one"):
         client.accounts.change_password(who.user, "for ever")
+
+
+def test_a_client_goes_on_with_the_password_that_it_has_set(node: GuardedNode) -> None:
+    who = node.new_user("password", EVERYTHING)
+    with node.client(who) as client:
+        client.accounts.change_password(who.user, "new")
+        client.kv.put("a", "b")
+
+
+def test_a_new_password_leaves_other_logins_alone(node: GuardedNode) -> None:
+    with_key, certified = (node.new_user(e, EVERYTHING) for e in ("access key", "certificate"))
+
+    def run(libsql: Libsql, sql: str) -> str:
+        request = {"type": "execute", "stream_id": 1, "stmt": {"sql": sql}}
+        return libsql.exchange({"type": "request", "request_id": 1, "request": request})["type"]
+
+    with closing(Libsql(node, with_key)) as libsql:
+        assert run(libsql, "BEGIN IMMEDIATE") == "response_ok"
+        node.root.accounts.change_password(with_key.user, "new")
+        assert run(libsql, "COMMIT") == "response_ok"
+
+    async def write_during_changes() -> None:
+        async with quorate.AsyncClient(node.url, tls=certified.tls) as client:
+            await client.kv.put("a", "b")
+            change = ChangePassword(certified.user, await node.admin.accounts._verifier("new"))
+            for _ in range(10):
+                await asyncio.gather(node.admin.accounts.change(change), client.kv.put("a", "b"))
+
+    node.run(write_during_changes())
+
+
+def test_a_gateways_own_login_does_not_depend_on_the_clocks(node: GuardedNode) -> None:
+    root = node.node.logins.as_root()
+    node.seconds_ahead += 7200
+    assert node.node.logins.by_token(root.token).user == "root"
+
+
+def test_a_token_function_that_hangs_is_called_again(node: GuardedNode, monkeypatch) -> None:
+    who, calls = node.new_user("token", EVERYTHING), []
+
+    async def fresh() -> str:
+        calls.append(None)
+        return await asyncio.Future() if len(calls) == 1 else who.token
+
+    with node.client(who._replace(token=fresh)) as client:
+        monkeypatch.setattr(login, "FETCH_SECONDS", 0.5)
+        with pytest.raises(Unauthenticated, match="TimeoutError"):
+            client.kv.get("a")
+        monkeypatch.undo()
+        client.kv.get("a")
 
 
 def test_an_empty_password_is_refused(node: GuardedNode) -> None:

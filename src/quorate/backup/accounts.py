@@ -45,6 +45,11 @@ class Accounts(Part):
                 await restoring.blocks.read(item.blocks), type=AccountsImage
             )
             self.were_enabled = image.enabled
+            if image.enabled:
+                restoring.warnings.append(
+                    "users, passwords and access keys are those of the backup: delete and change "
+                    "again what you have deleted or changed since"
+                )
             there = {
                 each.name for each in (await self._accounts.list()).users if ROOT in each.roles
             }

@@ -61,18 +61,19 @@ def run(arguments: list[str]) -> int:
         raise ConfigurationError(f"--days must be from 1 to {DAYS_MAX}")
     authority = Authority(parsed.directory)
     try:
-        match parsed.command:
-            case "create":
-                nodes = _nodes(parsed.node)
-                authority.create(nodes, parsed.client, days=parsed.days, replace=parsed.replace)
-            case "renew":
-                authority.renew(parsed.names, days=parsed.days)
-            case "revoke":
-                authority.revoke(parsed.name, only_replaced=parsed.replaced)
-            case "rotate":
-                authority.rotate()
-            case _:
-                authority.retire()
+        with authority.locked(creates=parsed.command == "create"):
+            match parsed.command:
+                case "create":
+                    nodes = _nodes(parsed.node)
+                    authority.create(nodes, parsed.client, days=parsed.days, replace=parsed.replace)
+                case "renew":
+                    authority.renew(parsed.names, days=parsed.days)
+                case "revoke":
+                    authority.revoke(parsed.name, only_replaced=parsed.replaced)
+                case "rotate":
+                    authority.rotate()
+                case _:
+                    authority.retire()
     except (ValueError, TypeError) as error:  # the latter: a key with a password
         raise ConfigurationError(f"a file in {parsed.directory} can't be read: {error}") from error
     written = list(map(str, dict.fromkeys(authority.written)))

@@ -7,12 +7,11 @@ node's certificate is verified only if you pass --tls-authority, and its host na
 from __future__ import annotations
 
 import argparse
-import os
 import ssl
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final
 
-from quorate.cli.options import TLS_FILES, add_tls, new_parser
+from quorate.cli.options import add_client_tls, new_parser
 from quorate.errors import QuorateError
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.tls import load_key
@@ -42,10 +41,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         help="how long to wait for the answer (default: %(default)s)",
     )
-    add_tls(parser)
-    parser.set_defaults(
-        **{f"tls_{name}": os.environ.get(f"QUORATE_TLS_{name.upper()}", "") for name in TLS_FILES}
-    )
+    add_client_tls(parser)
     return parser
 
 

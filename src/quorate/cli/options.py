@@ -156,9 +156,14 @@ def add_cluster(parser: argparse.ArgumentParser) -> None:
         "(default: $QUORATE_URL, or the cluster of `quorate dev`)",
     )
     add_user(parser)
+    add_client_tls(parser)
+
+
+def add_client_tls(parser: argparse.ArgumentParser) -> None:
+    """Add the options for mutual TLS, with all settings of the environment as their defaults."""
     add_tls(parser)
-    default = TlsConfig.of_environment()
-    parser.set_defaults(**{f"tls_{name}": getattr(default, name, "") for name in TLS_FILES})
+    default, names = TlsConfig.of_environment(), TlsConfig.__struct_fields__
+    parser.set_defaults(**{f"tls_{name}": getattr(default, name, "") for name in names})
 
 
 def add_files(parser: argparse.ArgumentParser) -> None:
@@ -214,7 +219,7 @@ def add_tls(parser: argparse.ArgumentParser, whose: str = "", *, is_client: bool
 def tls_of(arguments: argparse.Namespace, whose: str = "") -> TlsConfig | None:
     """Return the TLS configuration that the options ask for."""
     prefix = f"{whose}tls-".replace("-", "_")
-    files = {name: getattr(arguments, prefix + name) for name in TLS_FILES}
+    files = {name: getattr(arguments, prefix + name, "") for name in TlsConfig.__struct_fields__}
     return TlsConfig(**files) if any(files.values()) else None
 
 

@@ -7,6 +7,8 @@ import sys
 from typing import Final
 
 from quorate.doctor.finding import Finding, fine, problem, warning
+from quorate.errors import ConfigurationError
+from quorate.node.clients.identity_provider import IdentityProvider
 from quorate.node.config import NodeConfig, is_loopback
 from quorate.node.node import VERSION
 from quorate.runtime.transport.address import split_address
@@ -31,14 +33,21 @@ def examine_settings(config: NodeConfig) -> list[Finding]:
             )
         )
     findings += _examine_http(config)
-    if config.jwt_key and not config.jwt_audience:
-        meaning = "tokens that the identity provider has issued for other services log in too"
-        findings.append(warning(ABOUT, meaning, "set jwt_audience and jwt_issuer"))
+    findings += _examine_provider(config) if config.jwt_key else []
     host, _ = split_address(config.address, listens=True)
     if config.join and host in EVERYWHERE:
         meaning = f"other nodes are told to reach this one at {config.address}"
         findings.append(problem(ABOUT, meaning, "set advertise to the address of this machine"))
     return findings or [fine(ABOUT, "they are valid")]
+
+
+def _examine_provider(config: NodeConfig) -> list[Finding]:
+    try:
+        IdentityProvider(config)
+    except ConfigurationError as error:
+        return [problem(ABOUT, str(error), "correct it: a running node keeps its old keys")]
+    meaning = "tokens that the identity provider has issued for other services log in too"
+    return [] if config.jwt_audience else [warning(ABOUT, meaning, "set jwt_audience")]
 
 
 def _examine_http(config: NodeConfig) -> list[Finding]:

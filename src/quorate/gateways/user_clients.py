@@ -120,16 +120,16 @@ class UserClients:
         self._pool: UserPool[_Login, AsyncClient] = UserPool(self._log_in, CLIENTS_KEPT)
 
     @asynccontextmanager
-    async def client_of(self, name: str) -> AsyncIterator[AsyncClient]:
+    async def client_of(self, name: str, since: int = 0) -> AsyncIterator[AsyncClient]:
         """Give the client of a user, or with "" that of everybody.
 
-        The caller has checked who asks. Raises Unauthenticated if there is no such user.
+        The caller has checked who asks; if by a password, then that of the revision `since`.
+        Raises Unauthenticated if there is no such user.
         """
         accounts = self.node.machine.accounts
-        account = accounts.user(name)
-        if name and account is None:
+        if name and accounts.user(name) is None:
             raise Unauthenticated(f"the user {name!r} no longer exists")
-        login = name, account.since if account else 0, accounts.secret
+        login = name, since, accounts.secret
         pooled = self._pool.acquire(login)
         try:
             yield pooled.connection

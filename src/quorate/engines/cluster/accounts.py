@@ -51,6 +51,8 @@ class ClusterAccounts:
         self._read = read
         self._store = store
         self._ports = ports
+        self.on_password: Callable[[str, str], None] = lambda *_: None
+        """Gets the user and the password after a change, so that the client's login goes on."""
 
     async def book(self) -> AccountList:
         """Another name for `list`."""
@@ -77,12 +79,17 @@ class ClusterAccounts:
 
     async def delete_user(self, name: str) -> None:
         """Delete a user, and revoke its access keys."""
-        await self.change(DeleteUser(name))
+        try:
+            await self.change(DeleteUser(name))
+        except AccountRefused:
+            await self._revoke_orphaned_keys(name)  # a user who deletes itself leaves them
+            raise
         await self._revoke_orphaned_keys(name)
 
     async def change_password(self, name: str, password: str) -> None:
         """Give a user another password. Users may change their own."""
         await self.change(ChangePassword(name, await self._verifier(password)))
+        self.on_password(name, password)
 
     async def grant_role(self, user: str, role: str) -> None:
         """Give a user a role."""

@@ -240,6 +240,8 @@ class LeaderLink:
             return CLIENT_CLOSED
         if self._refused is not None:
             return str(self._refused)
+        if self._login is not None and self._login.waits_for_token:
+            return "the function that returns tokens has not returned"
         troubles = [text for address, text in self._troubles.items() if address in self._addresses]
         if len(troubles) < len(self._addresses):
             advice = "check that a majority of the nodes are running"
@@ -487,12 +489,16 @@ class LeaderLink:
         pending.sent -= 1
         return True
 
-    def log_in_again(self, pending: Pending) -> bool:
-        """Reconnect to the same node to log in again; False if a request did so too often."""
-        if self._login is None or pending.logins >= LOGINS_MAX:
+    def log_in_again(self, pending: Pending, *, was_known: bool = False) -> bool:
+        """Reconnect to the same node to log in again; False if a request did so too often.
+
+        If the client `was_known` by its certificate, it need only send the request again.
+        """
+        if (self._login is None and not was_known) or pending.logins >= LOGINS_MAX:
             return False
         pending.logins += 1
-        self.move(self.address)
+        if self._login is not None:
+            self.move(self.address)
         return True
 
     def _on_candidate_frames(self, frames: list[bytes], request: int) -> None:

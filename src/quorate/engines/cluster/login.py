@@ -28,6 +28,8 @@ from quorate.store.credentials import Credentials
 RENEW_SECONDS: Final = 100.0
 """How often one of the cluster's tokens is renewed: after a third of its lifetime."""
 PAUSE_SECONDS: Final = 0.25
+FETCH_SECONDS: Final = 15.0
+"""After this time a call of the program's function is given up, and it is called again."""
 
 logger = logging.getLogger("quorate.client")
 
@@ -80,6 +82,16 @@ class Login:
         """For a token it is known after the first login."""
         self.links: WeakKeyDictionary[Renewable, None] = WeakKeyDictionary()
         """The connections that have to show each new token of the provider."""
+
+    @property
+    def waits_for_token(self) -> bool:
+        """Whether the program's function runs now."""
+        return self._fetching.locked()
+
+    def password_changed(self, user: str, password: str) -> None:
+        """Log in with a new password from now on, if it is that of this client's user."""
+        if user == self._user and not self._certified:
+            self._password, self._secret = password, None
 
     async def log_in(self, ask: Ask, *, is_on_loop: bool = True) -> None:
         """Log in at a node. Raises `Unauthenticated`, and transport errors.
@@ -161,8 +173,9 @@ class Login:
         async with self._fetching:
             if self._source is not None and self.token == old:
                 try:
-                    token: object = await in_thread(self._source)
-                    token = await token if inspect.isawaitable(token) else token
+                    async with asyncio.timeout(FETCH_SECONDS):
+                        token: object = await in_thread(self._source)
+                        token = await token if inspect.isawaitable(token) else token
                 except Exception as error:
                     message = f"the function that returns tokens has failed: {error!r}"
                     raise Unauthenticated(message) from error

@@ -192,6 +192,8 @@ class ClusterStore:
             self._writer.write, self._account_book, self, ports, self._serves_kafka
         )
         """The users and roles."""
+        if self.login is not None:
+            self.accounts.on_password = self.login.password_changed
         self.server_clock = StoreClock(self._ask_time, ports.clock)
         self._reads: list[Get | Range] = []
         self._read_futures: list[asyncio.Future[Any]] = []

@@ -197,7 +197,7 @@ class Writer:
             self._expired(envelope, pending, first)
             return
         self._acknowledge(envelope)
-        if all(map(_is_unknown, outcomes)) and self._link.log_in_again(pending):
+        if all(map(_is_unknown, outcomes)) and self._link.log_in_again(pending, was_known=True):
             # Accounts were enabled or a password changed meanwhile, and nothing was written.
             envelope.logins = pending.logins
             self._submit(envelope)

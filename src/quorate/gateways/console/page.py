@@ -333,7 +333,7 @@ class Page:
         return result
 
     async def _run(self, call: Call) -> Any:
-        async with self._access.clients.client_of(self._user) as client:
+        async with self._access.clients.client_of(self._user, self._since) as client:
             return await call.run(client, self._access.node.timeline)
 
     def _check_login(self) -> None:
@@ -348,6 +348,7 @@ class Page:
                 self._user = self._origin.user = self._login.user
                 return
         self._login, self._user, self._origin.user = None, "", ""
+        self._since = 0
         if node.machine.accounts.enabled:
             raise Unauthenticated(NO_LOGIN)
 

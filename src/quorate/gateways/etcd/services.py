@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
@@ -206,6 +207,14 @@ class Services:
         """The caller's name, once the cluster has accepted its login; else ""."""
         return self._store.login.user if self._store.login else ""
 
+    async def is_logged_in(self) -> bool:
+        """Return whether the caller has a login, and the cluster accepts it."""
+        if self._known:
+            with suppress(QuorateError):  # the call itself reports this, in etcd's way
+                await self._store.log_in()
+                return True
+        return False
+
     async def watch(self, call: StreamCall) -> None:
         """Serve one stream of watches."""
         unknown = self._unknown if self._known or self._node.has_accounts() else None
@@ -342,10 +351,15 @@ def _answering(callers: Callers[Services], leader: LeaderRequired, where: str) -
 def _streaming(callers: Callers[Services], leader: LeaderRequired, where: str) -> Streaming:
     service_of = attrgetter(where)
 
+    async def serve(services: Services, call: StreamCall) -> None:
+        if await services.is_logged_in():
+            record_answer(call, services.user, where, None)
+        await service_of(services)(call)
+
     async def handler(call: StreamCall) -> None:
         with callers.visit(call) as services:
             try:
-                await leader.stream(call, lambda: service_of(services)(call))
+                await leader.stream(call, partial(serve, services, call))
             except QuorateError as error:
                 record_refusal(call, services.user, where, None, error)
                 if isinstance(error, Unauthenticated):

@@ -89,7 +89,9 @@ class Caller:
 
     def client(self) -> AbstractAsyncContextManager[AsyncClient]:
         """Give a client with the user's rights."""
-        return self._users.client_of(self.user if self._users.node.machine.accounts.enabled else "")
+        if self.login is None or not self._users.node.machine.accounts.enabled:
+            return self._users.client_of("")
+        return self._users.client_of(self.login.user, self.login.since)
 
     def may_use_topic(self, topic: str, right: Right) -> bool:
         """Return whether the user has a right to a topic."""

@@ -28,7 +28,7 @@ DATABASES_KEPT: Final = 1_000
 
 
 class User(NamedTuple):
-    """A user's name and the revision of its password. The name is empty while accounts are off."""
+    """The `user` and `since` of a login. The name is empty while accounts are off."""
 
     name: str
     since: int
@@ -63,12 +63,11 @@ class Callers:
                     "a token is needed: quorate user add-key NAME --json prints one"
                 )
             login = await self._clients.by_bearer_token(token)
-            account = self.logins.account_of(login)
         except Unauthenticated as error:
             audit.current().record_failure(error)
             raise
         audit.current().record_visit(login.user, by=login.by)
-        return User(account.name, account.since), login
+        return User(login.user, login.since), login
 
     def check(self, login: Login | None) -> None:
         """Raise Unauthenticated if this node knows that a login is over."""
@@ -84,7 +83,7 @@ class Callers:
             raise overloaded(f"this node has {STREAMS_MAX} streams")
         self._streams[user.name] += 1
         try:
-            async with self._clients.client_of(user.name) as client:
+            async with self._clients.client_of(*user) as client:
                 stream = Stream(self._database(client, database), state)
                 try:
                     yield stream

@@ -136,7 +136,7 @@ class ClientAuthenticator:
     def has_shown_password(self, connection: Connection) -> bool:
         """Return whether a connection's login rests on a password, as those of the console do."""
         login = self._known.get(connection)
-        return login is not None and login.by in ("password", "gateway")
+        return login is not None and login.since > 0
 
     def knows(self, connection: Connection) -> bool:
         """Return True if the client may see the members' addresses."""
@@ -191,11 +191,11 @@ class ClientAuthenticator:
 
         def check() -> Login:
             nonce = self._nonces.pop(connection, b"")
-            account = self._machine.accounts.user(request.user)
-            verifier = account.verifier if account else None
+            account = self._machine.accounts.user(request.user) or ANONYMOUS
+            verifier = account.verifier
             if not nonce or verifier is None or not accepts(verifier, nonce, request.proof):
                 raise Unauthenticated("the user doesn't exist, or the password is wrong")
-            return self._logins.begin(request.user, "password")
+            return self._logins.begin(request.user, "password", account.since)
 
         login = self._log_in(connection, request.user, check)
         return Token(request.id, self._logins.token_for(login), login.user)
@@ -244,7 +244,13 @@ class ClientAuthenticator:
             return ANONYMOUS
         if (login := self._known.get(connection)) is not None:
             return self._logins.account_of(login)
-        return accounts.user(self._certified_name(connection)) or ANONYMOUS
+        name = self._certified_name(connection)
+        if (account := accounts.user(name)) is None and name:
+            raise Unauthenticated(
+                f"accounts are enabled, and the certificate names {name!r}, who is no user: log in "
+                "with a password, a token or another certificate"
+            )
+        return account or ANONYMOUS
 
     def _certified_name(self, connection: Connection) -> str:
         """Return the name in a client's certificate. A gateway's is not that of its users."""

@@ -189,14 +189,24 @@ def _from_pem(text: str, formats: ModuleType) -> list[PublicKey]:
 
 
 def _from_jwks(text: str) -> list[PublicKey]:
-    document, keys = json.loads(text), []
-    for each in [document] if "kty" in document else document["keys"]:
+    document = json.loads(text)
+    keys, faults = [], []
+    for each in map(dict, [document] if "kty" in document else document["keys"]):
         # Providers publish their keys for encryption in the same file (RFC 7517, section 5).
-        if dict(each).get("use", "sig") != "sig" or each["kty"] not in ("RSA", "EC", "OKP"):
+        if each.get("use", "sig") != "sig":
             continue
-        key = import_jwt().PyJWK({name: each[name] for name in each if name != "alg"}).key
-        algorithms = tuple(name for name in _algorithms_of(key) if each.get("alg", name) == name)
-        keys.append(PublicKey(key, algorithms, each.get("kid", "")))
+        try:
+            key = import_jwt().PyJWK({name: each[name] for name in each if name != "alg"}).key
+            algorithms = tuple(e for e in _algorithms_of(key) if each.get("alg", e) == e)
+        except (ValueError, TypeError, KeyError, import_jwt().PyJWTError):
+            # One odd key must not hold up a rotation. The error may quote it, and it may be secret.
+            faults.append(f"the key {each.get('kid')!r} is no public RSA, EC or Ed25519 key")
+        else:
+            keys.append(PublicKey(key, algorithms, each.get("kid", "")))
+    if faults and not keys:
+        raise ValueError(faults[0])
+    for fault in faults:
+        logger.warning("a part of jwt_key is ignored: %s", fault)
     return keys
 
 

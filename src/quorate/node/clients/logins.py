@@ -57,7 +57,7 @@ class Login(msgspec.Struct, frozen=True):
     user: str
     by: Credential
     since: int
-    """The revision of the user's password, for a login that rests on it."""
+    """The revision of the user's password; 0 if the login does not rest on that."""
     secret: bytes
     """That of the accounts. Each time they are enabled, it is a new one."""
     expires: float = 0
@@ -96,12 +96,9 @@ class Logins:
     def begin(self, user: str, by: Credential, since: int = 0) -> Login:
         """Return the login of a user whose credential was checked. Raises Unauthenticated.
 
-        `since` is the revision of the password that was checked; 0: the current one.
+        `since` is the revision of the password that was checked, if any.
         """
-        accounts = self._machine.accounts
-        account = accounts.user(user)
-        since = since or (account.since if account else 0)
-        return self._checked(Login(user, by, since, accounts.secret))
+        return self._checked(Login(user, by, since, self._machine.accounts.secret))
 
     def by_token(self, token: str) -> Login:
         """Return the login for a token of the cluster or the provider. Raises Unauthenticated."""
@@ -113,9 +110,10 @@ class Logins:
         if is_own:
             claims = decode_claims(token, self._machine.accounts.secret, (_OWN,))
             user = str(claims.get("username"))
-            expiry_of(claims, now, user)
             by: Credential = "gateway" if claims.get("gateway") else "password"
-            return self.begin(user, by, claims.get("revision", -1))
+            if by == "password":  # a gateway's never leaves the nodes, whose clocks may differ
+                expiry_of(claims, now, user)
+            return self.begin(user, by, claims.get("revision", 0))
         if self._provider is None:
             raise Unauthenticated("the token is not valid for this cluster: jwt_key is not set")
         user, expires, key = self._provider.verify(token, now)
@@ -141,7 +139,7 @@ class Logins:
         elif by == "access key":
             reason = "" if self._has_access_key(login) else "its access key was deleted"
         else:
-            reason = "" if login.since == account.since else "the password was changed"
+            reason = "" if login.since in (0, account.since) else "the password was changed"
         if reason or account is None:
             raise LoginRefused(f"the login of {login.user!r} is not valid: {reason}", login.user)
         return account

@@ -26,6 +26,8 @@ SOURCES_MAX: Final = 4096
 SOURCE_LINES_PER_SECOND: Final = 10
 """A source is a kind of event, a user and a host."""
 KIND_LINES_PER_SECOND: Final = 100
+CHANGES_FACTOR: Final = 100
+"""Changes may have so many times more. Each needs a permission, and a script may make thousands."""
 BURST_SECONDS: Final = 30
 """A quiet source may write the lines of so many seconds at once."""
 VISIT_SECONDS: Final = 300
@@ -43,6 +45,10 @@ class _Allowance:
         self._lines = float(rate * BURST_SECONDS)
         self._at = now
         self.dropped = 0
+
+    @property
+    def is_used_up(self) -> bool:
+        return self._lines < 1
 
     def take(self, now: float) -> bool:
         earned = (now - self._at) * self._rate
@@ -63,15 +69,17 @@ _visits: Final[dict[tuple[str, ...], float]] = {}
 def record(event: Event, *, port: str, address: str, user: str = "", **details: str) -> None:
     """Write an event. `port` is the name of the setting, such as "listen" or "kafka".
 
-    A line has `dropped` if so many like it were left out before it.
+    A line has `dropped` if so many like it were left out before it, and `throttled` if the next
+    ones may be.
     """
     if not logger.isEnabledFor(logging.INFO):
         return
     now, source = time.monotonic(), (event, user[:TEXT_MAX], _host_in(address))
-    own = _sources[source] = _sources.pop(source, _Allowance(SOURCE_LINES_PER_SECOND, now))
+    factor = CHANGES_FACTOR if event == "change" else 1
+    own = _sources[source] = _sources.pop(source, _Allowance(SOURCE_LINES_PER_SECOND * factor, now))
     if len(_sources) > SOURCES_MAX:
         del _sources[next(iter(_sources))]
-    kind = _kinds.setdefault(event, _Allowance(KIND_LINES_PER_SECOND, now))
+    kind = _kinds.setdefault(event, _Allowance(KIND_LINES_PER_SECOND * factor, now))
     if not (own.take(now) and kind.take(now)):
         return
     fields = {"user": user, "address": address, "port": port, **details}
@@ -82,6 +90,8 @@ def record(event: Event, *, port: str, address: str, user: str = "", **details: 
     }
     if dropped := own.dropped + kind.dropped:
         line["dropped"], own.dropped, kind.dropped = dropped, 0, 0
+    if own.is_used_up or kind.is_used_up:
+        line["throttled"] = True
     logger.info("%s", json.dumps(line), extra={"fields": line})
 
 

@@ -11,13 +11,15 @@ import os
 import re
 import secrets
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
 from quorate.errors import ConfigurationError
 from quorate.platforms import syncs
+from quorate.platforms.file_locks import open_locked
 from quorate.runtime.disk.private_files import make_private_directory
 from quorate.runtime.transport.certificates import (
     NODE_MARK,
@@ -55,6 +57,19 @@ class Authority:
         self.written: list[Path] = []
         """The files that have changed."""
 
+    @contextmanager
+    def locked(self, *, creates: bool) -> Iterator[None]:
+        """Wait for other commands, which would else overwrite each other's revocations."""
+        if creates:
+            make_private_directory(self._directory)
+        elif not self._directory.is_dir():
+            raise ConfigurationError(f"{self._directory} is no directory with a CA")
+        lock = open_locked(self._directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600, wait=True)
+        try:
+            yield
+        finally:
+            os.close(lock)
+
     def create(
         self,
         nodes: Mapping[str, Sequence[str]],
@@ -74,7 +89,6 @@ class Authority:
                 raise ConfigurationError(f"{name} has a certificate: renew it, or add --replace")
         hosts = {name: list(map(_host, each)) for name, each in nodes.items()}
         if not (self._read("authority.pem") or self._read("authority.key")):
-            make_private_directory(self._directory)
             self._add_authority()
         for name in names:
             self._issue(name, hosts.get(name, []), days, is_node=name in nodes)
