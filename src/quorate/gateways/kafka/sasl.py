@@ -30,7 +30,7 @@ LOGINS_MAX: Final = 2
 """How many passwords are hashed at once: each takes a whole core and 16 MiB."""
 CATCH_UP_SECONDS: Final = 5.0
 """How long a login waits for this node to learn of a user that the leader knows."""
-_BEARER: Final = re.compile(r"[ny],(?:a=([^,]*))?,\x01(?:.*\x01)?auth=(?i:bearer) +([^\x01]+)\x01")
+_BEARER: Final = re.compile(r"[ny],(?:a=([^,]*))?,\x01(?:.*\x01)?auth=(?i:bearer) ++([^\x01]+)\x01")
 
 Step: TypeAlias = Callable[[bytes], bytes]
 
