@@ -144,8 +144,6 @@ def with_highest_time(batch: bytes) -> bytes:
     highest = header.first_time + max(deltas)
     if highest == header.max_time:
         return batch
-    if abs(highest) >= 1 << 63:
-        raise ValueError("the time of a record is out of range")
     return _with_header(header._replace(max_time=highest), batch[HEADER_BYTES:])
 
 
@@ -156,6 +154,8 @@ def stamp_of(batch: bytes) -> int:
 
 
 def _with_header(header: Header, packed: bytes) -> bytes:
+    if not -(1 << 63) <= header.max_time < 1 << 63:
+        raise ValueError("the time of a record is out of range")
     body = _CHECKED.pack(*header[5:]) + packed
     length = len(body) + CHECKED_FROM - PREFIX_BYTES
     return _UNCHECKED.pack(header.base_offset, length, 0, MAGIC, google_crc32c.value(body)) + body
