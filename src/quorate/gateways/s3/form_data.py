@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from email.message import Message
 from email.utils import collapse_rfc2231_value
 from typing import Final
@@ -12,6 +13,8 @@ from quorate.gateways.s3.errors import S3Error
 
 FIELDS_BYTES_MAX: Final = 64 * 1024
 """How much may come before the file."""
+SEMICOLONS_MAX: Final = 64
+"""In one header: `email` goes through it once more for each of them."""
 _DISPOSITION: Final = re.compile(r"^content-disposition:(.*)$", re.IGNORECASE | re.MULTILINE)
 
 
@@ -91,5 +94,8 @@ class FormData:
 def _parameter(header: str, name: str) -> str:
     message = Message()
     message["Content-Type"] = header
-    value = message.get_param(name, "")
-    return value if isinstance(value, str) else collapse_rfc2231_value(value)
+    if header.count(";") <= SEMICOLONS_MAX:
+        with suppress(ValueError, TypeError):  # for odd parameters in the form of RFC 2231
+            value = message.get_param(name, "")
+            return value if isinstance(value, str) else collapse_rfc2231_value(value)
+    raise S3Error("MalformedPOSTRequest", "a header of the form has invalid or too many parameters")
