@@ -160,14 +160,16 @@ def _keys_in(content: bytes, path: str) -> dict[bytes, PublicKey]:
         # Needed only for these tokens, so it is an optional dependency.
         formats = import_module("cryptography.hazmat.primitives.serialization")
         unsupported = import_module("cryptography.exceptions").UnsupportedAlgorithm
+        unknown = import_module("cryptography.x509").InvalidVersion
     except ImportError as error:
         raise ConfigurationError(
             f"jwt_key needs the package cryptography ({error}): pip install cryptography"
         ) from error
+    errors = (ValueError, TypeError, KeyError, RecursionError, import_jwt().PyJWTError)
     try:
         text = content.decode(json.detect_encoding(content)).strip()
         keys = _from_jwks(text) if text.startswith("{") else _from_pem(text, formats)
-    except (ValueError, TypeError, KeyError, unsupported, import_jwt().PyJWTError) as error:
+    except (*errors, unsupported, unknown) as error:
         raise ConfigurationError(
             f"jwt_key {path} must have public keys in PEM or JWKS format: {error}"
         ) from error
