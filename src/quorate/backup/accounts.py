@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+from quorate.backup.blocks import decoder_of
 from quorate.backup.manifest import Item
 from quorate.backup.part import Part, Restoring, Saving, repeating
 from quorate.engines.cluster import ClusterStore
@@ -41,9 +42,7 @@ class Accounts(Part):
     async def restore(self, restoring: Restoring) -> None:
         """Add the roles and the users."""
         for item in restoring.items:
-            image = msgspec.msgpack.decode(
-                await restoring.blocks.read(item.blocks), type=AccountsImage
-            )
+            image = decoder_of(AccountsImage)(await restoring.blocks.read(item.blocks))
             self.were_enabled = image.enabled
             if image.enabled:
                 restoring.warnings.append(

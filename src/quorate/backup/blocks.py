@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Container, Iterator
+from collections.abc import AsyncIterator, Callable, Container, Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -32,7 +32,24 @@ THREAD_BYTES: Final = 128 * 1024
 """From this size on, a block's digest is worth a thread."""
 INDEX_ROWS: Final = 10_000
 
-_decode_index: Final = msgspec.msgpack.Decoder(list[tuple[bytes, Location]]).decode
+Content = TypeVar("Content")
+
+
+def decoder_of(kind: type[Content]) -> Callable[[bytes], Content]:
+    """Return what decodes a block or a note. That raises SnapshotDamaged."""
+    decoder = msgspec.msgpack.Decoder(kind)
+
+    def decode(block: bytes) -> Content:
+        try:
+            return decoder.decode(block)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise SnapshotDamaged(f"a block of the backup can't be read: {error}") from error
+
+    return decode
+
+
+_decode_catalogue: Final = decoder_of(Catalogue)
+_decode_index: Final = decoder_of(list[tuple[bytes, Location]])
 
 
 class Index:
@@ -80,7 +97,7 @@ class BlockReader:
 
     async def catalogue(self, location: Location) -> Catalogue:
         """Return the catalogue of a backup."""
-        return msgspec.msgpack.decode(await self.read_at(location), type=Catalogue)
+        return _decode_catalogue(await self.read_at(location))
 
     async def load_index(self, catalogue: Catalogue) -> None:
         """Learn where the blocks of a backup are."""

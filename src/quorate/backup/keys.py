@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.backup.blocks import decoder_of
 from quorate.backup.fence import Fence
 from quorate.backup.manifest import Item
 from quorate.backup.part import Part, Restoring, Saving, Selection, repeating, run_all, shown
@@ -31,8 +32,8 @@ AT_ONCE: Final = 500
 OWN: Final = re.compile(rb"quorate\.[a-z0-9]+/")
 """How the keys of Quorate itself begin."""
 
-_decode_keys: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, int]]).decode
-_decode_leases: Final = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
+_decode_keys: Final = decoder_of(list[tuple[bytes, bytes, int]])
+_decode_leases: Final = decoder_of(list[tuple[int, int]])
 
 
 class Keys(Part):

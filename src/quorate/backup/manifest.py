@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from hashlib import sha256
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -14,6 +14,10 @@ from quorate.store.ownership import NO_RECORD, Ownership
 
 FORMAT: Final = 1
 DIGEST_BYTES: Final = 32
+_LAST_MS: Final = 253_402_300_799_000
+"""The end of the year 9999, and so of `datetime`."""
+
+_InPack: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=2**40)]
 
 
 class BackupContent(msgspec.Struct, frozen=True):
@@ -72,8 +76,8 @@ class Location(msgspec.Struct, array_like=True, frozen=True, gc=False):
     digest: bytes
     """The SHA-256 of its bytes, or their HMAC in an encrypted place."""
     pack: str
-    offset: int
-    size: int
+    offset: _InPack
+    size: _InPack
 
 
 class Item(msgspec.Struct, frozen=True):
@@ -138,6 +142,9 @@ def decode_manifest(data: bytes) -> Manifest:
             raise InvalidRequest(f"it has format {file.format}: use a newer release of quorate")
         if sha256(file.manifest).hexdigest() != file.sha256:
             raise SnapshotDamaged("its manifest does not match its checksum")
-        return msgspec.json.decode(file.manifest, type=Manifest)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        manifest = msgspec.json.decode(file.manifest, type=Manifest)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise SnapshotDamaged(f"its manifest can't be read: {error}") from error
+    if not 0 <= manifest.info.time_ms <= _LAST_MS:
+        raise SnapshotDamaged("its manifest has an impossible time")
+    return manifest

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterator
+from sqlite3 import IntegrityError
 
 from quorate.backup.scratch import Scratch
 from quorate.kv.accounts import AccountsImage
 from quorate.kv.change_log import VERSION_BYTES
-from quorate.kv.snapshot import Changes, Frame, FrameReader, Header, Leases, Versions
+from quorate.kv.snapshot import Changes, Frame, FrameReader, Header, Leases, Versions, damaged_frame
 from quorate.store.types import KeyValue, prefix_end
 
 _COLUMNS = "key, value, created, modified, version, lease"
@@ -29,7 +30,10 @@ class StoreState:
         frames = FrameReader()
         async for chunk in snapshot:
             for frame in frames.feed(chunk):
-                self._load(frame)
+                try:
+                    self._load(frame)
+                except (OverflowError, IntegrityError) as error:
+                    raise damaged_frame(error) from error
         frames.check_end()
 
     def below(self, prefix: bytes) -> Iterator[KeyValue]:

@@ -205,10 +205,18 @@ def rebuild(chunks: Iterable[bytes], state: State) -> Iterator[None]:
     frames = FrameReader()
     for chunk in chunks:
         for frame in frames.feed(chunk):
-            _LOADERS[frame.__class__](state, frame)
+            try:
+                _LOADERS[frame.__class__](state, frame)
+            except OverflowError as error:  # the digest is checked only after the last frame
+                raise damaged_frame(error) from error
             yield
     frames.check_end()
     yield from _attach_keys_to_leases(state)
+
+
+def damaged_frame(error: Exception) -> SnapshotDamaged:
+    """Return the error for a frame that can't be decoded or loaded."""
+    return SnapshotDamaged(f"a frame of the key-value snapshot is damaged: {error}")
 
 
 class FrameReader:
@@ -246,10 +254,8 @@ class FrameReader:
     def _decoded(self, encoded: bytes) -> Frame:
         try:
             frame: Frame = _decode(memoryview(encoded)[4:])
-        except msgspec.DecodeError as error:
-            raise SnapshotDamaged(
-                f"a frame of the key-value snapshot is damaged: {error}"
-            ) from error
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise damaged_frame(error) from error
         if isinstance(frame, End):
             self._end = frame
             return frame

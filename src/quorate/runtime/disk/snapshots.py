@@ -133,7 +133,7 @@ def read_header(file: Readable, path: str) -> tuple[SnapshotMeta, int]:
         )
     try:
         return _decoder.decode(metadata), _HEADER.size + len(rest)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise damaged(path, f"its metadata is invalid: {error}") from None
 
 

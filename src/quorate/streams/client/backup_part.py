@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.backup.blocks import decoder_of
 from quorate.backup.fence import Fence
 from quorate.backup.keys import put_all
 from quorate.backup.manifest import Item
@@ -78,9 +79,9 @@ class _KafkaTransaction(msgspec.Struct):
     serial: int = 0
 
 
-_decode_note: Final = msgspec.msgpack.Decoder(SavedTopic).decode
-_decode_keys: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
-_decode_block: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]]).decode
+_decode_note: Final = decoder_of(SavedTopic)
+_decode_keys: Final = decoder_of(list[tuple[bytes, bytes]])
+_decode_block: Final = decoder_of(list[tuple[int, bytes]])
 
 
 class Topics(Part):

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.backup.blocks import decoder_of
 from quorate.backup.keys import put_all
 from quorate.backup.manifest import Item
 from quorate.backup.part import FULL, MomentLostError, Part, Restoring, Saving, run_all
@@ -48,7 +49,7 @@ TTL_SECONDS: Final = 3.0
 AT_ONCE: Final = 32
 WATCH_SECONDS: Final = 60.0
 
-_decode: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+_decode: Final = decoder_of(list[tuple[bytes, bytes]])
 
 
 class Transactions(Part):

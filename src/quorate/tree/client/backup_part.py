@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.backup.blocks import decoder_of
 from quorate.backup.manifest import Item
 from quorate.backup.part import UNREADABLE, Part, Restoring, Saving, Selection
 from quorate.backup.records import RecordWriter
@@ -23,8 +24,8 @@ class SavedTree(msgspec.Struct, frozen=True):
     zxid: int
 
 
-_decode_note: Final = msgspec.msgpack.Decoder(SavedTree).decode
-_decode_block: Final = msgspec.msgpack.Decoder(Subtree).decode
+_decode_note: Final = decoder_of(SavedTree)
+_decode_block: Final = decoder_of(Subtree)
 
 
 class Tree(Part):
