@@ -88,6 +88,7 @@ AREAS_OF_ROOT: Final = (
     Area("root-others", ".", 4),
 )
 MUTANT_UNITS: Final = 2
+FUZZ_TARGETS: Final = sorted(each.stem for each in ROOT.glob("tests/fuzz/targets/*.py"))
 
 
 def all_units() -> Iterator[Unit]:
@@ -107,6 +108,13 @@ def all_units() -> Iterator[Unit]:
     yield Unit("like-macos", (*_make("like-macos"), f"INTERPRETER={_find_python(PYTHONS[-1])}"))
     yield Unit("lowest", (*_make("lowest"), f"INTERPRETER={_find_python(PYTHONS[0])}"))
     yield Unit("systems", _make("systems"))
+
+
+def fuzz_units(seconds: int) -> Iterator[Unit]:
+    """Return a unit for each fuzz target. No seed makes them repeatable, so no proof has them."""
+    for name in FUZZ_TARGETS:
+        command = (sys.executable, "-m", "tests.fuzz.run", name, "--seconds", str(seconds))
+        yield Unit(f"fuzz-{name}", command, seeded=True)
 
 
 def files_of(areas: Sequence[Area]) -> dict[Area, list[str]]:
