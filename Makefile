@@ -165,6 +165,7 @@ proof proof-root: $(VENV)/.tested
 	$(BIN)/python -m tools.proof $(UNITS)
 
 explore: $(VENV)/.tested
+	$(BIN)/python $(PIP) $(INSTALL) --group fuzz
 	$(BIN)/python -m tools.explore --minutes $(MINUTES) $(UNITS)
 
 # Makes the environment of a stamp anew. Without INTERPRETER, it takes the Python of version $(1)
@@ -237,7 +238,7 @@ regression:
 constraints: clean
 	echo > tools/constraints.txt
 	$(MAKE) $(VENV)/.tested
-	$(BIN)/python $(PIP) $(INSTALL) --group bench --group systems
+	$(BIN)/python $(PIP) $(INSTALL) --group bench --group systems --group fuzz
 	$(BIN)/python $(PIP) freeze --exclude-editable --exclude pip > tools/constraints.txt
 	@# No release of numpy has wheels for both the oldest Python and the newest.
 	sed -i.old '/^numpy==/s/$$/; python_version < "3.15"/' tools/constraints.txt

@@ -117,3 +117,18 @@ def test_exploring_draws_new_seeds_and_keeps_the_log_of_each_finding(tree: Path)
 def test_exploring_ends_a_unit_when_the_time_is_over(tree: Path) -> None:
     endless = unit(tree, "endless", "while :; do sleep 1; done")
     assert explore.explore(tree / "build", [endless], minutes=0) == []
+
+
+def test_each_fuzzer_gets_its_share_of_the_time(monkeypatch) -> None:
+    monkeypatch.setattr(explore, "find_spec", lambda name: name)
+    fuzzers = explore.units_for(["fuzz"], minutes=5 * len(units.FUZZ_TARGETS))
+    assert [each.command[-3:] for each in fuzzers] == [
+        (name, "--seconds", "300") for name in units.FUZZ_TARGETS
+    ]
+    assert {each.name for each in fuzzers} < {each.name for each in explore.units_for([], 10)}
+
+
+def test_exploring_goes_on_where_the_fuzzer_has_no_wheel(monkeypatch, capsys) -> None:
+    monkeypatch.setattr(explore, "find_spec", lambda _: None)
+    assert {each.command[-1] for each in explore.units_for([], 10)} == {"--exitfirst"}
+    assert "atheris is not installed" in capsys.readouterr().out
