@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 from tests.fuzz.target import SEPARATOR
-from tests.fuzz.targets import backups, credentials, kafka, s3, snapshots
+from tests.fuzz.targets import backups, credentials, frames, kafka, s3, snapshots
 
 from quorate.backup.manifest import Catalogue, Location
 from quorate.codecs.kafka import batches
-from quorate.errors import ConfigurationError, SnapshotDamaged
+from quorate.errors import ConfigurationError, LogDamaged, SnapshotDamaged
 from quorate.gateways.kafka import sasl
 from quorate.gateways.s3.errors import S3Error
 from quorate.kv.leases import Lease
@@ -20,6 +20,11 @@ from quorate.streams.commands import Code
 DEEP_JSON = b"[" * 100_000
 DEEP_MESSAGEPACK = b"\x91" * 100_000
 encode = msgspec.msgpack.encode
+
+
+def test_a_log_entry_with_deep_nesting_is_damaged() -> None:
+    with pytest.raises(LogDamaged):
+        frames.log_entry(b"\x94\x01\x01\x90" + DEEP_MESSAGEPACK)
 
 
 def test_spaces_after_bearer_are_read_only_once() -> None:

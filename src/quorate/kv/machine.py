@@ -863,7 +863,7 @@ def read_batch(index: int, data: bytes) -> Batch:
     """Decode a log entry. Raises `LogDamaged`, which must stop the node."""
     try:
         batch = decode_batch(data)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise LogDamaged(f"log entry {index} is not a valid batch of commands: {error}") from error
     if batch.format not in (BATCH_FORMAT, SCOPED_BATCH_FORMAT, RULED_BATCH_FORMAT):
         raise LogDamaged(
