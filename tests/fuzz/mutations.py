@@ -1,7 +1,8 @@
 """Changes that libFuzzer's own would hardly ever make.
 
 MessagePack and JSON are decoded in C, where the fuzzer sees no branches, so few of its changes stay
-well formed. It also finds no long runs, which show deep recursion and quadratic time.
+well formed. It also finds no long runs, which show deep recursion and quadratic time, and seldom a
+huge count beside a negative length.
 """
 
 from __future__ import annotations
@@ -49,6 +50,17 @@ def _changed(value: Any, odd: object, random: Random) -> object:
     else:
         value[key] = _changed(value[key], odd, random)
     return value
+
+
+def with_odd_numbers(data: bytes, random: Random) -> bytes:
+    """Overwrite what looks like a length or a count, and perhaps the next one too."""
+    small = [at for at in range(1, min(len(data), 1000)) if data.startswith(b"\0\0\0", at)]
+    size = random.choice((4, 4, 8))
+    highest = 2 ** (8 * size - 1) - 1
+    numbers = random.choices((highest, highest, -highest - 1, -1, -2, -4, -8), k=2)
+    odd = b"".join(each.to_bytes(size, signed=True) for each in numbers[random.randrange(2) :])
+    at = random.choice(random.choice((small, None)) or range(len(data) + 1))
+    return data[:at] + odd + data[at + len(odd) :]
 
 
 def with_long_run(data: bytes, most: int, random: Random) -> bytes:

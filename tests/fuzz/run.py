@@ -18,7 +18,7 @@ from random import Random
 from types import FunctionType
 from typing import Final
 
-from tests.fuzz.mutations import with_long_run, with_odd_value
+from tests.fuzz.mutations import with_long_run, with_odd_numbers, with_odd_value
 from tests.fuzz.target import Target
 from tools.units import FUZZ_TARGETS, ROOT
 
@@ -42,7 +42,8 @@ def fuzz(name: str, target: Target, seconds: int) -> None:
             data = random.choice(random.choice(seeds))
         if chance < 0.02:
             return with_long_run(data, most, random)
-        changed = with_odd_value(data, random) if random.random() < 0.4 else None
+        change = random.choices((with_odd_value, with_odd_numbers, None), (4, 1, 5))[0]
+        changed = change and change(data, random)
         # With a mutator of our own, libFuzzer no longer lets inputs grow slowly.
         return (changed or atheris.Mutate(data, min(most, len(data) + 64)))[:most]
 

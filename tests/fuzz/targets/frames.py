@@ -18,6 +18,8 @@ from quorate.store.port import Limits
 
 TARGET: Final = Target("quorate.runtime.transport", "quorate.node.wire", "quorate.kv")
 FRAME_BYTES: Final = 1000
+ENTRIES_MAX: Final = 100
+"""Thousands of them would pass for a hang on a busy machine."""
 UNDECODABLE: Final = (msgspec.MsgspecError, ValueError, RecursionError)
 """What the callers of `node.wire` catch."""
 
@@ -86,6 +88,6 @@ def _bodies() -> Iterator[bytes]:
 def commands_of_a_client(data: bytes) -> None:
     """They are logged as they came, so an error here would stop every node."""
     machine = KeyValueMachine(Limits())
-    for index, body in enumerate(data.split(SEPARATOR), 1):
+    for index, body in enumerate(data.split(SEPARATOR, ENTRIES_MAX - 1), 1):
         envelope = commands.Envelope("root", 0, 0, 0, 0, 0, body)
         machine.apply(index, commands.encode_batch(commands.Batch(1, 0, (envelope,))))
