@@ -159,6 +159,16 @@ def test_a_key_that_does_not_fit_changes_nothing(client: Client, tmp_path: Path)
 
 
 @slow
+def test_plain_blocks_without_a_manifest_are_not_left_behind(
+    client: Client, tmp_path: Path
+) -> None:
+    client.backups(tmp_path / "half").save()
+    shutil.rmtree(tmp_path / "half" / "backups")
+    with pytest.raises(ConfigurationError, match="is not encrypted"):
+        client.backups(tmp_path / "half", passphrase=KEY).save()
+
+
+@slow
 def test_a_changed_or_replaced_file_is_found_and_restores_nothing(
     client: Client, tmp_path: Path
 ) -> None:

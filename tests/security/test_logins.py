@@ -113,6 +113,21 @@ def test_a_refused_token_is_replaced_and_a_failing_function_is_named(node: Guard
             client.kv.put("a", "3")
 
 
+def test_a_token_stays_in_use_until_its_successor_is_accepted(node: GuardedNode) -> None:
+    who = node.new_user("token", EVERYTHING)
+    tokens = ["not.yet.valid", who.token]
+
+    async def main() -> None:
+        async with async_client(node, Credentials(token=tokens.pop)) as client:
+            await client.kv.put("a", "b")
+            await client.store.login._replace_token(client.store._show_token)
+            assert not tokens
+            assert await client.map(SECRET, values=str).get(SECRET)
+
+    asyncio.run(main())
+    assert len(node.audit.having(event="login failed")) == 1
+
+
 def test_a_command_reads_each_fresh_token_from_a_file(node: GuardedNode, monkeypatch) -> None:
     who, path = node.new_user("token", EVERYTHING), node.directory / "token"
     monkeypatch.setenv("QUORATE_TOKEN_FILE", str(path))

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 from tests.security.guarded_node import EVERYTHING, GuardedNode, Who, guarded_node
-from tests.security.ports import CLOSED, PORTS, SERVED, Native
+from tests.security.ports import CLOSED, PORTS, SERVED, Kafka, Native
 from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
@@ -55,6 +56,16 @@ def test_a_user_who_fills_the_store_leaves_room_for_the_others(node: GuardedNode
         client.kv.put("greedy/again", bytes(400_000))
 
 
+def test_kafkas_coordinator_does_not_fill_the_store_for_a_user(tmp_path) -> None:
+    with guarded_node(tmp_path, Limits(quota_bytes=QUOTA // 16)) as node:
+        modest = owner_of(node, "modest/")
+        with closing(Kafka(node, node.new_user("password", EVERYTHING))) as kafka:
+            ask = partial(kafka.wire.ask, "InitProducerId", transaction_timeout_ms=60_000)
+            assert any(ask(transactional_id=f"{each:0200}").error_code for each in range(1000))
+        with node.client(modest) as client:
+            client.kv.put("modest/key", "value")
+
+
 @pytest.mark.parametrize("port", ["listen", "kafka", "libsql"])
 def test_a_user_leaves_connections_for_the_others(
     node: GuardedNode, port: str, monkeypatch
@@ -73,6 +84,15 @@ def test_a_user_leaves_connections_for_the_others(
         assert len(opened) >= 6
         opened.append(stack.enter_context(closing(PORTS[port](node, modest))))
         assert {each.ask(kind).verdict for each in opened} == {SERVED}
+
+
+def test_the_share_is_one_for_all_ports(node: GuardedNode, monkeypatch) -> None:
+    monkeypatch.setattr(logins, "open_files_limit", lambda: 24)
+    greedy, opened = node.new_user("token"), []
+    ports = [PORTS["listen"], PORTS["kafka"]] * 6
+    with ExitStack() as stack, pytest.raises((AssertionError, OSError)):
+        opened.extend(stack.enter_context(closing(each(node, greedy))) for each in ports)
+    assert len(opened) <= 9
 
 
 def test_clients_without_a_login_do_not_keep_the_port_full(node: GuardedNode, monkeypatch) -> None:

@@ -87,7 +87,8 @@ def unlock(place: Place, passphrase: Passphrase | None, *, saves: bool) -> Place
     Raises KeyRefusedError, and SnapshotDamaged if the place has lost its key.
     """
     manifests, keys = place.sizes(MANIFESTS), _keys_in(place)
-    if keys or manifests:
+    # Blocks without a manifest, as an interrupted save leaves them, would stay there for ever.
+    if keys or manifests or (passphrase is not None and place.sizes(PACKS)):
         is_encrypted = bool(keys) or SIGN in manifests
         encryption.check_expected(place.shown, passphrase, is_encrypted=is_encrypted)
     if passphrase is None:

@@ -24,7 +24,7 @@ BYTES_PER_SECOND: Final = 16 * 1024
 
 _REMOVALS: Final = tuple(ENTRIES + each for each in (TRASH, KEPT, OPEN, QUOTAS))
 """The removal of a file or directory puts keys here."""
-_CONSUMERS: Final = (b"quorate.consumers/", b"quorate.kafka/")
+CONSUMERS: Final = (b"quorate.consumers/", b"quorate.kafka/")
 """The keys of `streams.offsets` and of Kafka's coordinator, which lie above the machine.
 
 Kafka's transactions are among them, since consumers wait for one that can't be ended."""
@@ -84,7 +84,7 @@ def _cost_of(when: Sequence[Compare], steps: Sequence[object], history: History)
     if any(isinstance(each, Enqueue) for each in steps):
         return None
     puts = [e for e in steps if isinstance(e, Put) and not e.key.startswith(_REMOVALS)]
-    if not all(each.key.startswith(_CONSUMERS) for each in puts):
+    if not all(each.key.startswith(CONSUMERS) for each in puts):
         deleted = {e.key for e in steps if isinstance(e, Delete) and e.key.startswith(ENTRIES)}
         is_about_files = all(each.key.startswith(ENTRIES) for each in puts)
         return _cost_of_move(when, puts, deleted, history) if is_about_files else None

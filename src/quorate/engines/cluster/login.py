@@ -75,8 +75,8 @@ class Login:
         self._expiry_known = asyncio.Event()
         self._expires = math.inf
         """When the provider's token ends, by the loop's clock: the client's date may be wrong."""
-        self._accepted = ""
-        """The token to which that belongs."""
+        self._fresh = ""
+        """The function's last token, until a node has accepted or refused it."""
         self.token: str = token if isinstance(token, str) else ""
         self.user: str = identity.user
         """For a token it is known after the first login."""
@@ -130,48 +130,51 @@ class Login:
                 continue
             with suppress(QuorateError):
                 if self._source is None:
-                    await self._show_token(ask)
+                    await self._show_token(ask, self.token)
                 elif 0 < left < 2 * RENEW_SECONDS or left == math.inf:
                     await self._replace_token(ask)
 
     async def _replace_token(self, ask: Ask) -> None:
         try:
-            await self._fetch(self.token)
+            if (fresh := await self._fetch(self.token)) != self.token:
+                await self._show_token(ask, fresh)
         except Unauthenticated as error:
-            logger.warning("%s", error)
-        if self.token and self.token != self._accepted:
-            await self._show_token(ask)
+            logger.warning("the login's token could not be replaced: %s", error)
 
     async def _show_fresh_token(self, ask: Ask) -> None:
-        if not self.token:
-            await self._fetch("")
-        shown = self.token
+        shown = self.token or await self._fetch("")
         try:
-            await self._show_token(ask)
+            await self._show_token(ask, shown)
         except Unauthenticated:
-            if not await self._fetch(shown):
+            if (fresh := await self._fetch(shown)) == shown:
                 raise
-            await self._show_token(ask)
+            await self._show_token(ask, fresh)
 
-    async def _show_token(self, ask: Ask) -> None:
-        shown, loop = self.token, asyncio.get_running_loop()
-        asked_at = loop.time()
-        answer = await ask(partial(ShowToken, token=shown))
+    async def _show_token(self, ask: Ask, shown: str) -> None:
+        """Log in with a token. A fresh one takes the place of the last only once it is accepted."""
+        asked_at = asyncio.get_running_loop().time()
+        try:
+            answer = await ask(partial(ShowToken, token=shown))
+        except Unauthenticated:
+            self._fresh = "" if self._fresh == shown else self._fresh
+            raise
         assert isinstance(answer, Token)
-        if self.token != shown:
-            return  # a newer one has come meanwhile
-        self.token, self.user = answer.token, answer.user
-        if answer.seconds and self._source is not None and self._accepted != shown:
-            is_first, self._accepted = not self._accepted, shown
-            self._expires = asked_at + answer.seconds
+        if shown == self.token:
+            self.token, self.user = answer.token, answer.user
+        elif shown == self._fresh:
+            links = list(self.links) if self.token and answer.seconds else []
+            self.token, self._fresh, self.user = answer.token, "", answer.user
+            self._expires = asked_at + (answer.seconds or math.inf)
             self._expiry_known.set()
-            for link in () if is_first else list(self.links):
+            for link in links:
                 link.renew_login()
 
-    async def _fetch(self, old: str) -> bool:
-        """Ask the program's function for a token. Return whether there is another than `old`."""
+    async def _fetch(self, old: str) -> str:
+        """Return a token to show instead of `old`, from the program's function; else `old`."""
         async with self._fetching:
-            if self._source is not None and self.token == old:
+            if self._source is None or self.token not in ("", old):
+                return self.token
+            if not self._fresh or self._fresh == old:
                 try:
                     async with asyncio.timeout(FETCH_SECONDS):
                         token: object = await in_thread(self._source)
@@ -181,8 +184,8 @@ class Login:
                     raise Unauthenticated(message) from error
                 if not isinstance(token, str) or not token.strip():
                     raise Unauthenticated("the function that returns tokens must return text")
-                self.token = token.strip()
-        return self.token != old
+                self._fresh = token.strip()
+            return self._fresh
 
     async def _secret_for(self, challenge: Challenge) -> bytes:
         salt, cost = challenge.salt, challenge.cost

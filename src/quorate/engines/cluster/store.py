@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.engines.cluster.accounts import ClusterAccounts
 from quorate.engines.cluster.health import ask_health
-from quorate.engines.cluster.leader_link import LeaderLink, Pending
+from quorate.engines.cluster.leader_link import LOGINS_MAX, LeaderLink, Pending
 from quorate.engines.cluster.login import DelegatedLogin, Login
 from quorate.engines.cluster.pool import NodePool
 from quorate.engines.cluster.watches import Watches
@@ -173,7 +173,7 @@ class ClusterStore:
             features=FOR_OTHERS if isinstance(credentials, DelegatedLogin) else 0,
         )
         if self.login is not None and isinstance(who, Credentials) and who.token:
-            self._scope.spawn(self.login.keep_fresh(lambda make: self._ask(make, Token)), "token")
+            self._scope.spawn(self.login.keep_fresh(self._show_token), "token")
         self._writer = Writer(
             self._link,
             clock=self._clock,
@@ -554,6 +554,12 @@ class ClusterStore:
         """Send a request that must not be sent twice, and return its answer."""
         asking = self._asking(request, answer)
         asking[0].resend = False
+        return await self._submit(asking)
+
+    async def _show_token(self, request: Any) -> Token:
+        """Show a token on the open connection, which stays as it is if the token is refused."""
+        asking = self._asking(request, Token)
+        asking[0].logins = LOGINS_MAX
         return await self._submit(asking)
 
     def _asking(self, request: Any, answer: type[Answer]) -> tuple[Pending, asyncio.Future[Answer]]:

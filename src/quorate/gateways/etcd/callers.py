@@ -18,8 +18,10 @@ from quorate.errors import LimitExceeded, Unauthenticated
 from quorate.gateways.etcd.errors import refuse
 from quorate.gateways.grpc.methods import Call
 from quorate.gateways.user_clients import UserPool
+from quorate.node.clients.logins import connections_allowed
 from quorate.node.monitoring.http import Closeable
 from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
 from quorate.store.credentials import Credentials
 
 CALLERS_KEPT: Final = 1000
@@ -69,7 +71,9 @@ class Callers(Generic[Services]):
         self._scope = scope
         self._is_guarded = is_guarded
         self._visitor = _Anonymous(serve(None))
-        self._pool: UserPool[Identity, Services] = UserPool(serve, CALLERS_KEPT)
+        # Each token has a connection, which counts against its user's share even while it is idle.
+        kept = min(CALLERS_KEPT, connections_allowed(MAXIMUM_CONNECTIONS) // 4)
+        self._pool: UserPool[Identity, Services] = UserPool(serve, kept)
 
     @property
     def visitor(self) -> Services:

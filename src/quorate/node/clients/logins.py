@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import Counter
 from collections.abc import Callable
+from itertools import product
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -44,7 +46,8 @@ TOKEN_SECONDS: Final = 300
 """How long one of the cluster's tokens is valid; etcd's default."""
 SWEEP_SECONDS: Final = 1.0
 USER_SHARE: Final = 3 / 4
-"""A user may have so many of the connections that the others have left on a port."""
+"""A user may have so many of the connections that the others have left."""
+_ALL: Final = ""
 _OWN: Final = "HS256"
 
 Credential: TypeAlias = Literal["password", "token", "access key", "certificate", "gateway"]
@@ -85,8 +88,8 @@ class Logins:
         self._clock = clock
         self._provider = IdentityProvider(config) if config.jwt_key else None
         self._held: dict[object, _Held] = {}
-        self._of_users: Counter[tuple[str, str]] = Counter()
-        self._of_ports: Counter[str] = Counter()
+        self._counts: Counter[tuple[str, str]] = Counter()
+        """The held connections by port and user. Either may be `_ALL`."""
         self._timer: asyncio.TimerHandle | None = None
         if config.jwt_key and not config.jwt_audience:
             logger.warning(
@@ -175,30 +178,27 @@ class Logins:
 
         The port takes `limit` connections. Raises LimitExceeded if the user has its share of them.
         """
-        place, before = (origin.port, login.user), self._held.get(connection)
-        if before is None or before.login.user != login.user:
-            own = self._of_users[place]
-            left = connections_allowed(limit) - (self._of_ports[origin.port] - own)
-            if own >= max(left * USER_SHARE, 1) and ROOT not in self.account_of(login).roles:
-                raise LimitExceeded(
-                    f"{login.user!r} has {own} connections to this port, which is its share: "
-                    "close some"
-                )
+        before = self._held.get(connection)
+        is_new = before is None or before.login.user != login.user
+        if is_new and ROOT not in self.account_of(login).roles:
+            # The ports share the open files, and one may take half of them.
+            for port, allowed in ((origin.port, limit), (_ALL, connections_allowed(sys.maxsize))):
+                own = self._counts[port, login.user]
+                if own >= max((allowed - (self._counts[port, _ALL] - own)) * USER_SHARE, 1):
+                    raise LimitExceeded(
+                        f"{login.user!r} has {own} connections to this node, which is its share: "
+                        "close some"
+                    )
         self.release(connection)
         self._held[connection] = _Held(login, origin, close)
-        self._of_users[place] += 1
-        self._of_ports[origin.port] += 1
+        self._counts.update(product((origin.port, _ALL), (login.user, _ALL)))
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(SWEEP_SECONDS, self._sweep)
 
     def release(self, connection: object) -> None:
         """Forget a connection."""
         if (held := self._held.pop(connection, None)) is not None:
-            place = held.origin.port, held.login.user
-            self._of_ports[held.origin.port] -= 1
-            self._of_users[place] -= 1
-            if not self._of_users[place]:
-                del self._of_users[place]
+            self._counts.subtract(product((held.origin.port, _ALL), (held.login.user, _ALL)))
 
     def close(self) -> None:
         """Stop the timer."""

@@ -71,7 +71,7 @@ class StoreShares:
         history = self._machine.history
         keys = chain.from_iterable(history.live_ascending(*each) for each in rights.writable)
         sizes = [counted_bytes(each) for each in islice(keys, MEASURED_KEYS_MAX)]
-        if rights.is_scoped or len(sizes) == MEASURED_KEYS_MAX:
+        if rights.root or rights.is_scoped or len(sizes) == MEASURED_KEYS_MAX:
             return history.size_bytes
         return sum(sizes) + self.proposed_bytes
 

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.kv.commands import ChangePassword, Command, Envelope, Outcome, Refusal, RefusalCode
+from quorate.kv.growth import CONSUMERS
 from quorate.kv.machine import KeyValueMachine
 from quorate.kv.refusals import CommandRefusedError, permission_denied
 from quorate.node.clients.auth import ClientAuthenticator
@@ -55,20 +56,28 @@ class WriteAdmission:
         if accounts.enabled:
             rights = accounts.rights(envelope.principal, envelope.auth_revision)
         is_root = rights is None or rights.root
-        if rights is not None and not is_root:
+        if rights is not None and (not is_root or self._is_for_users(connection, envelope)):
             session = machine.sessions.get(envelope.session)
             if session is None or envelope.sequence not in session.outcomes:
                 self._shares.admit(rights, commands, len(envelope.body))
                 size = len(envelope.body)
-            if any(type(e) is ChangePassword and e.name == rights.user for e in commands):
-                envelope, is_root = self._as_root(connection, envelope, commands), True
-        if is_root and not changes:
+        if not is_root and any(
+            type(each) is ChangePassword and each.name == envelope.principal for each in commands
+        ):
+            envelope, is_root = self._as_root(connection, envelope, commands), True
+        if is_root and not changes and not size:
             return envelope, None
         self._shares.proposed_bytes += size
+        is_root = is_root and bool(changes)
         self._changes_by_root += is_root
         # The origin is read now: the write may end the login, or outlast the connection.
         origin = self._authenticator.origin(connection)
         return envelope, partial(self._done, origin, changes, size, is_root)
+
+    def _is_for_users(self, connection: Connection, envelope: Envelope) -> bool:
+        """Return whether root's write is that of Kafka's coordinator, which has one share for all."""
+        names_them = any(each in envelope.body for each in CONSUMERS)
+        return names_them and self._authenticator.origin(connection).is_quiet
 
     def _as_root(
         self, connection: Connection, envelope: Envelope, commands: Sequence[Command]
