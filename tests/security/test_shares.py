@@ -82,6 +82,9 @@ def test_a_user_leaves_connections_for_the_others(
                 stack.enter_context(closing(PORTS[port](node, greedy))) for _ in range(12)
             )
         assert len(opened) >= 6
+        if port == "listen":
+            with node.client(greedy) as client, pytest.raises(quorate.LimitExceeded, match="share"):
+                client.kv.get("a")
         opened.append(stack.enter_context(closing(PORTS[port](node, modest))))
         assert {each.ask(kind).verdict for each in opened} == {SERVED}
 

@@ -20,6 +20,7 @@ from quorate.engines.cluster.login import Login
 from quorate.errors import (
     CLIENT_CLOSED,
     HandshakeRefused,
+    LimitExceeded,
     NotLeader,
     QuorateError,
     Refused,
@@ -349,7 +350,7 @@ class LeaderLink:
         except (QuorateError, OSError) as error:
             connection.close("the client was refused")
             await connection.wait_lost()
-            if isinstance(error, Refused) and not isinstance(error, NotLeader):
+            if isinstance(error, Refused | LimitExceeded) and not isinstance(error, NotLeader):
                 self._fail_waiting(error)
                 return True
             await asyncio.sleep(pause)
@@ -380,7 +381,7 @@ class LeaderLink:
         if not connection.is_open:
             raise Unavailable("the connection ended")
 
-    def _fail_waiting(self, error: Refused) -> None:
+    def _fail_waiting(self, error: QuorateError) -> None:
         """Fail the waiting requests: no other node would accept the login either."""
         waiting, self._pending = self._pending, {}
         for pending in waiting.values():

@@ -75,7 +75,7 @@ class WriteAdmission:
         return envelope, partial(self._done, origin, changes, size, is_root)
 
     def _is_for_users(self, connection: Connection, envelope: Envelope) -> bool:
-        """Return whether root's write is that of Kafka's coordinator, which has one share for all."""
+        """Return whether it is a write of Kafka's coordinator, which has one share for all."""
         names_them = any(each in envelope.body for each in CONSUMERS)
         return names_them and self._authenticator.origin(connection).is_quiet
 
