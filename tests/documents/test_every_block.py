@@ -45,6 +45,7 @@ EXEMPT = {
     ("docs/internals/sorting.md", "run 1"): "a diagram",
     ("README.md", "make test"): "it runs these tests",
     ("docs/internals/testing.md", "run_as.sh user"): "it runs these tests",
+    ("docs/internals/testing.md", "UNITS=fuzz"): "it takes 40 minutes; fuzz/ runs the same targets",
     ("docs/internals/mutation-gate.md", "tests.mutation.gate"): "a part of make proof",
     ("CONTRIBUTING.md", "python -m build"): "it compiles for minutes, as make bench does",
     ("docs/install.md", "HATCH_BUILD"): "it compiles for minutes, as make bench does",
