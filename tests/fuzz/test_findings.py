@@ -44,8 +44,6 @@ def test_a_batch_whose_highest_time_overflows_is_invalid() -> None:
     "parameters",
     [
         pytest.param(b"; boundary*=utf-8\0''a", id="zero in the name of a charset"),
-        # Newer Pythons can read these, and then find no boundary.
-        pytest.param(b"; a*=a; a*0=b", id="parts with and without a number"),
         pytest.param(b'; boundary="' + b";" * 1000, id="semicolons that take quadratic time"),
     ],
 )
@@ -53,6 +51,12 @@ def test_a_form_with_odd_parameters_is_malformed(parameters: bytes) -> None:
     with pytest.raises(S3Error) as refusal:
         s3.parameters(parameters)
     assert refusal.value.code == "MalformedPOSTRequest"
+
+
+def test_a_parameter_with_and_without_a_number_is_refused() -> None:
+    # Newer Pythons can read it, and then find no boundary.
+    with pytest.raises(S3Error, match=r"invalid or too many parameters|must be multipart"):
+        s3.parameters(b"; a*=a; a*0=b")
 
 
 def test_a_key_file_with_deep_nesting_is_refused() -> None:
