@@ -461,10 +461,11 @@ def leaks_nothing(use: Callable[[], object], _: World, interrupt: Interruption) 
         interrupt(use)
         interrupt.error = None
         gc.collect(0)
-    for thread in set(threading.enumerate()) - threads:
-        with suppress(RuntimeError):  # it is about to start
-            thread.join(PATIENCE_SECONDS)
-    until(lambda: set(threading.enumerate()) <= threads and count() <= descriptors)
+        # The client's own thread may be the last to let go of it, and then that one warns.
+        for thread in set(threading.enumerate()) - threads:
+            with suppress(RuntimeError):  # it is about to start
+                thread.join(PATIENCE_SECONDS)
+        until(lambda: set(threading.enumerate()) <= threads and count() <= descriptors)
 
 
 def use_a_client() -> None:

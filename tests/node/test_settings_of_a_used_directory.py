@@ -58,8 +58,9 @@ def test_a_node_whose_peers_differ_is_refused_with_the_reason_until_they_are_cor
         async with running(tmp_path, "a", first, *peers) as node:
             async with running(tmp_path, "b", second, f"a=127.0.0.1:{wrong}", peers[1]):
                 await until(lambda: "started with the same peers" in caplog.text)
+                # The node that refuses says so before the other one has its answer.
+                await until(lambda: "no link to node" in caplog.text)
                 assert not node.status(0).leader
-            assert "no link to node" in caplog.text
             async with running(tmp_path, "b", second, *peers):
                 await until(lambda: node.status(0).leader)
             async with running(tmp_path, "b", second, f"a=127.0.0.1:{wrong}", peers[1]):
