@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 from tests.gateways.kafka.wire import Wire
 from tests.security.guarded_node import EVERYTHING, PASSWORD, SECRET, GuardedNode
-from tests.security.ports import Etcd, Kafka, Libsql
+from tests.security.ports import Etcd, Kafka, Libsql, Native
 from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
@@ -18,6 +18,7 @@ from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.engines.cluster import login
 from quorate.gateways.s3.access_keys import delete_key
 from quorate.kv.commands import ChangePassword
+from quorate.kv.requests import ShowToken
 
 pytestmark = pytest.mark.slow
 
@@ -153,6 +154,13 @@ def test_a_kafka_client_is_told_when_to_log_in_again_and_does_so(node: GuardedNo
         assert wire.ask("Metadata").brokers
         refused = log_in(wire, node.token(other.user))
         assert refused.error_code == ErrorCode.SASL_AUTHENTICATION_FAILED
+
+
+def test_a_connection_does_not_pass_its_watches_on_to_another_user(node: GuardedNode) -> None:
+    who, other = node.new_user("token", EVERYTHING), node.new_user("token")
+    with closing(Native(node, who)) as native:
+        assert "another user" in repr(native._exchange(ShowToken(1, other.token)))
+        assert native.ask("ReadAll").verdict == "served"
 
 
 def test_an_idle_kafka_connection_is_closed_with_its_access_key(node: GuardedNode) -> None:

@@ -17,7 +17,7 @@ from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.errors import InvalidRequest, Unauthenticated
 from quorate.gateways.user_clients import UserClients
 from quorate.kv.accounts import Account
-from quorate.node.clients.logins import Login
+from quorate.node.clients.logins import Login, check_successor
 from quorate.runtime.monitoring.audit import Origin
 from quorate.store.accounts import ROOT
 from quorate.store.types import prefix_end
@@ -79,8 +79,7 @@ class Caller:
     def log_in(self, login: Login) -> None:
         """Begin or renew the login. Raises Unauthenticated, and LimitExceeded."""
         before = self.login
-        if before is not None and before.by != "certificate" and before.user != login.user:
-            raise Unauthenticated("a connection can't log in again as another user")
+        check_successor(before, login)
         logins = self._users.node.logins
         logins.hold(self, login, self.origin, lambda _: self.close(), CONNECTIONS_MAX)
         self.login, self.origin.user = login, login.user

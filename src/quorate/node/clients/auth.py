@@ -38,7 +38,7 @@ from quorate.kv.requests import (
     TransferLeadership,
     Vouch,
 )
-from quorate.node.clients.logins import Login, Logins, connections_allowed
+from quorate.node.clients.logins import Login, Logins, check_successor, connections_allowed
 from quorate.protocol.raft.membership import Member
 from quorate.runtime.monitoring.audit import Origin
 from quorate.runtime.ports import Randomness
@@ -133,10 +133,10 @@ class ClientAuthenticator:
         address = "" if connection.within_process else connection.peer_address
         return Origin(port, address, user, is_quiet=is_gateway)
 
-    def has_shown_password(self, connection: Connection) -> bool:
-        """Return whether a connection's login rests on a password, as those of the console do."""
+    def has_shown_password(self, connection: Connection, user: str) -> bool:
+        """Return whether a connection's login rests on a user's password."""
         login = self._known.get(connection)
-        return login is not None and login.since > 0
+        return login is not None and login.user == user and login.since > 0
 
     def knows(self, connection: Connection) -> bool:
         """Return True if the client may see the members' addresses."""
@@ -224,6 +224,7 @@ class ClientAuthenticator:
         before = self._known.get(connection)
         try:
             login = self._known[connection] = check()
+            check_successor(before, login)
             origin = self.origin(connection)
             if login.by != "gateway":
                 close = partial(self.on_ended, connection)

@@ -243,6 +243,12 @@ class Logins:
         return self._clock.wall() / 1e9
 
 
+def check_successor(before: Login | None, login: Login) -> None:
+    """Raise Unauthenticated for a change of users: what the first began would outlast its login."""
+    if before is not None and before.by != "certificate" and before.user != login.user:
+        raise Unauthenticated("a connection can't log in again as another user")
+
+
 def connections_allowed(limit: int) -> int:
     """Return how many connections a port with this limit can have, with the open file limit."""
     return min(limit, int(open_files_limit() * CLIENTS_SHARE * PORT_SHARE))

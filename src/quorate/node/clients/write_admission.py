@@ -85,7 +85,7 @@ class WriteAdmission:
         """Return the envelope for users who change their own password, which only root may do."""
         if len(commands) > 1:
             raise CommandRefusedError(_NOT_ALONE)
-        if not self._authenticator.has_shown_password(connection):
+        if not self._authenticator.has_shown_password(connection, envelope.principal):
             # Else a token or a certificate could be turned into a login that outlasts it.
             raise permission_denied("to change your own password, log in with the current one")
         if self._changes_by_root:  # it must not undo a reset that is before it in the log
