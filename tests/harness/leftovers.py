@@ -11,9 +11,9 @@ import os
 import sys
 import time
 import weakref
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psutil
 import pytest
@@ -29,7 +29,7 @@ BLOCK_BYTES: Final = 64
 """About the average size of Python's small objects."""
 EXIT_SECONDS: Final = float(os.environ.get("QUORATE_TEST_EXIT_SECONDS", "30"))
 """How long a process that was told to end may take for it."""
-EXEC_SECONDS: Final = 5.0
+EXEC_SECONDS: Final = 2.0
 STARTER: Final = "QUORATE_TEST_PROCESS"
 """The environment variable by which a process without its parent is still known as ours."""
 HELPERS_OF_PYTHON: Final = ("multiprocessing.resource_tracker", "multiprocessing.forkserver")
@@ -137,20 +137,17 @@ def _new_processes() -> list[psutil.Process]:
     for pid in new:
         with suppress(psutil.Error):
             process = psutil.Process(pid)
-            _wait_for_exec(process)
             if _is_ours(process) and not _helps_python(process):
                 found.append(process)
     return found
 
 
-def _wait_for_exec(process: psutil.Process) -> None:
-    """Wait until a process has arguments and an environment. During `exec` it has neither."""
+def _after_exec(process: psutil.Process, read: Callable[[], Any]) -> Any:
+    """Return the arguments or the environment of a process. During `exec` it has neither."""
     deadline = time.monotonic() + EXEC_SECONDS
-    # The kernel's own threads never have any. They began without a parent, or have the id 2 as one.
-    while process.ppid() not in (0, 2) and _runs(process) and not process.cmdline():
-        if time.monotonic() > deadline:
-            return
+    while not (found := read()) and _runs(process) and time.monotonic() < deadline:
         time.sleep(0.001)
+    return found
 
 
 def _is_ours(process: psutil.Process) -> bool:
@@ -158,11 +155,12 @@ def _is_ours(process: psutil.Process) -> bool:
     if process.ppid() == os.getpid():
         return True
     is_orphan = process.ppid() == 1 or process.parent() in psutil.Process().parents()
-    return is_orphan and process.environ().get(STARTER) == str(os.getpid())
+    return is_orphan and _after_exec(process, process.environ).get(STARTER) == str(os.getpid())
 
 
 def _helps_python(process: psutil.Process) -> bool:
-    return any(name in word for word in process.cmdline() for name in HELPERS_OF_PYTHON)
+    words = _after_exec(process, process.cmdline)
+    return any(name in word for word in words for name in HELPERS_OF_PYTHON)
 
 
 def _end_processes_without_owner() -> list[str]:
@@ -176,7 +174,7 @@ def _end_processes_without_owner() -> list[str]:
             while _runs(each.process) and time.monotonic() < deadline:
                 time.sleep(0.02)
             if _runs(each.process):
-                command = " ".join(each.process.cmdline())
+                command = " ".join(_after_exec(each.process, each.process.cmdline))
                 found.append(f"{each.test} left a process behind: {command:.200}")
                 for process in (*each.process.children(recursive=True), each.process):
                     process.kill()

@@ -89,6 +89,7 @@ class Authority:
                 raise ConfigurationError(f"{name} has a certificate: renew it, or add --replace")
         hosts = {name: list(map(_host, each)) for name, each in nodes.items()}
         if not (self._read("authority.pem") or self._read("authority.key")):
+            make_private_directory(self._directory)
             self._add_authority()
         for name in names:
             self._issue(name, hosts.get(name, []), days, is_node=name in nodes)
