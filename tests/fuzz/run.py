@@ -44,7 +44,7 @@ def fuzz(name: str, target: Target, seconds: int) -> None:
             return with_long_run(data, most, random)
         change = random.choices((with_odd_value, with_odd_numbers, None), (4, 1, 5))[0]
         changed = change and change(data, random)
-        # With a mutator of our own, libFuzzer no longer lets inputs grow slowly.
+        # With a mutator of our own, libFuzzer does not let inputs grow slowly.
         return (changed or atheris.Mutate(data, min(most, len(data) + 64)))[:most]
 
     corpus = ROOT / "build/explore/corpus" / name

@@ -93,7 +93,7 @@ class accepted:  # noqa: N801  it is used like `suppress`
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if isinstance(error, self._refusals):
-            raise AssertionError("a good input is refused") from error  # noqa: TRY004
+            raise AssertionError("a good input is refused") from error  # noqa: TRY004  a finding
 
 
 def samples_of(kind: Any) -> list[bytes]:

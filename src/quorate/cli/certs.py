@@ -40,8 +40,8 @@ def build_parser() -> argparse.ArgumentParser:
         ("--node", "NAME=HOST,...", "a node, with the hosts at which it is reached"),
         ("--client", "USER", "a client, which logs in as this user"),
     ):
-        about += "; can be repeated"  # noqa: PLW2901
-        create.add_argument(option, action="append", default=[], metavar=metavar, help=about)
+        text = f"{about}; can be repeated"
+        create.add_argument(option, action="append", default=[], metavar=metavar, help=text)
     create.add_argument("--replace", action="store_true", help="replace existing certificates")
     renew.add_argument("names", nargs="*", metavar="NAME", help="whose (default: all)")
     for command in (create, renew):

@@ -130,7 +130,7 @@ class Moment:
         self._copies = list(state.leases), state.sessions.records(), rest
 
     def frames(self, *, with_secret: bool = True) -> Iterator[bytes]:
-        """Return the encoded frames. Whoever has the secret that signs tokens can become root."""
+        """Return the encoded frames. With the secret that signs tokens, a reader can be root."""
         leases, sessions, rest = self._copies
         if not with_secret:
             rest = [*map(self._with_other_secret, rest)]

@@ -1,4 +1,4 @@
-"""The loader of TLS files: what it reads, which changes it takes over, and whom it refuses."""
+"""The loader of TLS files: what it reads, which changes it takes over, and what it refuses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides for all ports of a node whether a login is valid, and ends those that no longer are.
+"""Decides for all ports of a node whether a login is valid, and closes its connections at its end.
 
 Invariant: a login never outlives what it rests on: its user, and a password, a provider's token
 with its signing key, or an access key. It is checked for each request, and once a second for

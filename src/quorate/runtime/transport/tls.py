@@ -370,8 +370,7 @@ def _checked_chain(connection: Any) -> Chain | None:
         return None
     own: bytes = connection.getpeercert(binary_form=True)
     chain = context.chains.pop(own, None)
-    # The public method is new in Python 3.13.
-    if verified := connection._sslobj.get_verified_chain():  # noqa: SLF001
+    if verified := connection._sslobj.get_verified_chain():  # noqa: SLF001  public only from 3.13
         try:
             encoded = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in verified]
             chain = Chain(tuple(map(read_certificate, encoded)), context.authorities & {*encoded})
