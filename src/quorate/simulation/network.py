@@ -3,7 +3,9 @@
 Streams follow TCP. Bytes of one direction arrive in order, late, or never. Bytes that a partition
 holds back arrive after it heals, unless the sender has given up. A killed process resets its
 connections; a machine without power leaves them half open. A stalled connection delivers its bytes
-late even if the sender has aborted it, as a proxy does, or a router with a long queue.
+late even if the sender has aborted it, as a proxy does, or a router with a long queue. One that a
+firewall has forgotten delivers nothing, while new ones work. A machine may have a thin or long link
+(`VirtualNetwork.shape`); otherwise bandwidth is endless.
 
 Two things are worse than TCP, to test consensus: a link between nodes can also lose, repeat and
 reorder whole writes, each of which is a whole frame. Datagrams are lost, repeated and reordered
@@ -16,6 +18,7 @@ import asyncio
 import errno
 import os
 import ssl
+from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -23,6 +26,7 @@ from typing import Any
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 from quorate.simulation.loop import ProcessLoop
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler
+from quorate.simulation.wire import Uplink, Wire
 
 SOCKET_BUFFER_BYTES = 256 * 1024
 GIVE_UP_NS = 15 * SECOND
@@ -158,19 +162,43 @@ class VirtualNetwork:
         self.hosts: dict[str, Host] = {}
         self.processes: list[Any] = []
         """All processes of the run, dead or alive."""
+        self.uplinks: dict[str, Uplink] = {}
+        """The links of the machines that were shaped, by name."""
+
+    def shape(
+        self, name: str, mbit: float, *, delay_ns: int = 0, queue_ns: int = 20 * MILLISECOND
+    ) -> Uplink:
+        """Limit a machine's link in both directions, until it is removed from `uplinks`.
+
+        A packet is delayed by `delay_ns` at each end that is shaped, and waits at most `queue_ns`
+        behind those of other connections. It takes the bandwidth of the slower end.
+        """
+        self.uplinks[name] = uplink = Uplink(self.scheduler, mbit, delay_ns, queue_ns)
+        return uplink
+
+    def wire(self, source: str, target: str) -> Wire | None:
+        """Return the wire that limits this direction, if any does."""
+        leaving, arriving = self.uplinks.get(source), self.uplinks.get(target)
+        if arriving is not None and (
+            leaving is None or arriving.inward.mbit <= leaving.outward.mbit
+        ):
+            return arriving.inward
+        return None if leaving is None else leaving.outward
 
     def host(self, name: str, loop: ProcessLoop) -> Host:
         """Return a new host, which replaces the old one of this name."""
         self.hosts[name] = host = Host(self, name, loop)
         return host
 
-    def latency(self) -> int:
-        """Draw how long a write takes to arrive, in nanoseconds."""
+    def latency(self, source: str, target: str) -> int:
+        """Draw how long a packet travels, in nanoseconds."""
         links = self.links
         rng = self.rng
         delay = links.latency_ns + int(rng.random() * links.jitter_ns)
         if links.spike and rng.random() < links.spike:
             delay += int(rng.random() * links.spike_ns)
+        if uplinks := self.uplinks:
+            delay += sum(uplinks[name].delay_ns for name in (source, target) if name in uplinks)
         return delay
 
     def dial(
@@ -182,7 +210,7 @@ class VirtualNetwork:
     ) -> None:
         """Begin to connect. Sets the result of `connected`, or never if nobody answers."""
         attempt = _ConnectionAttempt(self, source, factory, address, connected)
-        self.scheduler.after(self.latency(), attempt.arrive)
+        self.scheduler.after(self.latency(source.name, address[0]), attempt.arrive)
 
 
 class _ConnectionAttempt:
@@ -215,13 +243,13 @@ class _ConnectionAttempt:
             return
         listening = target.listeners.get(port)
         if listening is None:
-            network.scheduler.after(network.latency(), self._refuse)
+            network.scheduler.after(network.latency(name, source.name), self._refuse)
             return
         here, there = Stream(network, source, target), Stream(network, target, source)
         here.peer, there.peer = there, here
         here.lossy = there.lossy = source.is_node and target.is_node
         there.accept(listening.factory())
-        network.scheduler.after(network.latency(), self._answer, here)
+        network.scheduler.after(network.latency(name, source.name), self._answer, here)
 
     def _refuse(self) -> None:
         error = ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
@@ -265,12 +293,18 @@ class Stream(asyncio.Transport):
         """The first write, the handshake, is never lost, repeated or reordered."""
         self._last_arrival = self._reset_after = 0
         self._in_flight = 0
+        self._unsent: deque[memoryview] = deque()
+        """The writes that wait for a wire."""
+        self._is_midway = False
+        """Whether a write has arrived only in part."""
+        self.is_forgotten = False
+        """Whether a firewall drops its packets."""
         self._unread: list[bytes] = []
         self.unread_bytes = 0
         self._held_since = 0
         self._held: list[bytes] = []
         self._reading = True
-        self._closing = False
+        self._closing = self._is_draining = False
         self._ended = False
         self.end_sent = False
         self.paused_protocol = False
@@ -304,12 +338,52 @@ class Stream(asyncio.Transport):
         if network.links.reset and network.rng.random() < network.links.reset:
             self._scheduler.after(0, self.break_both)
             return
-        arrival = self._scheduler.now + network.latency()
-        arrival = max(arrival, self._last_arrival)
-        self._last_arrival = arrival
-        self._scheduler.at(arrival, self._arrive, data)
+        if self._unsent:
+            self._unsent.append(memoryview(data))
+        elif network.uplinks and (wire := network.wire(self._host.name, self._remote.name)):
+            self._unsent.append(memoryview(data))
+            wire.add(self)
+        else:
+            self._scheduler.at(self._arrival(self._scheduler.now), self._arrive, data)
         if self._in_flight + self.peer.unread_bytes > SOCKET_BUFFER_BYTES:
             self.apply_backpressure()
+
+    def send_packet(self, wire: Wire) -> bool:
+        """Take a turn on a wire. Return whether more is waiting for it."""
+        unsent = self._unsent
+        if self.end_sent or self._host.network.hosts.get(self._host.name) is not self._host:
+            unsent.clear()
+            return False
+        current = self._network.wire(self._host.name, self._remote.name)
+        if current is None:
+            while unsent:
+                arrival = self._arrival(self._scheduler.now)
+                self._scheduler.at(arrival, self._arrive_in_part, bytes(unsent.popleft()), 0)
+        elif current is not wire:
+            current.add(self)
+            return False
+        else:
+            whole = unsent.popleft()
+            packet, rest = whole[: wire.packet_bytes], whole[wire.packet_bytes :]
+            if rest:
+                unsent.appendleft(rest)
+            arrival = self._arrival(wire.carry(len(packet)))
+            self._scheduler.at(arrival, self._arrive_in_part, bytes(packet), len(rest))
+        if not unsent and self._is_draining:
+            self._send_end()
+        return bool(unsent)
+
+    def _latency(self) -> int:
+        return self._network.latency(self._host.name, self._remote.name)
+
+    def _arrival(self, departure: int) -> int:
+        """Return when a packet arrives: not before an earlier one."""
+        self._last_arrival = max(departure + self._latency(), self._last_arrival)
+        return self._last_arrival
+
+    def _is_blocked(self) -> bool:
+        links = self._network.links
+        return self.is_forgotten or links.blocked(self._host.name, self._remote.name)
 
     def stall(self, until: int) -> None:
         """Let nothing that is sent from now on arrive before this time.
@@ -334,20 +408,30 @@ class Stream(asyncio.Transport):
             return True
         if links.repeat and rng.random() < links.repeat:
             self._in_flight += len(data)
-            self._scheduler.after(
-                self._network.latency() + rng.randrange(20 * MILLISECOND), self._arrive, data
-            )
+            self._send_out_of_order(data)
         if links.overtake and rng.random() < links.overtake:
-            self._scheduler.after(
-                self._network.latency() + rng.randrange(20 * MILLISECOND), self._arrive, data
-            )
+            self._send_out_of_order(data)
             return True
         return False
 
+    def _send_out_of_order(self, data: bytes) -> None:
+        def arrive() -> None:
+            if self._is_midway:  # it can't get into the middle of another frame, so it is lost
+                self._in_flight -= len(data)
+            else:
+                self._arrive(data)
+
+        self._scheduler.after(
+            self._latency() + self._network.rng.randrange(20 * MILLISECOND), arrive
+        )
+
+    def _arrive_in_part(self, data: bytes, rest: int) -> None:
+        self._is_midway = rest > 0
+        self._arrive(data)
+
     def _arrive(self, data: bytes) -> None:
         """Deliver bytes to the other host, or hold them back while the link is blocked."""
-        links = self._network.links
-        if self._held or (links.cut and links.blocked(self._host.name, self._remote.name)):
+        if self._held or self._is_blocked():
             if not self._held:
                 self._held_since = self._scheduler.now
                 self._scheduler.after(RETRY_NS, self._retry)
@@ -362,7 +446,7 @@ class Stream(asyncio.Transport):
         """Send again the bytes that were held back; close the connection after `GIVE_UP_NS`."""
         if not self._held:
             return
-        if self._network.links.blocked(self._host.name, self._remote.name):
+        if self._is_blocked():
             if self._scheduler.now - self._held_since >= GIVE_UP_NS:
                 self._held.clear()
                 self.end(TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)))
@@ -455,12 +539,16 @@ class Stream(asyncio.Transport):
         if self._closing or self._ended:
             return
         self._closing = True
-        arrival = max(self._scheduler.now + self._network.latency(), self._last_arrival)
-        self._scheduler.at(arrival, self._end_arrives)
+        self._is_draining = bool(self._unsent)
+        if not self._is_draining:
+            self._send_end()
         self._host.loop.call_soon(self.finish, None)
 
+    def _send_end(self) -> None:
+        self._scheduler.at(self._arrival(self._scheduler.now), self._end_arrives)
+
     def _end_arrives(self) -> None:
-        if self._held or self._network.links.blocked(self._host.name, self._remote.name):
+        if self._held or self._is_blocked():
             if not self._held:
                 self._held_since = self._scheduler.now
                 self._scheduler.after(RETRY_NS, self._retry)
@@ -485,10 +573,10 @@ class Stream(asyncio.Transport):
 
     def _reset_peer(self) -> None:
         def arrive() -> None:
-            if not self._network.links.blocked(self._host.name, self._remote.name):
+            if not self._is_blocked():
                 self.peer.end(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
 
-        arrival = self._scheduler.now + self._network.latency()
+        arrival = self._scheduler.now + self._latency()
         self._scheduler.at(max(arrival, self._reset_after), arrive)
 
     def break_both(self) -> None:
@@ -560,12 +648,14 @@ class VirtualDatagramSocket:
         links, rng = network.links, network.rng
         if links.loss and rng.random() < links.loss:
             return
-        delay = network.latency()
+        delay = network.latency(self._host.name, host)
+        if wire := network.wire(self._host.name, host):
+            delay += wire.carry(len(data)) - network.scheduler.now
         if links.overtake and rng.random() < links.overtake:
             delay += rng.randrange(20 * MILLISECOND)
         network.scheduler.after(delay, self._arrive, data, host, port)
         if links.repeat and rng.random() < links.repeat:
-            delay = network.latency() + rng.randrange(20 * MILLISECOND)
+            delay = network.latency(self._host.name, host) + rng.randrange(20 * MILLISECOND)
             network.scheduler.after(delay, self._arrive, data, host, port)
 
     async def close(self) -> None:
